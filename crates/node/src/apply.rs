@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
 
 use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError};
-use crate::storage::{Snapshots, StorageError};
+use crate::storage::{RecordStore, Snapshots, StorageError};
 
 /// Work for the apply side, to be done in the order of the fields.
 #[derive(Debug)]
@@ -78,7 +78,8 @@ pub struct Reading<Q, A> {
 /// last snapshot weigh at least half as much as that snapshot.
 ///
 /// The second condition keeps a large state from being written again for every few entries: over time, snapshots
-/// write no more than three times what the log does.
+/// write no more than three times what the log does. For a machine with segments the entries must weigh four times as
+/// much as the snapshot, which holds only an index.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
     /// The number of entries.
@@ -136,6 +137,8 @@ pub struct Applier<M: Machine, A> {
     machine: M,
     kind: MemberKind,
     snapshots: Snapshots,
+    /// The segments, if the machine has any.
+    records: Option<Arc<RecordStore>>,
     policy: SnapshotPolicy,
     applied: EntryId,
     configuration: Arc<Configuration>,
@@ -210,7 +213,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         start: &SnapshotMeta,
         policy: SnapshotPolicy,
     ) -> Result<Self, ApplyFailure> {
+        let options = machine.segment_options().filter(|_| kind == MemberKind::Full);
+        let records = options
+            .map(|options| snapshots.open_records(options, M::export))
+            .transpose()?;
         let mut applier = Self {
+            records,
             machine,
             kind,
             snapshots,
@@ -227,6 +235,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         // The snapshot at index 0 only names the first members. It has no state to restore.
         if start.id.index > Index::ZERO {
             applier.restore(start)?;
+        } else if let Some(records) = &applier.records {
+            applier.machine.attach(records.segments());
         }
         Ok(applier)
     }
@@ -306,7 +316,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             every_bytes,
         } = self.policy;
         let reached = self.since.entries >= every_entries || self.since.bytes >= every_bytes;
-        self.is_owed || reached && self.since.bytes >= self.snapshot_bytes / 2
+        let least = match &self.records {
+            Some(records) => records.snapshot_bytes() * 4,
+            None => self.snapshot_bytes / 2,
+        };
+        self.is_owed || reached && self.since.bytes >= least
+    }
+
+    /// Makes a snapshot due even if nothing was applied, unless one is being made. See [`Snapshots::release_garbage`].
+    pub fn request_snapshot(&mut self) {
+        self.is_owed |= matches!(self.view, View::None);
     }
 
     /// Fixes a view of the state. Returns `None` if a snapshot is being made already, if there is nothing new, or
@@ -329,6 +348,15 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             MemberKind::Full => View::Open(self.machine.begin_snapshot()),
             MemberKind::Witness => View::Empty,
         };
+        if self
+            .records
+            .as_ref()
+            .is_some_and(|records| records.cut(self.applied).is_err())
+        {
+            // The engine has stopped, and its next step stops the node.
+            self.close_view(View::None);
+            return None;
+        }
         self.before = Some(Before {
             since: std::mem::take(&mut self.since),
             snapshot_bytes: std::mem::take(&mut self.snapshot_bytes),
@@ -427,26 +455,35 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             // Not `None`: the file of the interrupted snapshot is still open, and there may be only one.
             self.close_view(View::Read);
         }
+        self.is_owed = false;
         if self.kind == MemberKind::Full {
-            self.restore_machine(id)?;
+            self.restore_machine(meta)?;
         }
         self.applied = id;
         self.configuration = Arc::clone(&meta.configuration);
         self.since = Since::default();
         self.before = None;
-        self.is_owed = false;
         Ok(())
     }
 
-    fn restore_machine(&mut self, id: EntryId) -> Result<(), ApplyFailure> {
+    fn restore_machine(&mut self, meta: &SnapshotMeta) -> Result<(), ApplyFailure> {
+        let (id, snapshot) = (meta.id, self.snapshots.restore(meta)?);
+        if let Some(segments) = snapshot.segments {
+            self.machine.attach(segments);
+            // Until there is a list, each start has to append all records again.
+            self.is_owed = !snapshot.is_listed;
+        }
         let mut bytes = 0;
         let count = |chunk: &io::Result<Bytes>| bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
-        let restored = self.machine.restore(&mut self.snapshots.read(id)?.inspect(count));
+        let restored = self.machine.restore(&mut snapshot.chunks.inspect(count));
         self.snapshot_bytes = bytes;
         restored.map_err(|error| ApplyFailure::Restore { id, error })
     }
 
     fn close_view(&mut self, next: View<M>) {
+        if let (View::None, Some(records)) = (&next, &self.records) {
+            records.end_cut();
+        }
         if let View::Open(view) = std::mem::replace(&mut self.view, next) {
             self.machine.end_snapshot(view);
         }

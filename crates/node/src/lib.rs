@@ -38,7 +38,7 @@
 //!
 //! # Reading order
 //!
-//! - [`machine`]: the traits that a state machine implements.
+//! - [`machine`]: the traits that a state machine implements. [`large`] has the one for values on disk.
 //! - [`driver`]: the loop around the core, and the [`Ports`]; `pending_requests` holds the callers that wait.
 //! - [`apply`]: the state machine's side. [`sessions`] is a machine around another one, which applies a repeated
 //!   command once.
@@ -55,6 +55,7 @@ pub mod apply;
 pub mod clock;
 pub mod codec;
 pub mod driver;
+pub mod large;
 pub mod machine;
 pub mod sessions;
 pub mod storage;
@@ -65,4 +66,5 @@ pub use apply::SnapshotPolicy;
 pub use codec::MemberContext;
 pub use driver::{Driver, DriverInput, Failure, Ports};
 pub use machine::{Machine, Repeatable, StateMachine, Typed};
+pub use quorate_segments as segments;
 pub use sessions::{SessionLimits, Sessions};

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event};
+use quorate_segments::Segments;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -60,7 +61,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
 
 /// The raw trait: a state machine that takes bytes and makes its own snapshots.
 ///
-/// One thread owns the machine and calls all of its methods but [`Machine::encode`] and [`Machine::is_unique`].
+/// One thread owns the machine and calls all of its methods that take `self`.
 pub trait Machine: Send + 'static {
     /// A change of the state, as callers propose it.
     type Command: Send + 'static;
@@ -141,6 +142,46 @@ pub trait Machine: Send + 'static {
     /// # Errors
     /// If the chunks cannot be read or do not hold a state. The node stops.
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError>;
+
+    /// The sizes of the segments in which this machine keeps records on disk. `None`: it has no segments.
+    ///
+    /// The chunks of its snapshots then hold only its index and other small state. All members must append the same
+    /// record at the same position. They may remove it at different times.
+    fn segment_options(&self) -> Option<quorate_segments::Options> {
+        None
+    }
+
+    /// Gives the machine its segments: before the first command, and again before each [`Self::restore`].
+    ///
+    /// They have exactly the records that existed at that snapshot's [`Self::begin_snapshot`]. They are empty if the
+    /// snapshot was made without segments: `restore` then appends the records itself. Earlier handles stay readable.
+    ///
+    /// `restore` should read no records: at a start, no other member can be asked for a damaged one yet.
+    fn attach(&mut self, _segments: Segments) {}
+
+    /// Turns a snapshot with segments into the chunks of one without, for a member of a release that has none. It runs
+    /// on another thread, and must give the same chunks each time.
+    ///
+    /// # Errors
+    /// If something cannot be read, or `out` fails. By default it is not supported.
+    fn export(
+        segments: Segments,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        no_export(segments, chunks, out)
+    }
+}
+
+pub(crate) fn no_export(
+    _segments: Segments,
+    _chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+    _out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+) -> io::Result<()> {
+    Err(io::Error::new(
+        io::ErrorKind::Unsupported,
+        "the other member is too old for snapshots with segments: upgrade it",
+    ))
 }
 
 /// A machine whose responses can be stored as bytes, so that [`crate::Sessions`] can repeat them.
@@ -204,8 +245,7 @@ impl<S: StateMachine> Machine for Typed<S> {
     type Snapshot = EncodedState;
 
     fn encode(command: S::Command) -> Result<Bytes, EncodeError> {
-        let bytes = rmp_serde::to_vec_named(&command).map_err(|error| EncodeError(error.to_string()))?;
-        Ok(Bytes::from(bytes))
+        encode_value(&command)
     }
 
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<S::Response, ApplyError> {
@@ -219,11 +259,7 @@ impl<S: StateMachine> Machine for Typed<S> {
     }
 
     fn begin_snapshot(&mut self) -> EncodedState {
-        // This method cannot fail, so an error is kept for the first call of `snapshot_chunk`.
-        EncodedState(match rmp_serde::to_vec_named(&self.0) {
-            Ok(bytes) => Ok(Bytes::from(bytes)),
-            Err(error) => Err(SnapshotError(error.to_string())),
-        })
+        EncodedState::of(&self.0)
     }
 
     fn snapshot_chunk(
@@ -231,22 +267,13 @@ impl<S: StateMachine> Machine for Typed<S> {
         snapshot: &mut EncodedState,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, SnapshotError> {
-        let rest = snapshot.0.as_mut().map_err(|error| error.clone())?;
-        if rest.is_empty() {
-            return Ok(None);
-        }
-        // At least one byte, or a limit of 0 would mean that the snapshot never ends.
-        Ok(Some(rest.split_to(max_bytes.clamp(1, rest.len()))))
+        snapshot.chunk(max_bytes)
     }
 
     fn end_snapshot(&mut self, _snapshot: EncodedState) {}
 
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
-        let mut bytes = Vec::new();
-        for chunk in chunks {
-            bytes.extend_from_slice(&chunk?);
-        }
-        self.0 = rmp_serde::from_slice(&bytes).map_err(|error| RestoreError::Invalid(error.to_string()))?;
+        self.0 = decode_state(chunks)?;
         Ok(())
     }
 }
@@ -256,8 +283,7 @@ where
     S::Response: Serialize + DeserializeOwned,
 {
     fn encode_response(response: &S::Response) -> Result<Bytes, EncodeError> {
-        let bytes = rmp_serde::to_vec_named(response).map_err(|error| EncodeError(error.to_string()))?;
-        Ok(Bytes::from(bytes))
+        encode_value(response)
     }
 
     fn decode_response(bytes: Bytes) -> Result<S::Response, DecodeResponseError> {
@@ -268,6 +294,40 @@ where
 /// A snapshot of a [`Typed`] machine: the part of the encoded state that is still to be read.
 #[derive(Debug)]
 pub struct EncodedState(Result<Bytes, SnapshotError>);
+
+impl EncodedState {
+    pub(crate) fn of(state: &impl Serialize) -> Self {
+        // This method cannot fail, so an error is kept for the first call of `snapshot_chunk`.
+        EncodedState(match rmp_serde::to_vec_named(state) {
+            Ok(bytes) => Ok(Bytes::from(bytes)),
+            Err(error) => Err(SnapshotError(error.to_string())),
+        })
+    }
+
+    pub(crate) fn chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
+        let rest = self.0.as_mut().map_err(|error| error.clone())?;
+        if rest.is_empty() {
+            return Ok(None);
+        }
+        // At least one byte, or a limit of 0 would mean that the snapshot never ends.
+        Ok(Some(rest.split_to(max_bytes.clamp(1, rest.len()))))
+    }
+}
+
+pub(crate) fn decode_state<S: DeserializeOwned>(
+    chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+) -> Result<S, RestoreError> {
+    let mut bytes = Vec::new();
+    for chunk in chunks {
+        bytes.extend_from_slice(&chunk?);
+    }
+    rmp_serde::from_slice(&bytes).map_err(|error| RestoreError::Invalid(error.to_string()))
+}
+
+pub(crate) fn encode_value(value: &impl Serialize) -> Result<Bytes, EncodeError> {
+    let bytes = rmp_serde::to_vec_named(value).map_err(|error| EncodeError(error.to_string()))?;
+    Ok(Bytes::from(bytes))
+}
 
 #[cfg(test)]
 mod tests {

@@ -16,7 +16,8 @@ use quorate_node::codec::frame::{
     self, ClusterId, HEADER_BYTES, Hello, Incarnation, MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES, Refusal,
     SnapshotOffer, StreamKind, Welcome,
 };
-use quorate_node::codec::{DecodeError, Frame, StartRecord};
+use quorate_node::codec::{DecodeError, Fetch, Frame, StartRecord};
+use quorate_node::segments::{Gap, Position};
 use quorate_raft::message::*;
 use quorate_raft::*;
 
@@ -162,6 +163,7 @@ fn others() -> Vec<Message> {
 fn frames() -> Vec<Frame> {
     let mut frames = frames_of_version_1();
     frames.extend(frames_new_in_version_2());
+    frames.extend(frames_new_in_version_3());
     frames
 }
 
@@ -175,6 +177,31 @@ fn frames_new_in_version_2() -> Vec<Frame> {
             outdated: false,
         }),
     ]
+}
+
+fn frames_new_in_version_3() -> Vec<Frame> {
+    let (from, before) = (Position::new(300, 2), Position::new(1 << 40, 0));
+    let gap = |before, can_unpack| {
+        Frame::Fetch(Fetch::Records(Gap {
+            from,
+            before,
+            can_unpack,
+        }))
+    };
+    let mut frames = vec![
+        Frame::Fetch(Fetch::Chunks { first: 300 }),
+        gap(None, true),
+        gap(Some(before), false),
+        Frame::Fetch(Fetch::Copies(vec![from, before])),
+        Frame::Fetched(Vec::new()),
+        Frame::Fetched(vec![Bytes::new(), Bytes::from_static(b"records")]),
+    ];
+    for frame in frames_of_version_1() {
+        if let Frame::SnapshotOffer(offer) = frame {
+            frames.push(Frame::ListOffer(offer));
+        }
+    }
+    frames
 }
 
 fn frames_of_version_1() -> Vec<Frame> {
@@ -433,6 +460,7 @@ fn a_refusal_says_whether_the_node_was_removed() {
 fn each_version_of_the_protocol_is_as_it_was_released() {
     check_golden("frames-v1.txt", &frames_of_version_1());
     check_golden("frames-v2.txt", &frames_new_in_version_2());
+    check_golden("frames-v3.txt", &frames_new_in_version_3());
 }
 
 fn check_golden(file: &str, frames: &[Frame]) {

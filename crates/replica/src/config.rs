@@ -247,6 +247,14 @@ impl Config {
         Replica::start(self, Typed::default())
     }
 
+    /// Starts a node whose state is `S`, with its values on disk.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_large<S: crate::LargeStateMachine>(self) -> Result<Replica<crate::Large<S>>, StartError> {
+        Replica::start(self, crate::Large::default())
+    }
+
     /// Starts a node whose state is `S` and whose clients may have sessions: in a session, a repeated command is
     /// applied once. All nodes of a cluster must be started this way, from their first start on.
     ///

@@ -48,6 +48,7 @@
 //!
 //! - [`Replica`]: proposals, reads, changes of members, shutdown.
 //! - [`Config`]: members, data directory, timeouts, limits, TLS between peers.
+//! - [`LargeStateMachine`]: a state whose values stay on disk, in [`segments`].
 //! - [`Machine`]: the trait for states that are too large to be encoded at once.
 //! - [`LocalNetwork`]: a cluster in one process without sockets or files, for tests.
 //!
@@ -97,6 +98,7 @@ pub use error::{
 pub use local::LocalNetwork;
 pub use machine::{Machine, Repeatable, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
 pub use members::Reconfiguring;
+pub use quorate_node::large::{Large, LargeStateMachine, Stored, Values};
 pub use quorate_node::{
     Driver, DriverInput, Failure, MemberContext, Ports, SnapshotPolicy, apply, codec, driver,
 };
@@ -105,9 +107,10 @@ pub use quorate_raft::{
     IncompleteLeader, Index, Limits, MemberInfo, MemberKind, NodeId, Payload, Precondition, Priority,
     Reconfiguration, Rejection, RoleKind, Status, Target, Term,
 };
+pub use quorate_segments as segments;
 #[allow(deprecated)]
 pub use renamed::*;
-pub use replica::{Consistency, Replica, bootstrap};
+pub use replica::{Consistency, Replica, bootstrap, bootstrap_with_segments};
 pub use sessions::{Session, SessionLimits, Sessions};
 #[cfg(feature = "tls")]
 pub use tls::{AllowedPeers, KeyPairFiles, PeerTls, TlsError, TlsPolicy, TlsProtocol, inquire_securely};

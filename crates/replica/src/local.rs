@@ -18,7 +18,9 @@ use quorate_raft::{
     SnapshotSent, Write, WriteSeq,
 };
 
-use crate::storage::{Snapshots, StorageError};
+use crate::codec::frame::FETCH_BYTES;
+use crate::storage::{Incoming, Outgoing, Snapshots, StorageError};
+use crate::threads::Fetcher;
 use crate::transport::Deliver;
 
 /// A network that connects the replicas of one process. Clones are the same network.
@@ -117,6 +119,19 @@ impl LocalOutbox {
 }
 
 impl LocalCourier {
+    /// The means to get copies of damaged records from the other replicas.
+    pub(crate) fn fetcher(&self) -> Fetcher {
+        let network = self.network.clone();
+        Box::new(move |wanted| {
+            let stations: Vec<_> = network.stations.read().values().cloned().collect();
+            for station in stations {
+                if wanted.add(&station.snapshots.copies(&wanted.missing(), FETCH_BYTES)) {
+                    return;
+                }
+            }
+        })
+    }
+
     /// Copies snapshots until it is stopped.
     pub(crate) fn run(self) {
         while let Ok(Errand::Bring(request)) = self.errands.recv() {
@@ -147,22 +162,44 @@ impl LocalCourier {
             // As when a snapshot comes over TCP: received ones that were never used are removed first.
             peer.snapshots.prune()?;
             let outgoing = self.own.snapshots.send(id)?;
-            let mut writer = peer.snapshots.create(&request.meta)?;
-            let chunks = match request.kind {
-                MemberKind::Full => outgoing.chunks(),
-                MemberKind::Witness => 0,
-            };
-            for number in 0..chunks {
-                let chunk = outgoing.chunk(number);
-                writer.write_chunk(&chunk.map_err(|source| StorageError::Io {
-                    path: format!("snapshot {id}"),
-                    source,
-                })?)?;
+            match request.kind {
+                MemberKind::Witness => peer.snapshots.create(&request.meta)?.finish()?,
+                MemberKind::Full if outgoing.is_listed() => copy_listed(
+                    id,
+                    &outgoing,
+                    peer.snapshots.receive(&request.meta, outgoing.chunks())?,
+                )?,
+                MemberKind::Full => {
+                    let mut writer = peer.snapshots.create(&request.meta)?;
+                    for number in 0..outgoing.chunks() {
+                        writer
+                            .write_chunk(&outgoing.chunk(number).map_err(|source| unreadable(id, source))?)?;
+                    }
+                    writer.finish()?;
+                }
             }
-            writer.finish()?;
         }
         peer.deliver.receive(&mut vec![request.announcement]);
         Ok(Delivery::Delivered)
+    }
+}
+
+fn copy_listed(id: EntryId, outgoing: &Outgoing, mut incoming: Incoming) -> Result<(), StorageError> {
+    while let Some(fetch) = incoming.wanted() {
+        let parts = outgoing
+            .answer(&fetch, FETCH_BYTES)
+            .map_err(|source| unreadable(id, source));
+        if let Err(error) = parts.and_then(|parts| incoming.take(&fetch, &parts)) {
+            return incoming.abandon().and(Err(error));
+        }
+    }
+    incoming.finish()
+}
+
+fn unreadable(id: EntryId, source: std::io::Error) -> StorageError {
+    StorageError::Io {
+        path: format!("snapshot {id}"),
+        source,
     }
 }
 

@@ -26,7 +26,8 @@ use crate::driver::{DriverInput, Failure};
 use crate::error::{ProposeError, ReadError, StartError, Stopped, TransferError};
 use crate::local::LocalNetwork;
 use crate::machine::Machine;
-use crate::storage::{DiskRoom, StorageError};
+use crate::segments;
+use crate::storage::{self, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Asker, Backend, Operator, Running};
 
 /// Prepares the data directory of a node whose cluster begins with a given state, such as one from a backup. All
@@ -44,7 +45,25 @@ pub fn bootstrap(
     files: &[(&str, &[u8])],
     state: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), StartError> {
-    threads::bootstrap(config, files, state)
+    threads::bootstrap(config, files, |disk, options| {
+        storage::bootstrap(disk, options, files, state)
+    })
+}
+
+/// As [`bootstrap`], for a machine with segments. `fill` appends all records, and returns the machine's chunks. The
+/// records are written as they come, so memory stays bounded. `fill` is not called for a witness.
+///
+/// # Errors
+/// As [`bootstrap`].
+pub fn bootstrap_with_segments<'a>(
+    config: &Config,
+    files: &[(&str, &[u8])],
+    options: segments::Options,
+    fill: impl FnOnce(segments::Segments) -> io::Result<StateChunks<'a>>,
+) -> Result<(), StartError> {
+    threads::bootstrap(config, files, |disk, settings| {
+        storage::bootstrap_with_segments(disk, settings, files, options, fill)
+    })
 }
 
 /// The freshness that a query asks for, from the most to the least expensive.
@@ -301,7 +320,8 @@ impl<M: Machine> Replica<M> {
 
     /// Begins to write a snapshot in the background, and returns the last entry that it contains.
     ///
-    /// Returns `None` if a snapshot is being written already, or nothing was applied since the last one.
+    /// Returns `None` if a snapshot is being written already, or nothing was applied since the last one. A machine
+    /// with segments gets a new snapshot even then, which frees the files that only the last one needs.
     ///
     /// # Errors
     /// If the node stopped.

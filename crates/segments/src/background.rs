@@ -6,54 +6,90 @@
 //!   full disk, where nothing was changed and the same step is tried again, and a few unreadable records.
 //! - A file goes only when neither the engine nor a kept list needs it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_wal::io_failure::IoFailure;
 use quorate_wal::locks::Mutex;
 
-use crate::directory::{Directory, FileKind};
+use crate::dictionary::{Dictionary, Training};
+use crate::directory::Directory;
 use crate::draft::Draft;
 use crate::error::{SegmentsError, is_lack_of_room};
 use crate::list::SegmentList;
-use crate::packing::{Packer, Unpacker};
+use crate::packing::Packer;
 use crate::plan::DeadPart;
 use crate::position::Position;
 use crate::rewrite::Rewrite;
-use crate::segments::Options;
+use crate::segments::{Options, Segments};
 use crate::state::State;
+use crate::store::Hold;
 
 /// The one place from which the engine's files are written.
 ///
 /// If it is dropped by a panic, the engine stops: records would pile up with nobody to write them.
 pub struct Background {
     pub(crate) state: Arc<Mutex<State>>,
-    pub(crate) directory: Directory,
+    pub(crate) directory: Arc<Directory>,
     pub(crate) options: Options,
     pub(crate) packer: Packer,
-    pub(crate) unpacker: Arc<Unpacker>,
-    /// The number of the next file: higher than those of all that exist or are in a kept list.
-    pub(crate) next_file: u64,
     /// The number of the next list.
     pub(crate) next_list: u64,
     /// The files of each kept list.
-    pub(crate) kept: BTreeMap<u64, BTreeSet<u64>>,
+    pub(crate) kept: BTreeMap<u64, Hold>,
     /// The segment that takes records from the tail.
     pub(crate) draft: Option<Draft>,
     pub(crate) rewrite: Option<Rewrite>,
     /// `State::changes` when there was nothing to rewrite, and the part that was asked for.
     pub(crate) nothing_at: Option<(u64, DeadPart)>,
-    /// True if a file may have become needless.
-    pub(crate) may_remove: bool,
-    /// The content of the dictionary. Before it is in a file, `State::dictionary` is `None`.
-    pub(crate) dictionary: Option<Vec<u8>>,
-    /// The bytes that the tail must have before a dictionary is tried again.
-    pub(crate) train_at: usize,
+    /// The dictionary for new records.
+    pub(crate) dictionary: Arc<Dictionary>,
+    pub(crate) training: Training,
+    /// The bytes of the disk that rewriting leaves free.
+    pub(crate) keep_free: Option<u64>,
     /// The next position to check.
     pub(crate) scrub_from: Position,
 }
 
+/// The load on an engine, which decides how much garbage is worth the work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// Records are being appended.
+    Busy,
+    /// Few records are being appended, or none.
+    Idle,
+}
+
 impl Background {
+    pub(crate) fn new(segments: &Segments, next_list: u64) -> Background {
+        let Segments {
+            state,
+            directory,
+            options,
+        } = segments.clone();
+        let newest = state
+            .lock()
+            .segments
+            .last()
+            .map(|segment| Arc::clone(&segment.file.dictionary));
+        let dictionary = newest.unwrap_or_else(|| directory.empty_dictionary());
+        Background {
+            state,
+            directory,
+            options,
+            packer: dictionary.packer(),
+            next_list,
+            kept: BTreeMap::new(),
+            draft: None,
+            rewrite: None,
+            nothing_at: None,
+            training: Training::new(options.dictionary_bytes, &dictionary),
+            dictionary,
+            keep_free: None,
+            scrub_from: Position::START,
+        }
+    }
+
     /// Does a piece of work: about `budget` bytes of records. Returns true if more is to be done at once, and false if
     /// the next call can wait a while.
     ///
@@ -65,6 +101,45 @@ impl Background {
         self.guarded(|background| background.work(budget.min(MAX_BUDGET)))
     }
 
+    /// The part of a step that writes waiting records. Returns false if there was nothing to do.
+    pub fn write(&mut self, budget: usize) -> Result<bool, SegmentsError> {
+        self.guarded(|background| background.write_tail(budget.min(MAX_BUDGET)))
+    }
+
+    /// The part of a step that frees room: it removes one needless file, or rewrites. Rewriting leaves `keep_free` bytes
+    /// of the disk. Returns false if there was nothing to do.
+    pub fn reclaim(&mut self, budget: usize, load: Load, keep_free: u64) -> Result<bool, SegmentsError> {
+        self.keep_free = Some(keep_free);
+        let part = match load {
+            Load::Busy => DeadPart::WHEN_BUSY,
+            Load::Idle => DeadPart::WHEN_IDLE,
+        };
+        self.guarded(|background| {
+            if background.directory.sweep(1)? {
+                return Ok(true);
+            }
+            if background.is_draft_worth_rewriting(load) {
+                background.finish_segment()?;
+            }
+            background.rewrite(budget.min(MAX_BUDGET), part)
+        })
+    }
+
+    /// The part of a step that checks stored records.
+    pub fn scrub(&mut self, budget: usize) -> Result<(), SegmentsError> {
+        self.guarded(|background| background.check_next(budget.min(MAX_BUDGET)))
+    }
+
+    /// True if the unfinished segment has repairs or much garbage. Only finished ones are rewritten.
+    fn is_draft_worth_rewriting(&self, load: Load) -> bool {
+        let state = self.state.lock();
+        let draft = state.segments.last().filter(|segment| segment.seal.is_none());
+        draft.is_some_and(|draft| {
+            let is_thin = draft.dead_bytes >= draft.live_bytes().max(self.options.segment_bytes / 32);
+            load == Load::Idle && is_thin || state.has_repairs(draft)
+        })
+    }
+
     /// Finishes the list that [`crate::Segments::cut`] began, or one of everything that exists now. All that it names
     /// is durable. The list is kept until [`Background::release`].
     pub fn list(&mut self) -> Result<SegmentList, SegmentsError> {
@@ -74,13 +149,13 @@ impl Background {
     /// Gives up a list: it cannot be opened any more, because files that only it needs will be removed.
     pub fn release(&mut self, list: u64) -> Result<(), SegmentsError> {
         self.state.lock().check()?;
-        self.may_remove |= self.kept.remove(&list).is_some();
+        self.kept.remove(&list);
         Ok(())
     }
 
     fn work(&mut self, budget: usize) -> Result<bool, IoFailure> {
         // Removed files may give the rest of the step the room that it needs.
-        self.remove_files()?;
+        self.directory.sweep(usize::MAX)?;
         let written = match self.write_tail(budget) {
             Err(failure) if is_lack_of_room(&failure) => {
                 // Rewriting may make room.
@@ -96,7 +171,7 @@ impl Background {
             self.rewrite(budget, DeadPart::WHEN_IDLE)?
         };
         if !written && !rewritten {
-            self.scrub(budget)?;
+            self.check_next(budget)?;
         }
         Ok(written || rewritten)
     }
@@ -116,50 +191,18 @@ impl Background {
         // A finished segment is durable, but its name is not until here.
         self.directory.sync()?;
         let mut state = self.state.lock();
-        let cut = state.cut.take().expect("only this function finishes a list");
+        let cut = state
+            .cut
+            .take()
+            .expect("a list is not given up while it is being finished");
         let list = SegmentList {
             number: self.next_list,
             through: cut.through,
-            dictionary: state.dictionary,
             segments: cut.segments,
         };
         self.next_list += 1;
-        self.kept.insert(list.number, list.files().collect());
-        self.may_remove = true;
+        self.kept.insert(list.number, self.directory.hold(&list));
         Ok(list)
-    }
-
-    /// Removes the files that nothing needs any more.
-    fn remove_files(&mut self) -> Result<(), IoFailure> {
-        if !self.may_remove {
-            return Ok(());
-        }
-        let needless: Vec<u64> = {
-            let state = self.state.lock();
-            // The list that was begun may name segments that were rewritten since. It is not among the kept
-            // ones yet.
-            let cut = state.cut.iter().flat_map(|cut| &cut.segments);
-            let listed: BTreeSet<u64> = cut.map(|segment| segment.number).collect();
-            let kept = |file| listed.contains(file) || self.kept.values().any(|files| files.contains(file));
-            state
-                .other_files
-                .keys()
-                .filter(|file| !kept(file))
-                .copied()
-                .collect()
-        };
-        // If the disk refuses this, `may_remove` stays true, and the next step tries again.
-        for file in needless {
-            self.directory.remove(FileKind::Segment, file)?;
-            self.state.lock().other_files.remove(&file);
-        }
-        self.may_remove = false;
-        Ok(())
-    }
-
-    pub(crate) fn take_file_number(&mut self) -> u64 {
-        self.next_file += 1;
-        self.next_file - 1
     }
 
     /// Calls `work` unless the engine has stopped, and stops it if that fails for good.

@@ -1,4 +1,4 @@
-//! The set of records of one segment that were removed: one bit for each record.
+//! The set of records of one segment that were removed or are damaged: one bit for each record.
 
 /// Removed records, by their number in the segment's table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,15 @@ impl DeadSet {
             self.bits.resize(number / 8 + 1, 0);
         }
         self.bits[number / 8] |= 1 << (number % 8);
+    }
+
+    /// Returns true if the number was in the set.
+    pub(crate) fn remove(&mut self, number: usize) -> bool {
+        let found = self.contains(number);
+        if found {
+            self.bits[number / 8] &= !(1 << (number % 8));
+        }
+        found
     }
 
     /// The highest number in the set.

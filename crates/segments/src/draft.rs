@@ -9,13 +9,16 @@ use std::sync::Arc;
 use quorate_wal::DiskFile;
 use quorate_wal::io_failure::{IoContext, IoFailure};
 
-use crate::directory::{Directory, FileKind};
+use crate::dictionary::Dictionary;
+use crate::directory::Directory;
 use crate::error::SYNC;
 use crate::layout::{HEADER, SegmentHeader, TRAILER, Trailer, encode_record, stored_crc};
-use crate::packing::{Packer, Unpacker};
+use crate::packing::Packer;
 use crate::place::SegmentFile;
 use crate::position::Position;
-use crate::state::Seal;
+use crate::positions::Positions;
+use crate::segments::Options;
+use crate::state::{Seal, Segment};
 use crate::table::Table;
 
 /// A segment that is being written.
@@ -58,31 +61,26 @@ impl Draft {
     /// that, the file is removed.
     pub(crate) fn create(
         directory: &Directory,
-        header: SegmentHeader,
-        unpacker: Arc<Unpacker>,
-        growth: u64,
+        dictionary: Arc<Dictionary>,
+        options: Options,
         expected: u64,
     ) -> Result<Draft, IoFailure> {
-        let file = directory.create_file(FileKind::Segment, header.number)?;
+        let file = Arc::new(directory.create_file(dictionary)?);
+        let header = SegmentHeader { number: file.number };
         let (bytes, header_crc) = header.encode();
         let mut draft = Draft {
-            file: Arc::new(SegmentFile {
-                number: header.number,
-                path: directory.path_of(FileKind::Segment, header.number),
-                file,
-                unpacker,
-            }),
+            file,
             table: Table::new(HEADER as u64),
             header_crc,
             digest: 0,
             reserved: 0,
             unsynced: 0,
-            growth,
+            growth: (options.segment_bytes / 8).min(MAX_GROWTH),
         };
         let begun = draft.reserve(expected, 0).and_then(|()| draft.write(0, &bytes));
         if begun.is_err() {
             // The first error says more than one of removing.
-            let _ = directory.remove(FileKind::Segment, header.number);
+            let _ = directory.remove(header.number);
         }
         begun.map(|()| draft)
     }
@@ -110,15 +108,18 @@ impl Draft {
     /// Writes the table and the trailer, and makes the file durable. Its name is not.
     pub(crate) fn seal(&mut self) -> Result<Seal, IoFailure> {
         let table = self.table.as_bytes();
+        let dictionary = &self.file.dictionary;
         let trailer = Trailer {
             records: u32::try_from(self.table.len()).expect("a segment has less than 2^32 bytes"),
             digest: self.digest,
             table_offset: self.table.end(),
             table_length: u32::try_from(table.len()).expect("a segment has less than 2^32 bytes"),
             table_crc: crc32c::crc32c(table),
+            dictionary_length: u32::try_from(dictionary.content.len()).expect("at most MAX_DICTIONARY"),
+            dictionary_crc: dictionary.crc,
         };
         let (trailer, crc) = trailer.encode(self.header_crc);
-        let end = [table, &trailer].concat();
+        let end = [table, &dictionary.content, &trailer].concat();
         self.write(self.table.end(), &end)?;
         let length = self.table.end() + end.len() as u64;
         // The trailer is looked for at the end of the file, so the reserved rest has to go.
@@ -129,9 +130,21 @@ impl Draft {
         Ok(Seal { length, crc })
     }
 
+    /// The segment, after [`Draft::seal`].
+    pub(crate) fn into_segment(mut self, directory: &Directory, seal: Seal) -> Segment {
+        self.table.shrink();
+        let positions = Positions::of(&self.table);
+        let segment = Segment {
+            positions,
+            ..Segment::finished(self.file, Arc::new(self.table), seal)
+        };
+        directory.note(&segment, seal);
+        segment
+    }
+
     fn reserve(&mut self, bytes: u64, records: usize) -> Result<(), IoFailure> {
         let table = self.table.as_bytes().len() + records * MAX_TABLE_ENTRY;
-        let needed = self.table.end() + bytes + (table + TRAILER) as u64;
+        let needed = self.table.end() + bytes + (table + self.file.dictionary.content.len() + TRAILER) as u64;
         if needed > self.reserved {
             let length = needed.next_multiple_of(self.growth);
             self.handle()
@@ -154,10 +167,11 @@ impl Draft {
     }
 
     fn handle(&self) -> &dyn DiskFile {
-        &*self.file.file
+        self.file.file.as_deref().expect("a draft has created its file")
     }
 }
 
+const MAX_GROWTH: u64 = 4 << 20;
 const SYNC_EVERY: u64 = 4 << 20;
 /// The most bytes that a record takes in the table: numbers of 65, 32 and 32 bits.
 const MAX_TABLE_ENTRY: usize = 20;

@@ -64,6 +64,9 @@ pub enum SegmentsError {
         /// The limit.
         limit: usize,
     },
+    /// Another member has sent something else than the records that were asked for.
+    #[error("the other member's answer is refused: {0}")]
+    BadTransfer(&'static str),
     /// A list was begun by [`crate::Segments::cut`] and is not finished yet. The call did nothing.
     #[error("the list that was begun at {through} is not finished")]
     ListPending {

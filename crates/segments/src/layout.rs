@@ -1,8 +1,7 @@
-//! The bytes of segments and dictionaries: headers, records and trailers.
+//! The bytes of segments: headers, records and trailers.
 //!
 //! ```text
-//! segment:     | header 64 | record header 25, body | ... | table | trailer 64 |
-//! dictionary:  | header 64 | content |
+//! | header 64 | record header 25, body | ... | table | dictionary | trailer 64 |
 //! ```
 //!
 //! - Numbers are little-endian. Checksums are CRC-32C.
@@ -33,7 +32,6 @@ pub(crate) const MAX_SEGMENT: u64 = u32::MAX as u64;
 pub(crate) const MAX_DICTIONARY: usize = 1 << 20;
 
 pub(crate) const SEGMENT_MAGIC: &[u8; 8] = b"QUORSEG\n";
-pub(crate) const DICTIONARY_MAGIC: &[u8; 8] = b"QUORDIC\n";
 pub(crate) const LIST_MAGIC: &[u8; 8] = b"QUORLST\n";
 const TRAILER_MAGIC: &[u8; 8] = b"QUORSGE\n";
 
@@ -73,8 +71,6 @@ pub(crate) fn check_header(header: &[u8; HEADER], magic: &[u8; 8]) -> Result<u32
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
-    /// The number of the dictionary with which records may be packed.
-    pub(crate) dictionary: Option<u64>,
 }
 
 impl SegmentHeader {
@@ -82,7 +78,6 @@ impl SegmentHeader {
     pub(crate) fn encode(&self) -> ([u8; HEADER], u32) {
         let mut buf = [0; HEADER];
         put_u64(&mut buf, 16, self.number);
-        put_u64(&mut buf, 24, self.dictionary.unwrap_or(0));
         let crc = finish_header(&mut buf, SEGMENT_MAGIC);
         (buf, crc)
     }
@@ -91,7 +86,6 @@ impl SegmentHeader {
         let crc = check_header(buf, SEGMENT_MAGIC)?;
         let header = SegmentHeader {
             number: get_u64(buf, 16),
-            dictionary: Some(get_u64(buf, 24)).filter(|number| *number > 0),
         };
         Ok((header, crc))
     }
@@ -106,6 +100,8 @@ pub(crate) struct Trailer {
     pub(crate) table_offset: u64,
     pub(crate) table_length: u32,
     pub(crate) table_crc: u32,
+    pub(crate) dictionary_length: u32,
+    pub(crate) dictionary_crc: u32,
 }
 
 impl Trailer {
@@ -118,6 +114,8 @@ impl Trailer {
         put_u64(&mut buf, 16, self.table_offset);
         put_u32(&mut buf, 24, self.table_length);
         put_u32(&mut buf, 28, self.table_crc);
+        put_u32(&mut buf, 32, self.dictionary_length);
+        put_u32(&mut buf, 36, self.dictionary_crc);
         let crc = crc32c::crc32c_append(header_crc, &buf[..TRAILER - 4]);
         put_u32(&mut buf, TRAILER - 4, crc);
         (buf, crc)
@@ -134,6 +132,8 @@ impl Trailer {
             table_offset: get_u64(buf, 16),
             table_length: get_u32(buf, 24),
             table_crc: get_u32(buf, 28),
+            dictionary_length: get_u32(buf, 32),
+            dictionary_crc: get_u32(buf, 36),
         };
         sound.then_some((trailer, crc))
     }
@@ -146,7 +146,7 @@ pub(crate) enum Packing {
     Plain = 0,
     /// By zstd, without a dictionary.
     Zstd = 1,
-    /// By zstd, with the dictionary that the segment names.
+    /// By zstd, with the dictionary of the segment.
     Dictionary = 2,
 }
 
@@ -190,6 +190,24 @@ pub(crate) fn encode_record(
     let crc = crc32c::crc32c(&stored[4..]);
     put_u32(stored, 0, crc);
     length
+}
+
+/// Appends a record to `buf` without packing it.
+pub(crate) fn encode_plain(position: Position, record: &[u8], buf: &mut Vec<u8>) {
+    encode_record(position, record, buf, |record, buf| {
+        buf.extend_from_slice(record);
+        Packing::Plain
+    });
+}
+
+/// Checks the record with which `bytes` begin, and returns it as it is stored.
+pub(crate) fn split_record(bytes: &[u8]) -> Option<(Position, RecordHeader, &[u8])> {
+    let header = bytes.first_chunk::<RECORD_HEADER>()?;
+    let position = Position::new(get_u64(header, 8), get_u32(header, 16));
+    let stored = bytes
+        .get(..get_u32(header, 4) as usize)
+        .filter(|stored| stored.len() <= MAX_STORED)?;
+    Some((position, decode_record(position, stored)?, stored))
 }
 
 /// Checks a record that should be the one at `position`. Returns `None` if any byte of it has changed.

@@ -12,24 +12,26 @@
 //! - A record that is read is the one that was pushed, or there is an error that names file, offset and position.
 //! - A [`Place`] can be read by any thread, whatever happens to its segment meanwhile.
 //! - A file is never changed once it is finished. Files that the engine or a kept list needs are not removed.
-//! - No lock is held during I/O, and nothing but [`Background`] writes.
+//! - No lock is held during I/O, and nothing but [`Background`] and a [`Receiver`] writes.
 //! - After an error of the disk every call returns that error, with two exceptions. On a full disk, the work goes on
 //!   once there is room. A record that cannot be read counts as damaged, unless thousands are.
 //! - There are no threads, clocks or random numbers. The same calls leave the same bytes.
 //! - Nothing that a file or a list contains can make this crate panic or allocate without bound.
 //!
 //! Reading order: `segments` (the face), `tail` (the newest records), `state` (what face and background share),
-//! `place` and `records` (reading), `list`, `open`; then the background: `background`, `write_tail`, `plan` and
+//! `place` and `records` (reading), `list`, `store`, `open`; then the background: `background`, `write_tail`, `plan` and
 //! `rewrite`, `scrub`, `stretch`; and below them the files: `draft`, `table`, `layout`, `dictionary`, `packing`.
 //! `docs/internals/formats/segments.md` describes the formats.
 //!
-//! The crate does not index keys, keep a log of what is not listed yet, choose the lists to keep, encrypt, or fetch
-//! records from other members. A segment whose table is damaged at a start cannot be opened; while the engine runs, the
-//! scrubber has it rewritten.
+//! `repair` and `transfer` exchange records with other members.
+//!
+//! The crate does not index keys, keep a log of what is not listed yet, choose the lists to keep, encrypt, or open
+//! connections.
 
 #![forbid(unsafe_code)]
 
 mod background;
+mod damage;
 mod dead;
 mod dictionary;
 mod directory;
@@ -42,20 +44,29 @@ mod packing;
 mod place;
 mod plan;
 mod position;
+mod positions;
+mod received;
 mod records;
+mod repair;
 mod rewrite;
 mod scrub;
 mod segments;
 mod state;
+mod store;
 mod stretch;
 mod table;
 mod tail;
+mod transfer;
 mod write_tail;
 
-pub use background::Background;
+pub use background::{Background, Load};
 pub use error::{Damage, ListError, OpenError, ReadError, SegmentsError};
 pub use list::SegmentList;
+pub use open::OnDamage;
 pub use place::Place;
 pub use position::Position;
 pub use records::Records;
+pub use repair::{Owner, Wanted};
 pub use segments::{Options, Segments, Usage};
+pub use store::{Hold, Store};
+pub use transfer::{Gap, Packed, Receiver};

@@ -1,5 +1,6 @@
 //! Lists of segments: what a snapshot stores to find its records again.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -8,8 +9,12 @@ use quorate_wal::numbers::{get_u32, get_u64, put_u32, put_u64};
 use crate::dead::DeadSet;
 use crate::directory::MAX_NUMBER;
 use crate::error::ListError;
-use crate::layout::{BadHeader, HEADER, LIST_MAGIC, MAX_SEGMENT, VERSION, check_header, finish_header};
+use crate::layout::{
+    BadHeader, HEADER, LIST_MAGIC, MAX_SEGMENT, RECORD_HEADER, VERSION, check_header, finish_header,
+};
 use crate::position::Position;
+use crate::positions::{self, Positions};
+use crate::state::Seal;
 
 /// Everything that an engine held at one position: its files with their checksums, and which of their records were
 /// removed. All of that is durable before the list is returned.
@@ -19,15 +24,7 @@ use crate::position::Position;
 pub struct SegmentList {
     pub(crate) number: u64,
     pub(crate) through: Position,
-    pub(crate) dictionary: Option<ListedDictionary>,
     pub(crate) segments: Vec<ListedSegment>,
-}
-
-/// A dictionary in a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ListedDictionary {
-    pub(crate) number: u64,
-    pub(crate) crc: u32,
 }
 
 /// A segment in a list.
@@ -39,6 +36,43 @@ pub(crate) struct ListedSegment {
     /// The checksum of its trailer.
     pub(crate) crc: u32,
     pub(crate) dead: Arc<DeadSet>,
+    /// The positions of all its records, removed or not.
+    pub(crate) positions: Positions,
+}
+
+impl ListedSegment {
+    pub(crate) fn seal(&self) -> Seal {
+        Seal {
+            length: self.length,
+            crc: self.crc,
+        }
+    }
+}
+
+/// The positions of a list's living records, in order.
+#[derive(Clone)]
+pub(crate) struct Living {
+    segments: Arc<[ListedSegment]>,
+    /// The number of segments that were begun.
+    begun: usize,
+    positions: std::iter::Enumerate<positions::Iter>,
+}
+
+impl Iterator for Living {
+    type Item = Position;
+
+    fn next(&mut self) -> Option<Position> {
+        loop {
+            let alive = self
+                .positions
+                .find(|(number, _)| !self.segments[self.begun - 1].dead.contains(*number));
+            if let Some((_, position)) = alive {
+                return Some(position);
+            }
+            self.positions = self.segments.get(self.begun)?.positions.iter().enumerate();
+            self.begun += 1;
+        }
+    }
 }
 
 impl SegmentList {
@@ -58,7 +92,7 @@ impl SegmentList {
         self.segments.len()
     }
 
-    /// The bytes of all files in the list, without the dictionary.
+    /// The bytes of all files in the list.
     pub fn disk_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.length).sum()
     }
@@ -74,10 +108,6 @@ impl SegmentList {
         put_u64(&mut header, 16, self.number);
         put_u64(&mut header, 24, self.through.main);
         put_u32(&mut header, 32, self.through.sub);
-        if let Some(dictionary) = self.dictionary {
-            put_u32(&mut header, 36, dictionary.crc);
-            put_u64(&mut header, 40, dictionary.number);
-        }
         finish_header(&mut header, LIST_MAGIC);
         let mut bytes = header.to_vec();
         for segment in &self.segments {
@@ -91,8 +121,15 @@ impl SegmentList {
                 20,
                 u32::try_from(dead.len()).expect("a bit for each of 2^32 records"),
             );
+            let positions = &segment.positions.bytes;
+            put_u32(
+                &mut entry,
+                24,
+                u32::try_from(positions.len()).expect("they are shorter than their segment"),
+            );
             bytes.extend_from_slice(&entry);
             bytes.extend_from_slice(dead);
+            bytes.extend_from_slice(positions);
         }
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -125,20 +162,12 @@ impl SegmentList {
             segments.push(segment);
             rest = after;
         }
-        let number = get_u64(header, 40);
-        let crc = get_u32(header, 36);
         let list = SegmentList {
             number: get_u64(header, 16),
             through: Position::new(get_u64(header, 24), get_u32(header, 32)),
-            dictionary: (number > 0).then_some(ListedDictionary { number, crc }),
             segments,
         };
-        // New numbers are counted on from these, and must not overflow.
-        if list
-            .files()
-            .chain([list.number])
-            .any(|number| number > MAX_NUMBER)
-        {
+        if !list.is_possible() {
             return Err(damaged("it has impossible values"));
         }
         rest.is_empty()
@@ -146,27 +175,48 @@ impl SegmentList {
             .ok_or(damaged("it has too many bytes"))
     }
 
-    /// The numbers of all files that the list needs.
-    pub(crate) fn files(&self) -> impl Iterator<Item = u64> {
-        let dictionary = self.dictionary.map(|dictionary| dictionary.number);
-        self.segments
+    fn is_possible(&self) -> bool {
+        let numbers: BTreeSet<u64> = self.segments.iter().map(|segment| segment.number).collect();
+        // New numbers are counted on from these, and must not overflow.
+        numbers
             .iter()
-            .map(|segment| segment.number)
-            .chain(dictionary)
+            .chain([&self.number])
+            .all(|number| *number <= MAX_NUMBER)
+            && numbers.len() == self.segments.len()
+            && self
+                .segments
+                .is_sorted_by(|a, b| a.positions.last < b.positions.first)
+            && self
+                .segments
+                .last()
+                .is_none_or(|last| last.positions.last <= self.through)
+    }
+
+    pub(crate) fn living(&self) -> Living {
+        Living {
+            segments: self.segments.as_slice().into(),
+            begun: 0,
+            positions: positions::Iter::default().enumerate(),
+        }
     }
 }
 
 fn decode_segment(bytes: &[u8]) -> Option<(ListedSegment, &[u8])> {
     let (entry, rest) = bytes.split_first_chunk::<SEGMENT>()?;
     let (dead, rest) = rest.split_at_checked(get_u32(entry, 20) as usize)?;
+    let (positions, rest) = rest.split_at_checked(get_u32(entry, 24) as usize)?;
     let length = get_u64(entry, 8);
     let segment = ListedSegment {
         number: get_u64(entry, 0),
         length: (length <= MAX_SEGMENT).then_some(length)?,
         crc: get_u32(entry, 16),
         dead: Arc::new(DeadSet::from_bytes(dead)),
+        positions: Positions::decode(positions)?,
     };
-    Some((segment, rest))
+    let count = segment.positions.count;
+    let fits = count as u64 <= length / RECORD_HEADER as u64
+        && segment.dead.highest().is_none_or(|number| number < count);
+    fits.then_some((segment, rest))
 }
 
 impl fmt::Debug for SegmentList {
@@ -181,4 +231,4 @@ impl fmt::Debug for SegmentList {
 }
 
 /// The bytes of a segment in a list, before its removed records.
-const SEGMENT: usize = 24;
+const SEGMENT: usize = 28;

@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn records_are_unpacked_as_they_were_packed() {
         let samples: Vec<Bytes> = (0..400).map(object).collect();
-        let dictionary = train(&samples, 2048);
+        let dictionary = train(&samples, 2048, None);
         assert_eq!(dictionary.is_some(), CAN_UNPACK);
         for dictionary in [None, dictionary.as_deref()] {
             let mut packer = Packer::new(dictionary).unwrap();
@@ -61,8 +61,8 @@ mod tests {
                 .map(|byte| byte.wrapping_mul(byte ^ 0x5b))
                 .collect()
         };
-        assert!(train(&(0..200).map(noise).collect::<Vec<_>>(), 2048).is_none());
-        assert_eq!(train(&[], 2048), None);
-        assert_eq!(train(&[object(1), object(2)], 2048), None);
+        assert!(train(&(0..200).map(noise).collect::<Vec<_>>(), 2048, None).is_none());
+        assert_eq!(train(&[], 2048, None), None);
+        assert_eq!(train(&[object(1), object(2)], 2048, None), None);
     }
 }

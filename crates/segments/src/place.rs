@@ -10,26 +10,37 @@ use bytes::Bytes;
 use quorate_wal::DiskFile;
 use quorate_wal::io_failure::{IoContext, IoFailure};
 
+use crate::dictionary::Dictionary;
+use crate::directory::Claim;
 use crate::error::{Damage, ReadError};
 use crate::layout::{RECORD_HEADER, decode_record};
-use crate::packing::{UnpackError, Unpacker};
+use crate::packing::UnpackError;
 use crate::position::Position;
+use crate::repair::Repairer;
 use crate::table::Entry;
 
 /// An open segment file, with what is needed to read its records.
 pub(crate) struct SegmentFile {
     pub(crate) number: u64,
     pub(crate) path: PathBuf,
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) unpacker: Arc<Unpacker>,
+    /// `None` if the file is lost: it is missing, or not the one that was written.
+    pub(crate) file: Option<Arc<dyn DiskFile>>,
+    pub(crate) dictionary: Arc<Dictionary>,
+    pub(crate) repairer: Arc<Repairer>,
+    /// Dropped after `file`, so that the background frees the room, and never a reader who closes the file.
+    pub(crate) claim: Arc<Claim>,
 }
 
 impl SegmentFile {
+    pub(crate) fn is_lost(&self) -> bool {
+        self.file.is_none()
+    }
+
     /// Reads bytes that one or several records take.
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, IoFailure> {
         let mut bytes = vec![0; length];
-        let read = self
-            .file
+        let Some(file) = &self.file else { return Ok(bytes) };
+        let read = file
             .read_at(offset, &mut bytes)
             .while_trying("read", &self.path)?;
         // A file that was cut is damaged: what is missing stays zero, which is no record.
@@ -42,7 +53,10 @@ impl SegmentFile {
         let damaged = || ReadError::Damaged(self.damage(position, offset));
         let header = decode_record(position, record).ok_or_else(damaged)?;
         let body = &record[RECORD_HEADER..];
-        let unpacked = self.unpacker.unpack(header.packing, body, header.length as usize);
+        let unpacked = self
+            .dictionary
+            .unpacker
+            .unpack(header.packing, body, header.length as usize);
         unpacked.map_err(|error| match error {
             UnpackError::Damaged => damaged(),
             UnpackError::NotSupported => ReadError::NotSupported {
@@ -115,13 +129,28 @@ impl Place {
             offset,
             length,
         } = &self.location
+            && let Some(file) = &segment.file
         {
-            segment.file.will_need(*offset, u64::from(*length));
+            file.will_need(*offset, u64::from(*length));
         }
     }
 
-    /// Reads the record, and checks it.
+    /// Reads the record, and checks it. A damaged one is fetched through [`Owner::fetch`](crate::Owner::fetch), for
+    /// which the caller waits.
     pub fn read(&self) -> Result<Bytes, ReadError> {
+        self.read_here().or_else(|error| match &self.location {
+            Location::File { segment, offset, .. } if !matches!(error, ReadError::NotSupported { .. }) => {
+                segment
+                    .repairer
+                    .recover(&segment.damage(self.position, *offset))
+                    .ok_or(error)
+            }
+            Location::File { .. } | Location::Memory(_) => Err(error),
+        })
+    }
+
+    /// As [`Place::read`], without any repair.
+    pub(crate) fn read_here(&self) -> Result<Bytes, ReadError> {
         match &self.location {
             Location::Memory(record) => Ok(record.clone()),
             Location::File {
@@ -175,9 +204,9 @@ pub(crate) fn read_all(places: &[Place]) -> impl Iterator<Item = (Position, Resu
         stretch.iter().map(move |place| {
             let end = start + place.stored_length();
             let record = match (&place.location, &bytes) {
-                (Location::File { segment, offset, .. }, Some(bytes)) => {
-                    segment.unpack(place.position, *offset, &bytes[start..end])
-                }
+                (Location::File { segment, offset, .. }, Some(bytes)) => segment
+                    .unpack(place.position, *offset, &bytes[start..end])
+                    .or_else(|_| place.read()),
                 // Alone, or after an error, which may be that of another record.
                 (Location::File { .. } | Location::Memory(_), _) => place.read(),
             };

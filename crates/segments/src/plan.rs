@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use crate::packing::CAN_UNPACK;
 use crate::state::{Segment, State};
 
 /// The part of a segment that must be removed records before it is rewritten for them, as its denominator.
@@ -36,6 +37,10 @@ pub(crate) fn next(state: &State, limit: u64, part: DeadPart) -> Option<Range<us
         let thin = |segment: &Segment| segment.dead_bytes * 10 >= segment.record_bytes();
         return Some(first..first + 1 + fitting(state, first, limit, thin));
     }
+    // Joining frees no room, so under load it waits until the open files are many.
+    if part == DeadPart::WHEN_BUSY && segments.len() < MANY_SEGMENTS {
+        return None;
+    }
     (0..segments.len()).find_map(|first| {
         let rest = 1 + fitting(state, first, limit, |_| true);
         let range = first..first + rest;
@@ -49,16 +54,14 @@ pub(crate) fn next(state: &State, limit: u64, part: DeadPart) -> Option<Range<us
 }
 
 fn needs_rewriting(state: &State, segment: &Segment, part: DeadPart) -> bool {
-    let repaired = || {
-        let last = segment.table.last();
-        state.repairs.range(segment.first..=last).next().is_some()
-    };
     let thin = segment.dead_bytes * part.0 >= segment.record_bytes();
-    (thin || segment.worn || repaired()) && can_be_rewritten(state, segment)
+    (thin || segment.worn || state.has_repairs(segment)) && can_be_rewritten(state, segment)
 }
 
 fn can_be_rewritten(state: &State, segment: &Segment) -> bool {
-    segment.seal.is_some() && !state.waits_for_disk(segment.first, segment.table.last())
+    segment.seal.is_some()
+        && !state.waits_for_members(segment)
+        && !state.waits_for_disk(segment.first, segment.table.last())
 }
 
 /// The number of segments after the one at `first` that fit into a new one with it.
@@ -68,10 +71,16 @@ fn fitting(state: &State, first: usize, limit: u64, suits: impl Fn(&Segment) -> 
         .iter()
         .take_while(|segment| {
             sum += segment.live_bytes();
-            sum <= limit && suits(segment) && can_be_rewritten(state, segment)
+            // The size of a lost segment is unknown, and records of another dictionary must be packed anew.
+            let (own, other) = (&state.segments[first].file, &segment.file);
+            let can_join = !own.is_lost()
+                && !other.is_lost()
+                && (CAN_UNPACK || own.dictionary.content == other.dictionary.content);
+            sum <= limit && can_join && suits(segment) && can_be_rewritten(state, segment)
         })
         .count()
 }
 
 /// The fewest small segments that are made one.
 const SMALL_NEIGHBOURS: usize = 4;
+const MANY_SEGMENTS: usize = 64;

@@ -41,7 +41,16 @@ impl Iterator for Records {
             let (places, next) = self.state.lock().places(self.next?, BATCH);
             self.next = next;
             // The lock is free again here, because reading files may take long.
-            self.read.extend(read_all(&places));
+            let mut bytes = 0;
+            for (position, record) in read_all(&places) {
+                // Few stored bytes can be many unpacked ones, and each error may have waited for other members.
+                bytes += record.as_ref().map_or(MAX_UNPACKED, Bytes::len);
+                self.read.push_back((position, record));
+                if bytes >= MAX_UNPACKED {
+                    self.next = position.next();
+                    break;
+                }
+            }
         }
         self.read.pop_front()
     }
@@ -49,3 +58,5 @@ impl Iterator for Records {
 
 /// The bytes that are looked up and read at once.
 const BATCH: usize = 256 << 10;
+/// The bytes of unpacked records at which a batch ends early.
+const MAX_UNPACKED: usize = 4 << 20;

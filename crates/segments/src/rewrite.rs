@@ -1,7 +1,8 @@
 //! Rewriting neighbouring segments into one without the removed records.
 //!
 //! - Living records are copied as they are stored. One that is damaged stays damaged, and is reported; one that was
-//!   repaired is written anew.
+//!   repaired is written anew. The new segment has the dictionary of the largest old one, and records of other
+//!   dictionaries are packed anew.
 //! - If the disk cannot read a living record, the old segments stay: it may be able to later. Only when the memory for
 //!   repaired records is full, they are written without it.
 //! - The new segment takes the place of its whole range at once, under the lock. Lists name either the old ones or the
@@ -14,10 +15,10 @@ use quorate_wal::io_failure::IoFailure;
 
 use crate::background::Background;
 use crate::dead::DeadSet;
-use crate::directory::FileKind;
+use crate::dictionary::Dictionary;
 use crate::draft::{Batch, Draft};
-use crate::error::Damage;
-use crate::layout::decode_record;
+use crate::layout::{Packing, RECORD_HEADER, decode_record};
+use crate::packing::Packer;
 use crate::place::SegmentFile;
 use crate::plan::{self, DeadPart};
 use crate::position::Position;
@@ -37,7 +38,9 @@ pub(crate) struct Rewrite {
     /// The copied records that were written anew.
     repaired: Vec<Position>,
     /// The copied records that are damaged.
-    damaged: Vec<Damage>,
+    damaged: Vec<Position>,
+    dictionary: Arc<Dictionary>,
+    packer: Packer,
 }
 
 /// The outcome of copying a few records.
@@ -92,11 +95,19 @@ impl Background {
         self.state.lock().rewriting = None;
         if let Some(draft) = rewrite.draft {
             // What is left is removed by the next opening.
-            let _ = self.directory.remove(FileKind::Segment, draft.file.number);
+            let _ = self.directory.remove(draft.file.number);
         }
     }
 
     fn begin_rewrite(&mut self, part: DeadPart) -> Option<Rewrite> {
+        // A disk that cannot tell shows its lack of room when the segment is created.
+        let free = self.keep_free.map(|kept| {
+            self.directory
+                .disk
+                .free()
+                .unwrap_or(u64::MAX)
+                .saturating_sub(kept)
+        });
         let mut state = self.state.lock();
         // A search looks at all segments under the lock, so a fruitless one is not repeated before a change.
         // If nothing was found with a quarter removed, there is nothing with half of it either.
@@ -109,6 +120,16 @@ impl Background {
             return None;
         };
         let segments = &state.segments[range];
+        let expected: u64 = segments.iter().map(Segment::live_bytes).sum();
+        // The old files go only after the next list, which needs room too.
+        if expected > 0 && free.is_some_and(|free| free < expected + state.tail.waiting_bytes() as u64) {
+            return None;
+        }
+        let largest = segments.iter().max_by_key(|segment| segment.live_bytes());
+        let dictionary = largest
+            .map(|segment| &segment.file.dictionary)
+            .filter(|dictionary| !dictionary.content.is_empty());
+        let dictionary = Arc::clone(dictionary.unwrap_or(&self.dictionary));
         let first = segments[0].first;
         let last = segments[segments.len() - 1].table.last();
         let sources = segments.iter().map(|segment| Source {
@@ -117,7 +138,9 @@ impl Background {
             dead: Arc::clone(&segment.dead),
         });
         let rewrite = Rewrite {
-            expected: segments.iter().map(Segment::live_bytes).sum(),
+            expected,
+            packer: dictionary.packer(),
+            dictionary,
             sources: sources.collect(),
             range: first..=last,
             next: Some(first),
@@ -139,7 +162,8 @@ impl Background {
             return Ok(Copied::All);
         };
         let (first, last) = (entries[0], entries[entries.len() - 1]);
-        let stretch = self.read_stretch(&source.file, &entries)?;
+        let file = Arc::clone(&source.file);
+        let stretch = self.read_stretch(&file, &entries)?;
         // Only after the reading, which may have found records that the disk cannot read.
         let repairs = {
             let state = self.state.lock();
@@ -153,26 +177,44 @@ impl Background {
         };
         if rewrite.draft.is_none() {
             // Room for all records is reserved at once, so that a full disk is found before they are copied.
-            rewrite.draft = Some(self.begin_segment(rewrite.expected)?);
+            rewrite.draft = Some(Draft::create(
+                &self.directory,
+                Arc::clone(&rewrite.dictionary),
+                self.options,
+                rewrite.expected,
+            )?);
         }
         let Some(draft) = &mut rewrite.draft else {
             return Ok(Copied::All);
         };
         let mut batch = Batch::default();
         let (mut repaired, mut damaged) = (Vec::new(), Vec::new());
+        let is_foreign = file.dictionary.content != rewrite.dictionary.content;
         for entry in &entries {
             let Entry { position, .. } = entry;
             let stored = stretch.record(entry);
             if let Ok(at) = repairs.binary_search_by_key(position, |(position, _)| *position) {
-                batch.push(*position, &repairs[at].1, &mut self.packer);
+                batch.push(*position, &repairs[at].1, &mut rewrite.packer);
                 repaired.push(*position);
                 continue;
             }
-            if decode_record(*position, stored).is_none() {
-                let offset = draft.table.end() + batch.bytes.len() as u64;
-                damaged.push(draft.file.damage(*position, offset));
+            match decode_record(*position, stored) {
+                Some(header) if is_foreign && header.packing == Packing::Dictionary => {
+                    match file.unpack(*position, entry.offset, stored) {
+                        Ok(record) => batch.push(*position, &record, &mut rewrite.packer),
+                        Err(_) => {
+                            // With its checksum it would pass for a record of the new dictionary.
+                            damaged.push(*position);
+                            batch.copy(*position, &[0; RECORD_HEADER]);
+                        }
+                    }
+                }
+                Some(_) => batch.copy(*position, stored),
+                None => {
+                    damaged.push(*position);
+                    batch.copy(*position, stored);
+                }
             }
-            batch.copy(*position, stored);
         }
         draft.append(&batch)?;
         rewrite.repaired.extend(repaired);
@@ -182,48 +224,63 @@ impl Background {
     }
 
     fn replace(&mut self, rewrite: Rewrite, seal: Option<Seal>) {
-        let new = rewrite.draft.zip(seal).map(|(draft, seal)| {
-            let first = draft.table.first().expect("it was begun for a record");
-            let mut segment = Segment::new(draft.file, first, draft.table);
-            segment.seal = Some(seal);
-            segment
-        });
+        let mut new = rewrite
+            .draft
+            .zip(seal)
+            .map(|(draft, seal)| draft.into_segment(&self.directory, seal));
+        // A compaction may have removed many records meanwhile. Most of them are marked here, without the lock.
+        let died = self
+            .state
+            .lock()
+            .rewriting
+            .as_mut()
+            .map(|rewriting| std::mem::take(&mut rewriting.died));
+        if let Some((segment, died)) = new.as_mut().zip(died) {
+            for position in died {
+                segment.remove(position);
+            }
+        }
         let mut state = self.state.lock();
         state.replace(&rewrite.range, new);
+        state.has_unlisted_repair |= !rewrite.repaired.is_empty();
         // The lock is still held, so no reader comes between and finds the damaged record.
         for position in rewrite.repaired {
-            state.repairs.remove(&position);
+            state.forget_repair(position);
         }
         state.needs_repairs_written &= !state.repairs.is_empty();
-        for damage in rewrite.damaged {
+        for position in rewrite.damaged {
             // The new segment was written without it, so there is no disk to wait for any more.
-            state.unreadable.remove(&damage.position);
-            state.note_damage(damage);
+            state.unreadable.remove(&position);
+            state.note_damage(position);
         }
-        self.may_remove = true;
     }
 }
 
 impl Rewrite {
-    /// The next living records: as many as lie within `budget` bytes of a file, and at least one. They are read at once,
-    /// with the removed ones between them.
+    /// The next living records that are read at once.
     fn next_entries(&self, budget: usize) -> Option<(&Source, Vec<Entry>)> {
         let next = self.next?;
         self.sources.iter().find_map(|source| {
-            let mut living = source
+            let living = source
                 .table
                 .from(next)
                 .filter(|entry| !source.dead.contains(entry.number));
-            let first = living.next()?;
-            let mut end = first.offset + u64::from(first.length);
-            let near = living.take_while(|entry| {
-                let gap = entry.offset - end;
-                end = entry.offset + u64::from(entry.length);
-                gap <= MAX_GAP && end - first.offset <= budget as u64
-            });
-            Some((source, std::iter::once(first).chain(near).collect()))
+            Some((source, near_entries(living, budget)?))
         })
     }
+}
+
+/// The first records: as many as lie within `budget` bytes of a file, and at least one. They are read at once, with the
+/// removed ones between them.
+pub(crate) fn near_entries(mut living: impl Iterator<Item = Entry>, budget: usize) -> Option<Vec<Entry>> {
+    let first = living.next()?;
+    let mut end = first.offset + u64::from(first.length);
+    let near = living.take_while(|entry| {
+        let gap = entry.offset - end;
+        end = entry.offset + u64::from(entry.length);
+        gap <= MAX_GAP && end - first.offset <= budget as u64
+    });
+    Some(std::iter::once(first).chain(near).collect())
 }
 
 impl State {
@@ -245,10 +302,9 @@ impl State {
         let end = self
             .segments
             .partition_point(|segment| segment.first <= *range.end());
-        // Kept lists may still need the old files. `Background::remove_files` decides that.
+        // Kept lists may still need the old files. Their claims decide that.
         for old in self.segments.splice(first..end, new) {
-            let length = old.seal.map_or(0, |seal| seal.length);
-            self.other_files.insert(old.file.number, length);
+            self.has_unlisted_repair |= old.worn;
         }
         self.changes += 1;
     }

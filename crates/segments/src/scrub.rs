@@ -5,9 +5,8 @@ use std::sync::Arc;
 use quorate_wal::io_failure::IoFailure;
 
 use crate::background::Background;
-use crate::dictionary;
 use crate::layout::decode_record;
-use crate::open::read_table;
+use crate::open::read_file;
 use crate::place::SegmentFile;
 use crate::position::Position;
 use crate::state::Seal;
@@ -15,7 +14,7 @@ use crate::table::Entry;
 
 impl Background {
     /// Checks the next stored records of about `budget` bytes. After the last ones it begins again.
-    pub(crate) fn scrub(&mut self, budget: usize) -> Result<(), IoFailure> {
+    pub(crate) fn check_next(&mut self, budget: usize) -> Result<(), IoFailure> {
         let Some(Piece {
             file,
             entries,
@@ -23,7 +22,7 @@ impl Background {
         }) = self.next_piece(budget)
         else {
             self.scrub_from = Position::START;
-            return self.check_dictionary();
+            return Ok(());
         };
         if let Some(last) = entries.last() {
             let stretch = self.read_stretch(&file, &entries)?;
@@ -35,15 +34,23 @@ impl Background {
                     // The disk may read a record that it could not read before.
                     state.forget_damage(entry.position);
                 } else {
-                    state.note_damage(file.damage(entry.position, entry.offset));
+                    state.note_damage(entry.position);
                 }
             }
             drop(state);
             self.scrub_from = last.position.next().unwrap_or(Position::START);
         }
         let Some(seal) = end_of else { return Ok(()) };
-        if read_table(&*file.file, &file.path, file.number, seal).is_err() {
-            self.set_worn(file.number);
+        // By its name, so that a file that was removed or replaced is noticed while it is still open.
+        match read_file(&self.directory, file.number, seal) {
+            Ok(segment) if !segment.worn => {}
+            Ok(_) => self.set_worn(file.number),
+            Err(error) => {
+                self.directory
+                    .repairer
+                    .notice(format!("{error}; the file is written anew"));
+                self.set_worn(file.number);
+            }
         }
         Ok(())
     }
@@ -51,7 +58,10 @@ impl Background {
     /// The next records of a finished segment, removed ones too.
     fn next_piece(&self, budget: usize) -> Option<Piece> {
         let state = self.state.lock();
-        let mut finished = state.segments.iter().filter(|segment| segment.seal.is_some());
+        let mut finished = state
+            .segments
+            .iter()
+            .filter(|segment| segment.seal.is_some() && !segment.file.is_lost());
         let segment = finished.find(|segment| segment.table.last() >= self.scrub_from)?;
         let mut bytes = 0;
         let entries = segment.table.from(self.scrub_from).take_while(|entry| {
@@ -66,23 +76,6 @@ impl Background {
             entries,
             end_of: segment.seal.filter(|_| last == Some(segment.table.last())),
         })
-    }
-
-    /// Without its dictionary nothing could be read after a restart. The one in memory replaces a damaged one.
-    fn check_dictionary(&mut self) -> Result<(), IoFailure> {
-        let listed = self.state.lock().dictionary;
-        let (Some(listed), Some(content)) = (listed, self.dictionary.take()) else {
-            return Ok(());
-        };
-        let checked = match dictionary::read(&self.directory, listed) {
-            Ok(_) => Ok(()),
-            Err(_) => {
-                let spare = self.take_file_number();
-                dictionary::restore(&self.directory, spare, listed.number, &content)
-            }
-        };
-        self.dictionary = Some(content);
-        checked
     }
 
     /// Has a segment rewritten whose table could not be read after a restart.

@@ -1,12 +1,14 @@
 //! The front of the engine: pushing, finding and removing records.
 //!
-//! No call here writes a file or waits for one. All of them are short, and can come from any thread.
+//! No call here writes a file, and only `append` may be held back. All can come from any thread.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_wal::locks::Mutex;
 
+use crate::directory::Directory;
 use crate::error::{Damage, SegmentsError};
 use crate::layout::{HEADER, MAX_DICTIONARY, MAX_RECORD};
 use crate::place::Place;
@@ -42,6 +44,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The memory of waiting records at which they are written. So a list has little left to write.
+    pub(crate) fn write_at(&self) -> usize {
+        self.tail_bytes / 4
+    }
+
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if !(4096..=1 << 30).contains(&self.segment_bytes) {
             return Err("a segment must have between 4 KiB and 1 GiB");
@@ -57,6 +64,7 @@ impl Options {
 #[derive(Clone)]
 pub struct Segments {
     pub(crate) state: Arc<Mutex<State>>,
+    pub(crate) directory: Arc<Directory>,
     pub(crate) options: Options,
 }
 
@@ -80,6 +88,10 @@ pub struct Usage {
     pub waiting_bytes: usize,
     /// The memory of the segments' tables.
     pub table_bytes: usize,
+    /// The records that are known to be damaged, and are not repaired yet.
+    pub damaged_records: usize,
+    /// The records that were repaired since the directory was opened.
+    pub repaired_records: u64,
 }
 
 impl Segments {
@@ -90,7 +102,33 @@ impl Segments {
     /// [`SegmentsError::Behind`] if too many records wait to be written: the caller has to hold back.
     /// [`SegmentsError::OutOfOrder`], [`SegmentsError::TooLarge`] and [`SegmentsError::Stopped`].
     pub fn push(&self, position: Position, record: Bytes) -> Result<(), SegmentsError> {
-        check_size(&record)?;
+        self.push_within(position, &record, self.options.waiting_limit)
+    }
+
+    /// As [`Segments::push`], but never [`SegmentsError::Behind`]: [`Owner::hold_back`](crate::Owner::hold_back) makes the
+    /// caller wait. Without an owner, or on a full disk, the record is accepted beyond the limit.
+    pub fn append(&self, position: Position, record: Bytes) -> Result<(), SegmentsError> {
+        let mut limit = self.options.waiting_limit;
+        loop {
+            match self.push_within(position, &record, limit) {
+                Err(SegmentsError::Behind { .. }) if self.hold_back() => {}
+                Err(SegmentsError::Behind { .. }) => limit = usize::MAX,
+                pushed => return pushed,
+            }
+        }
+    }
+
+    fn hold_back(&self) -> bool {
+        let repairer = &self.directory.repairer;
+        // Nobody writes the records of a view or of a replaced engine.
+        let is_current = repairer
+            .current()
+            .is_some_and(|current| Arc::ptr_eq(&current, &self.state));
+        is_current && repairer.owner().is_some_and(|owner| owner.hold_back())
+    }
+
+    fn push_within(&self, position: Position, record: &Bytes, limit: usize) -> Result<(), SegmentsError> {
+        check_size(record)?;
         let mut state = self.state.lock();
         state.check()?;
         let last = state.tail.last();
@@ -99,16 +137,18 @@ impl Segments {
         }
         let waiting = state.tail.waiting_bytes();
         // If nothing waits, any record is taken: one above the limit could never be pushed otherwise.
-        if waiting > 0 && waiting + Tail::size_of(record.len()) > self.options.waiting_limit {
+        if waiting > 0 && waiting + Tail::size_of(record.len()) > limit {
             // The limit can be lower than the amount at which writing begins. Then nothing would ever make
             // room.
             state.behind = true;
-            return Err(SegmentsError::Behind {
-                waiting,
-                limit: self.options.waiting_limit,
-            });
+            return Err(SegmentsError::Behind { waiting, limit });
         }
-        state.tail.push(position, record);
+        state.tail.push(position, record.clone());
+        let becomes_due = (waiting + 1..=state.tail.waiting_bytes()).contains(&self.options.write_at());
+        drop(state);
+        if becomes_due && let Some(owner) = self.directory.repairer.owner() {
+            owner.wake();
+        }
         Ok(())
     }
 
@@ -151,6 +191,24 @@ impl Segments {
         }
     }
 
+    /// Stops the engine: all later calls fail with this reason.
+    pub fn stop(&self, why: &dyn std::fmt::Display) {
+        self.state.lock().stopped.get_or_insert_with(|| why.to_string());
+    }
+
+    /// Gives up the list that was begun, if there is one. [`crate::Background::list`] must not be running.
+    pub fn abandon_cut(&self) {
+        let mut state = self.state.lock();
+        if state.cut.take().is_some() {
+            state.tail.unlist();
+        }
+    }
+
+    /// True if a damaged file was replaced since the last list was begun, so that a new list is due.
+    pub fn has_unlisted_repair(&self) -> bool {
+        self.state.lock().has_unlisted_repair
+    }
+
     /// Replaces a damaged record by the same record of another member. It is served from memory at once, and its
     /// segment is rewritten. Returns false if there is no such record in a segment.
     ///
@@ -163,28 +221,12 @@ impl Segments {
     /// [`SegmentsError::TooLarge`].
     pub fn repair(&self, position: Position, record: Bytes) -> Result<bool, SegmentsError> {
         check_size(&record)?;
-        let mut state = self.state.lock();
-        state.check()?;
-        let repairing: usize = state
-            .repairs
-            .values()
-            .map(|record| Tail::size_of(record.len()))
-            .sum();
-        if repairing > 0 && repairing + Tail::size_of(record.len()) > self.options.waiting_limit {
-            state.needs_repairs_written = true;
-            // The background may have given up on segments that it can rewrite under this new rule.
-            state.changes += 1;
-            return Err(SegmentsError::Behind {
-                waiting: repairing,
-                limit: self.options.waiting_limit,
-            });
-        }
-        Ok(state.repair(position, record))
+        self.directory.repairer.repair(&self.state, position, record)
     }
 
-    /// The damaged records that the background work has found and nobody has repaired, in order of position.
+    /// The first thousand records that are known to be damaged, in order of position.
     pub fn damages(&self) -> Vec<Damage> {
-        self.state.lock().damages.values().cloned().collect()
+        self.state.lock().damages(Position::START, 1000)
     }
 
     /// The number of records, and the room that they take.
@@ -194,7 +236,8 @@ impl Segments {
             segments: state.segments.len(),
             tail_bytes: state.tail.bytes(),
             waiting_bytes: state.tail.waiting_bytes(),
-            disk_bytes: state.other_files.values().sum(),
+            disk_bytes: self.directory.bytes(),
+            repaired_records: self.directory.repairer.repaired.load(Ordering::Relaxed),
             ..Usage::default()
         };
         for segment in &state.segments {
@@ -202,11 +245,18 @@ impl Segments {
             usage.live_bytes += segment.live_bytes();
             usage.dead_bytes += segment.dead_bytes;
             usage.table_bytes += segment.table.memory() + segment.dead.as_bytes().len();
-            usage.disk_bytes += segment
-                .seal
-                .map_or(HEADER as u64 + segment.record_bytes(), |seal| seal.length);
+            usage.disk_bytes += segment.seal.map_or(HEADER as u64 + segment.record_bytes(), |_| 0);
+            usage.damaged_records += segment.damaged_records;
         }
         usage
+    }
+}
+
+impl std::fmt::Debug for Segments {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Segments")
+            .field("last", &self.last())
+            .finish_non_exhaustive()
     }
 }
 

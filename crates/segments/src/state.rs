@@ -9,15 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::dead::DeadSet;
-use crate::error::{Damage, SegmentsError};
-use crate::list::{ListedDictionary, ListedSegment};
+use crate::directory::Claim;
+use crate::error::SegmentsError;
+use crate::list::ListedSegment;
 use crate::place::{Place, SegmentFile};
 use crate::position::Position;
+use crate::positions::Positions;
 use crate::table::{Entry, Table};
 use crate::tail::Tail;
-
-/// The most damaged records that are remembered. The scrubber finds the others once these are repaired.
-const MAX_DAMAGES: usize = 1000;
 
 /// The records of an engine, and what is known of its files.
 pub(crate) struct State {
@@ -32,14 +31,14 @@ pub(crate) struct State {
     /// True if a repair was refused because too many wait to be written. Then their segments are rewritten without the
     /// unreadable records, which can be repaired afterwards.
     pub(crate) needs_repairs_written: bool,
-    pub(crate) damages: BTreeMap<Position, Damage>,
+    /// The memory of `repairs`.
+    pub(crate) repair_bytes: usize,
+    /// True if a damaged file was replaced since the last list was begun.
+    pub(crate) has_unlisted_repair: bool,
     /// The records that the disk could not read when it last tried. Their segments are not rewritten.
     pub(crate) unreadable: BTreeSet<Position>,
     /// The range that is being rewritten, and the records that were removed from it since.
     pub(crate) rewriting: Option<Rewriting>,
-    pub(crate) dictionary: Option<ListedDictionary>,
-    /// The lengths of the files that only older lists need, by their numbers.
-    pub(crate) other_files: BTreeMap<u64, u64>,
     /// The text of the error that stopped the engine.
     pub(crate) stopped: Option<String>,
     /// Counts the changes that may give the background something to rewrite.
@@ -47,6 +46,7 @@ pub(crate) struct State {
 }
 
 /// A segment, finished or not.
+#[derive(Clone)]
 pub(crate) struct Segment {
     pub(crate) file: Arc<SegmentFile>,
     pub(crate) first: Position,
@@ -56,12 +56,17 @@ pub(crate) struct Segment {
     pub(crate) dead_bytes: u64,
     /// `None` while it is being written.
     pub(crate) seal: Option<Seal>,
-    /// True if its table in the file is damaged. The one in memory is sound.
+    /// True if its file is damaged outside of the records, or lost. The table in memory is sound.
     pub(crate) worn: bool,
+    /// The living records that are known to be damaged, and are not repaired.
+    pub(crate) damaged: DeadSet,
+    pub(crate) damaged_records: usize,
+    /// The positions for lists, once it is finished.
+    pub(crate) positions: Positions,
 }
 
 /// The length and the checksum of a finished segment, by which a list recognizes its file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seal {
     pub(crate) length: u64,
     pub(crate) crc: u32,
@@ -71,6 +76,8 @@ pub(crate) struct Seal {
 pub(crate) struct Cut {
     pub(crate) through: Position,
     pub(crate) segments: Vec<ListedSegment>,
+    /// Keeps the files of `segments`, which may be rewritten meanwhile.
+    pub(crate) claims: Vec<Arc<Claim>>,
     /// The records that were removed from the unfinished segment at the time of the cut.
     pub(crate) unfinished: Arc<DeadSet>,
     /// True once everything in it is in finished segments.
@@ -86,17 +93,40 @@ pub(crate) struct Rewriting {
 
 impl Segment {
     /// A segment that is not finished.
-    pub(crate) fn new(file: Arc<SegmentFile>, first: Position, table: Table) -> Segment {
+    pub(crate) fn new(file: Arc<SegmentFile>, first: Position, table: Arc<Table>) -> Segment {
         Segment {
             file,
             first,
-            table: Arc::new(table),
+            table,
             dead: Arc::default(),
             dead_records: 0,
             dead_bytes: 0,
             seal: None,
             worn: false,
+            damaged: DeadSet::default(),
+            damaged_records: 0,
+            positions: Positions::default(),
         }
+    }
+
+    /// A finished segment, which has at least one record.
+    pub(crate) fn finished(file: Arc<SegmentFile>, table: Arc<Table>, seal: Seal) -> Segment {
+        let first = table.first().expect("no segment is empty");
+        Segment {
+            seal: Some(seal),
+            ..Segment::new(file, first, table)
+        }
+    }
+
+    /// Replaces the set of removed records.
+    pub(crate) fn set_dead(&mut self, dead: Arc<DeadSet>) {
+        (self.dead_records, self.dead_bytes) = (0, 0);
+        let entries = self.table.from(Position::START).take(dead.as_bytes().len() * 8);
+        for entry in entries.filter(|entry| dead.contains(entry.number)) {
+            self.dead_records += 1;
+            self.dead_bytes += u64::from(entry.length);
+        }
+        self.dead = dead;
     }
 
     /// The bytes of all records, removed or not.
@@ -138,6 +168,7 @@ impl Segment {
             length: seal.length,
             crc: seal.crc,
             dead: Arc::clone(dead),
+            positions: self.positions.clone(),
         }
     }
 }
@@ -152,11 +183,10 @@ impl State {
             cut: None,
             repairs: BTreeMap::new(),
             needs_repairs_written: false,
-            damages: BTreeMap::new(),
+            repair_bytes: 0,
+            has_unlisted_repair: false,
             unreadable: BTreeSet::new(),
             rewriting: None,
-            dictionary: None,
-            other_files: BTreeMap::new(),
             stopped: None,
             changes: 0,
         }
@@ -236,7 +266,7 @@ impl State {
         let removed = self.segments[at].remove(position);
         if removed {
             self.changes += 1;
-            self.repairs.remove(&position);
+            self.forget_repair(position);
             self.forget_damage(position);
             // The rewriting goes by an older set, and would bring the record back.
             if let Some(rewriting) = &mut self.rewriting
@@ -255,6 +285,7 @@ impl State {
 
     /// Begins a list of everything that exists now.
     pub(crate) fn begin_cut(&mut self) {
+        self.has_unlisted_repair = false;
         // The sets of removed records are shared instead of copied, so the lock is held only shortly.
         let finished = self.segments.iter().filter_map(|segment| {
             let seal = segment.seal?;
@@ -264,54 +295,22 @@ impl State {
         self.cut = Some(Cut {
             through: self.tail.last(),
             segments: finished.collect(),
+            claims: self
+                .segments
+                .iter()
+                .map(|segment| Arc::clone(&segment.file.claim))
+                .collect(),
             unfinished: unfinished.map_or_else(Arc::default, |segment| Arc::clone(&segment.dead)),
             complete: false,
         });
     }
 
-    /// Serves these bytes instead of a damaged record, until its segment is rewritten with them.
-    pub(crate) fn repair(&mut self, position: Position, record: Bytes) -> bool {
-        let segment = self.segment_of(position).map(|at| &self.segments[at]);
-        let found = segment.is_some_and(|segment| {
-            segment
-                .from(position)
-                .next()
-                .is_some_and(|e| e.position == position)
-        });
-        if found {
-            self.forget_damage(position);
-            self.repairs.insert(position, record);
-            self.changes += 1;
-        }
-        found
-    }
-
-    /// Remembers a damaged record, unless it was removed or repaired meanwhile.
-    pub(crate) fn note_damage(&mut self, damage: Damage) {
-        if self.needs_stored(damage.position) && self.damages.len() < MAX_DAMAGES {
-            self.damages.insert(damage.position, damage);
-        }
-    }
-
-    /// Notes that a record was repaired or removed, or is sound after all.
-    pub(crate) fn forget_damage(&mut self, position: Position) {
-        self.damages.remove(&position);
-        // Its segment may have been passed over only for this record.
-        if self.unreadable.remove(&position) {
-            self.changes += 1;
-        }
-    }
-
-    /// True if the bytes of a record in its file are needed: it was neither removed nor repaired.
-    pub(crate) fn needs_stored(&self, position: Position) -> bool {
-        !self.repairs.contains_key(&position) && self.place(position).is_some()
-    }
-
-    /// True if the segments between these positions must not be rewritten, because the disk could not read one of their
-    /// records and may be able to later.
-    pub(crate) fn waits_for_disk(&self, first: Position, last: Position) -> bool {
-        let repaired = || self.repairs.range(first..=last).next().is_some();
-        self.unreadable.range(first..=last).next().is_some() && !(self.needs_repairs_written && repaired())
+    /// As [`State::place`], and finds a removed record too while its segment has it.
+    pub(crate) fn place_even_if_removed(&self, position: Position) -> Option<Place> {
+        self.place(position).or_else(|| {
+            let segment = &self.segments[self.segment_of(position)?];
+            Some(self.place_of(segment, segment.table.find(position)?))
+        })
     }
 
     /// The index of the only segment that can hold the position.

@@ -28,13 +28,11 @@ impl Stretch {
 impl Background {
     /// Reads records of a finished segment at once, or one by one if that fails. At least one is given.
     pub(crate) fn read_stretch(&self, file: &SegmentFile, entries: &[Entry]) -> Result<Stretch, IoFailure> {
-        let (first, last) = (entries[0], entries[entries.len() - 1]);
-        let length = index(last.offset + u64::from(last.length) - first.offset);
-        let offset = first.offset;
-        if let Ok(bytes) = file.read(offset, length) {
-            return Ok(Stretch { offset, bytes });
+        if let Ok(stretch) = file.read_stretch(entries) {
+            return Ok(stretch);
         }
         // One bad sector makes the whole reading fail, although the records around it are fine.
+        let (offset, length) = extent(entries);
         let mut bytes = vec![0; length];
         for entry in entries {
             match file.read(entry.offset, entry.length as usize) {
@@ -44,7 +42,7 @@ impl Background {
                 }
                 Err(failure) => {
                     let mut state = self.state.lock();
-                    state.note_unreadable(file, entry);
+                    state.note_unreadable(entry);
                     if state.unreadable.len() > MAX_UNREADABLE {
                         return Err(failure);
                     }
@@ -56,12 +54,28 @@ impl Background {
 }
 
 impl State {
-    fn note_unreadable(&mut self, file: &SegmentFile, entry: &Entry) {
+    fn note_unreadable(&mut self, entry: &Entry) {
         if self.needs_stored(entry.position) {
             self.unreadable.insert(entry.position);
-            self.note_damage(file.damage(entry.position, entry.offset));
+            self.note_damage(entry.position);
         }
     }
+}
+
+impl SegmentFile {
+    /// Reads records at once. At least one is given.
+    pub(crate) fn read_stretch(&self, entries: &[Entry]) -> Result<Stretch, IoFailure> {
+        let (offset, length) = extent(entries);
+        self.read(offset, length).map(|bytes| Stretch { offset, bytes })
+    }
+}
+
+fn extent(entries: &[Entry]) -> (u64, usize) {
+    let (first, last) = (entries[0], entries[entries.len() - 1]);
+    (
+        first.offset,
+        index(last.offset + u64::from(last.length) - first.offset),
+    )
 }
 
 fn index(offset: u64) -> usize {

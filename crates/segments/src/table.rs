@@ -202,7 +202,7 @@ fn decode_entry(packed: &[u8], mark: Mark) -> Option<(Position, u32, usize)> {
 }
 
 /// The `sub` that takes no room: the next one of the same revision, or the first of a later one.
-fn usual_sub(before: Position, main: u64) -> u32 {
+pub(crate) fn usual_sub(before: Position, main: u64) -> u32 {
     if main == before.main {
         before.sub.saturating_add(1)
     } else {
@@ -215,7 +215,7 @@ fn stored_length_is_sound(length: u32) -> bool {
 }
 
 /// Appends a number, seven bits a byte, the lowest first. The highest bit says that another byte follows.
-fn put_number(buf: &mut Vec<u8>, mut number: u128) {
+pub(crate) fn put_number(buf: &mut Vec<u8>, mut number: u128) {
     loop {
         let low = number.to_le_bytes()[0] & 0x7f;
         number >>= 7;
@@ -226,9 +226,9 @@ fn put_number(buf: &mut Vec<u8>, mut number: u128) {
     }
 }
 
-fn get_number(buf: &[u8], at: &mut usize) -> Option<u128> {
+pub(crate) fn get_number(buf: &[u8], at: &mut usize) -> Option<u128> {
     let mut number = 0;
-    // 65 bits are the most that a table needs.
+    // 66 bits are the most that a table or a list needs.
     for shift in (0..70).step_by(7) {
         let byte = *buf.get(*at)?;
         *at += 1;

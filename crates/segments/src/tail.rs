@@ -132,6 +132,39 @@ impl Tail {
             .map(|record| (record.position, record.content.living()))
     }
 
+    /// The beginnings of the newest records: `total` bytes, and at most `each` of one.
+    pub(crate) fn samples(&self, total: usize, each: usize) -> Vec<Bytes> {
+        let mut bytes = 0;
+        let living = self
+            .records
+            .iter()
+            .rev()
+            .filter_map(|record| record.content.living());
+        let samples = living
+            .map(|record| record.slice(..record.len().min(each)))
+            .take_while(|sample| {
+                bytes += sample.len().max(OVERHEAD);
+                bytes <= total
+            });
+        samples.collect()
+    }
+
+    /// Lets go of the removed records that only a pending list needed.
+    pub(crate) fn unlist(&mut self) {
+        for record in self.records.range_mut(self.written..) {
+            if let Content::Listed(bytes) = &record.content {
+                self.bytes -= bytes.len();
+                self.waiting_bytes -= bytes.len();
+                record.content = Content::Removed;
+            }
+        }
+    }
+
+    /// The position of the first record that is not written.
+    pub(crate) fn first_waiting(&self) -> Option<Position> {
+        self.records.get(self.written).map(|record| record.position)
+    }
+
     /// Removes a record. `listed` is the last position of a pending list. Returns `None` if there
     /// is no such record, and true if it is in a segment too.
     pub(crate) fn remove(&mut self, position: Position, listed: Option<Position>) -> Option<bool> {

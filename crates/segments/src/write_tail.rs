@@ -8,12 +8,10 @@ use std::sync::Arc;
 use quorate_wal::io_failure::IoFailure;
 
 use crate::background::Background;
-use crate::dictionary;
-use crate::directory::FileKind;
 use crate::draft::{Batch, Draft};
-use crate::layout::{HEADER, SegmentHeader};
-use crate::packing::{CAN_UNPACK, Packer, Unpacker, train};
+use crate::layout::HEADER;
 use crate::position::Position;
+use crate::positions::Positions;
 use crate::state::{Segment, State};
 use crate::table::Table;
 use crate::tail::{RemovedMeanwhile, Waiting};
@@ -28,7 +26,7 @@ impl Background {
             let waiting_bytes = state.tail.waiting_bytes();
             // Once nothing waits, there is room for new records again.
             state.behind &= waiting_bytes > 0;
-            let due = state.behind || waiting_bytes >= self.options.tail_bytes / WAITING_PART;
+            let due = state.behind || waiting_bytes >= self.options.write_at();
             if through.is_none() && !due {
                 return Ok(false);
             }
@@ -39,8 +37,11 @@ impl Background {
             if listing {
                 // All records of the list are written. Finishing their last segment makes them durable.
                 self.finish_segment()?;
-                if let Some(cut) = self.state.lock().pending_cut() {
-                    cut.complete = true;
+                let mut state = self.state.lock();
+                let waiting = state.tail.first_waiting();
+                if let Some(cut) = state.pending_cut() {
+                    // A later list may have taken the place of that one meanwhile.
+                    cut.complete = waiting.is_none_or(|first| first > cut.through);
                 }
             }
             return Ok(listing);
@@ -59,31 +60,21 @@ impl Background {
 
     fn write_records(&mut self, waiting: &[Waiting]) -> Result<(), IoFailure> {
         if self.draft.is_none() {
-            // The header of a segment names the dictionary, so one can come into use only here.
-            self.train()?;
-            self.draft = Some(self.begin_segment(0)?);
+            // A segment has one dictionary, so another can come into use only here.
+            self.train();
+            self.draft = Some(Draft::create(
+                &self.directory,
+                Arc::clone(&self.dictionary),
+                self.options,
+                0,
+            )?);
         }
         let mut batch = Batch::default();
         for Waiting { position, record } in waiting {
             batch.push(*position, record, &mut self.packer);
+            self.training.left = self.training.left.saturating_sub(record.len() as u64);
         }
         self.draft.as_mut().map_or(Ok(()), |draft| draft.append(&batch))
-    }
-
-    /// Creates the file of a new segment, with room for records of `expected` bytes.
-    pub(crate) fn begin_segment(&mut self, expected: u64) -> Result<Draft, IoFailure> {
-        let header = SegmentHeader {
-            number: self.take_file_number(),
-            dictionary: self.state.lock().dictionary.map(|dictionary| dictionary.number),
-        };
-        let growth = (self.options.segment_bytes / 8).min(MAX_GROWTH);
-        Draft::create(
-            &self.directory,
-            header,
-            Arc::clone(&self.unpacker),
-            growth,
-            expected,
-        )
     }
 
     /// Shows the written records in their segment instead of the tail.
@@ -95,7 +86,7 @@ impl Background {
                 state.segments.push(Segment::new(
                     Arc::clone(&draft.file),
                     first.position,
-                    Table::new(HEADER as u64),
+                    Arc::new(Table::new(HEADER as u64)),
                 ));
             }
             let segment = state
@@ -117,87 +108,35 @@ impl Background {
     }
 
     /// Finishes the segment that takes records from the tail, if there is one.
-    fn finish_segment(&mut self) -> Result<(), IoFailure> {
+    pub(crate) fn finish_segment(&mut self) -> Result<(), IoFailure> {
         let Some(draft) = &mut self.draft else {
             return Ok(());
         };
         if draft.table.len() == 0 {
             // There was no room for its first records, and they were removed since.
-            self.directory.remove(FileKind::Segment, draft.file.number)?;
+            self.directory.remove(draft.file.number)?;
             self.draft = None;
             return Ok(());
         }
         // If there is no room for this, the draft stays, and is finished by a later step.
         let seal = draft.seal()?;
+        let positions = Positions::of(&draft.table);
         self.draft = None;
         let mut state = self.state.lock();
         let State { segments, cut, .. } = &mut *state;
         let segment = segments.last_mut().expect("the draft is the last segment");
         segment.seal = Some(seal);
         Arc::make_mut(&mut segment.table).shrink();
+        segment.positions = positions;
+        self.directory.note(segment, seal);
         if let Some(cut) = cut.as_mut().filter(|cut| !cut.complete) {
             // The list gets what was removed before it was begun, and nothing that was removed since.
             let dead = std::mem::take(&mut cut.unfinished);
             cut.segments.push(segment.listed(seal, &dead));
+            cut.claims.push(Arc::clone(&segment.file.claim));
         }
         state.changes += 1;
         Ok(())
-    }
-
-    /// Makes a dictionary from the records in the tail, if there is none and they are enough.
-    fn train(&mut self) -> Result<(), IoFailure> {
-        if !CAN_UNPACK || self.state.lock().dictionary.is_some() {
-            return Ok(());
-        }
-        if self.dictionary.is_none() {
-            self.dictionary = self.trained();
-        }
-        // One that found no room in an earlier step is not trained again.
-        let Some(content) = self.dictionary.take() else {
-            return Ok(());
-        };
-        let (Some(packer), Some(unpacker)) = (Packer::new(Some(&content)), Unpacker::new(Some(&content)))
-        else {
-            return Ok(());
-        };
-        let number = self.take_file_number();
-        let written = dictionary::write(&self.directory, number, &content);
-        if written.is_ok() {
-            self.packer = packer;
-            self.unpacker = Arc::new(unpacker);
-            // Its new segment names no dictionary, so nothing may be packed with this one there.
-            if let Some(rewrite) = self.rewrite.take() {
-                self.abandon(rewrite);
-            }
-        }
-        self.dictionary = Some(content);
-        self.state.lock().dictionary = Some(written?);
-        Ok(())
-    }
-
-    fn trained(&mut self) -> Option<Vec<u8>> {
-        // Samples share the memory of their records, so the lock is free while the dictionary is trained.
-        let samples: Vec<_> = {
-            let state = self.state.lock();
-            if state.tail.bytes() < self.train_at {
-                return None;
-            }
-            let mut room = self.options.dictionary_bytes * SAMPLES;
-            let records = state.tail.from(Position::START);
-            let records = records.filter_map(|(_, record)| record.cloned());
-            let samples = records.take_while(|record| {
-                let fits = record.len() <= room;
-                room = room.saturating_sub(record.len());
-                fits
-            });
-            samples.collect()
-        };
-        let content = train(&samples, self.options.dictionary_bytes);
-        if content.is_none() {
-            // Training takes long, so the next attempt waits until there is much more to learn from.
-            self.train_at = self.train_at.saturating_mul(2);
-        }
-        content
     }
 }
 
@@ -218,9 +157,3 @@ impl State {
         }
     }
 }
-
-/// Records are written once they take this part of the tail. So a list has little left to write.
-pub(crate) const WAITING_PART: usize = 4;
-const MAX_GROWTH: u64 = 4 << 20;
-/// A dictionary is trained on this many times its size.
-pub(crate) const SAMPLES: usize = 50;

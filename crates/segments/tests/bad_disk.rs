@@ -174,15 +174,13 @@ fn a_dictionary_that_cannot_be_restored_leaves_no_files() {
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     work(&mut background);
     let before = files(&disk);
-    let dictionary = before
-        .iter()
-        .find(|name| name.extension().unwrap() == "dictionary");
-    disk.flip(dictionary.unwrap(), 100, 1).unwrap();
+    disk.flip(&before[0], in_dictionary(&disk, &before[0]), 1)
+        .unwrap();
     disk.set_capacity(0);
     let failed = (0..50).filter(|_| background.step(1000).is_err());
     assert!(failed.count() > 3);
     assert_eq!(files(&disk), before);
     disk.clear_faults();
     (0..50).for_each(|_| assert!(background.step(1000).is_ok()));
-    open(&disk, &[list]).unwrap();
+    open(&disk, &[background.list().unwrap()]).unwrap();
 }

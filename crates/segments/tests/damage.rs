@@ -290,15 +290,14 @@ fn a_segment_whose_table_has_rotted_is_rewritten_in_time() {
 #[test]
 fn a_dictionary_that_has_rotted_is_restored_in_time() {
     let (disk, list) = stored(RECORDS);
-    let file = files(&disk, ".dictionary")[0].clone();
+    let file = files(&disk, ".segment")[0].clone();
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
-    let before = disk.contents(&file).unwrap();
-    disk.flip(&file, 100, 1).unwrap();
+    disk.flip(&file, in_dictionary(&disk, &file), 1).unwrap();
     for _ in 0..20 {
         background.step(1000).unwrap();
     }
+    let list = background.list().unwrap();
     disk.lose_unsynced();
-    assert!(disk.contents(&file).unwrap() == before);
     let (segments, _background) = open(&disk, &[list]).unwrap();
     assert_eq!(contents(&segments).len(), usize::try_from(RECORDS).unwrap());
 }

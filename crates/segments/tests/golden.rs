@@ -124,11 +124,7 @@ fn packed_records_of_version_1_are_read() {
         save(&disk, &list, "v1-packed");
     }
     let (segments, list, disk) = load("v1-packed");
-    assert_eq!(
-        disk.list(Path::new(DIR)).unwrap().len(),
-        list.segments() + 1,
-        "and a dictionary"
-    );
+    assert_eq!(disk.list(Path::new(DIR)).unwrap().len(), list.segments());
     let expected = (1..=60).map(|main| (Position::new(main, 0), object(main)));
     assert_eq!(contents(&segments), expected.collect());
 }

@@ -39,7 +39,7 @@ fn changes() -> impl Strategy<Value = Vec<Change>> {
         Just(vec![0; 4]),
         prop::collection::vec(any::<u8>(), 1..9)
     ];
-    let change = (part, 0usize..64, number).prop_map(|(part, at, bytes)| Change { part, at, bytes });
+    let change = (part, 0usize..96, number).prop_map(|(part, at, bytes)| Change { part, at, bytes });
     prop::collection::vec(change, 1..4)
 }
 
@@ -62,21 +62,24 @@ fn get(bytes: &[u8], at: usize) -> usize {
 fn mangle_segment(file: &mut [u8], changes: &[Change]) -> u32 {
     let trailer = file.len() - 64;
     let table = get(file, trailer + 16);
+    let dictionary = table + get(file, trailer + 24);
     let first = 64 + get(file, 68);
     for Change { part, at, bytes } in changes {
         match part {
             Part::Header => overwrite(&mut file[8..60], *at, bytes),
             Part::Record => overwrite(&mut file[68..first], *at, bytes),
-            Part::Table => overwrite(&mut file[table..trailer], *at, bytes),
+            Part::Table => overwrite(&mut file[table..dictionary], *at, bytes),
             Part::Trailer => overwrite(&mut file[trailer + 8..trailer + 60], *at, bytes),
+            Part::Dictionary if dictionary < trailer => overwrite(&mut file[dictionary..trailer], *at, bytes),
             Part::List | Part::Dictionary => {}
         }
     }
     let record = crc32c::crc32c(&file[68..first]);
     put(file, 64, record);
     if !changes.iter().any(|change| change.part == Part::Trailer) {
-        let table = crc32c::crc32c(&file[table..trailer]);
+        let table = crc32c::crc32c(&file[table..dictionary]);
         put(file, trailer + 28, table);
+        put(file, trailer + 36, crc32c::crc32c(&file[dictionary..trailer]));
     }
     let header = crc32c::crc32c(&file[..60]);
     put(file, 60, header);
@@ -98,20 +101,10 @@ fn check(changes: &[Change]) {
     let paths: Vec<PathBuf> = names.iter().map(|name| Path::new(DIR).join(name)).collect();
     for path in &paths {
         let mut file = disk.contents(path).unwrap();
-        if path.extension().unwrap() == "segment" {
-            let crc = mangle_segment(&mut file, changes);
-            // The first segment of the list.
-            put(&mut list, 64 + 16, crc);
-        } else {
-            for change in changes.iter().filter(|change| change.part == Part::Dictionary) {
-                overwrite(&mut file[64..], change.at, &change.bytes);
-            }
-            let content = crc32c::crc32c(&file[64..]);
-            put(&mut file, 24, content);
-            let crc = crc32c::crc32c(&file[..60]);
-            put(&mut file, 60, crc);
-            put(&mut list, 36, crc);
-        }
+
+        let crc = mangle_segment(&mut file, changes);
+        // The first segment of the list.
+        put(&mut list, 64 + 16, crc);
         replace(&disk, path, &file);
     }
     let end = list.len() - 4;

@@ -213,6 +213,11 @@ impl CheckpointWriter {
             .file
             .write_at(self.offset, bytes)
             .while_trying("write", &self.draft);
+        // In pieces: one sync of a large file would hold up those of the log, and its pages would fill the memory.
+        let written = match self.offset / SYNC_EVERY < (self.offset + bytes.len() as u64) / SYNC_EVERY {
+            true => written.and_then(|()| self.file.sync_data().while_trying("sync", &self.draft)),
+            false => written,
+        };
         // It is unknown how much a failed write has left, so the file cannot be continued.
         self.broken = written.is_err();
         written
@@ -287,6 +292,11 @@ impl CheckpointReader {
     /// The size of all chunks together, in bytes.
     pub fn bytes(&self) -> u64 {
         self.chunks.iter().map(|chunk| u64::from(chunk.length)).sum()
+    }
+
+    /// The checksum of all chunks together.
+    pub fn checksum(&self) -> u32 {
+        self.whole_crc
     }
 
     /// Reads one chunk and checks it. The first chunk has the number 0.
@@ -520,3 +530,4 @@ const DRAFT_SUFFIX: &str = ".ckpt.tmp";
 const MAX_NAME: usize = 200;
 const MAX_META: u64 = 1 << 20;
 const MAX_CHUNK: u64 = 16 << 20;
+const SYNC_EVERY: u64 = 4 << 20;

@@ -19,12 +19,16 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     ("quorate-etcd-api", &[]),
     ("quorate-tls", &[]),
     ("quorate-connections", &[]),
-    ("quorate-node", &["quorate-raft", "quorate-wal"]),
+    (
+        "quorate-node",
+        &["quorate-raft", "quorate-segments", "quorate-wal"],
+    ),
     (
         "quorate",
         &[
             "quorate-node",
             "quorate-raft",
+            "quorate-segments",
             "quorate-wal",
             "quorate-tls",
             "quorate-connections",

@@ -17,7 +17,8 @@
 //! that it has all of it.
 //!
 //! [`VERSION`] grows when a frame is added or changes its meaning. The two ends use the highest version that both
-//! know. Version 1 has no pings.
+//! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
+//! and copies of damaged records.
 
 use std::fmt;
 
@@ -26,12 +27,19 @@ use prost::Message as _;
 use quorate_raft::{Configuration, Envelope, NodeId};
 
 use super::DecodeError;
+use super::fetch::{Fetch, WireFetch, WireFetched};
 use super::members::WireConfiguration;
 use super::start::{StartRecord, WireStart};
 use super::wire::WireEnvelope;
 
 /// The newest version of the protocol that this code speaks.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
+/// The first version with [`Frame::ListOffer`], [`Frame::Fetch`] and [`Frame::Fetched`].
+pub const LISTS_SINCE: u32 = 3;
+/// The bytes after which the answer to a [`Fetch`] ends.
+pub const FETCH_BYTES: usize = 4 << 20;
+/// The largest such answer, in bytes. Its last record may have 64 MiB.
+pub const MAX_FETCHED_BYTES: usize = 72 << 20;
 /// The first version with [`Frame::Ping`] and [`Frame::Pong`].
 pub const PINGS_SINCE: u32 = 2;
 /// The oldest version of the protocol that this code speaks.
@@ -194,6 +202,12 @@ pub enum Frame {
         /// The number of the ping that is answered.
         number: u64,
     },
+    /// Offers a snapshot with a list of segments. The offer counts the machine's chunks only.
+    ListOffer(SnapshotOffer),
+    /// Asks for parts of that snapshot, or for copies of records.
+    Fetch(Fetch),
+    /// Answers such a request.
+    Fetched(Vec<Bytes>),
 }
 
 impl Frame {
@@ -213,6 +227,9 @@ impl Frame {
             Self::Introduction(_) => "Introduction",
             Self::Ping { .. } => "Ping",
             Self::Pong { .. } => "Pong",
+            Self::ListOffer(_) => "ListOffer",
+            Self::Fetch(_) => "Fetch",
+            Self::Fetched(_) => "Fetched",
         }
     }
 }
@@ -245,6 +262,9 @@ pub fn encode(frame: &Frame, out: &mut BytesMut) {
             };
             put(SNAPSHOT_CHUNK, &chunk, out);
         }
+        Frame::ListOffer(offer) => put(LIST_OFFER, &WireOffer::from(offer), out),
+        Frame::Fetch(fetch) => put(FETCH, &WireFetch::from(fetch), out),
+        Frame::Fetched(parts) => put(FETCHED, &WireFetched::new(parts), out),
         Frame::SnapshotDone => put(SNAPSHOT_DONE, &WireDone {}, out),
         Frame::Inquiry(inquiry) => put(INQUIRY, &WireInquiry::from(inquiry), out),
         Frame::Introduction(introduction) => put(INTRODUCTION, &WireIntroduction::from(introduction), out),
@@ -373,6 +393,9 @@ fn decode_body(kind: u8, body: Bytes) -> Result<Frame, DecodeError> {
         PONG => Frame::Pong {
             number: WirePing::decode(body)?.number,
         },
+        LIST_OFFER => Frame::ListOffer(WireOffer::decode(body)?.try_into()?),
+        FETCH => Frame::Fetch(WireFetch::decode(body)?.try_into()?),
+        FETCHED => Frame::Fetched(WireFetched::decode(body)?.into_parts()?),
         unknown => return Err(DecodeError::Kind(unknown)),
     })
 }
@@ -659,5 +682,8 @@ const INQUIRY: u8 = 9;
 const INTRODUCTION: u8 = 10;
 const PING: u8 = 11;
 const PONG: u8 = 12;
+const LIST_OFFER: u8 = 13;
+const FETCH: u8 = 14;
+const FETCHED: u8 = 15;
 const STREAM_MESSAGES: u32 = 1;
 const STREAM_BULK: u32 = 2;

@@ -5,6 +5,7 @@
 //! - [`stored`]: the records of the log, and the headers of snapshots.
 
 mod context;
+mod fetch;
 pub mod frame;
 mod members;
 mod start;
@@ -14,6 +15,7 @@ mod wire;
 use quorate_raft::{ConfigurationError, SliceError};
 
 pub use context::MemberContext;
+pub use fetch::Fetch;
 pub use frame::{Frame, Hello, Incarnation, Inquiry, Introduction, Refusal, StreamKind, Welcome};
 pub use start::{NAMED_STARTS, StartRecord};
 

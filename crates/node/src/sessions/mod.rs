@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event};
+use quorate_segments::Segments;
 
 pub use command::{Command, Reply, Seq, SessionId};
 pub use outstanding::Outstanding;
@@ -175,6 +176,27 @@ impl<M: Repeatable> Machine for Sessions<M> {
         })
     }
 
+    fn segment_options(&self) -> Option<quorate_segments::Options> {
+        self.machine.segment_options()
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        self.machine.attach(segments);
+    }
+
+    fn export(
+        segments: Segments,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut chunks = Chunks::new(chunks);
+        let mut table = TableView::new(&stored::decode(&mut chunks).map_err(io::Error::other)?);
+        while let Some(chunk) = table.chunk(EXPORTED_CHUNK_BYTES) {
+            out(chunk)?;
+        }
+        M::export(segments, &mut chunks, out)
+    }
+
     fn batch_applied(&mut self) {
         self.machine.batch_applied();
     }
@@ -242,3 +264,4 @@ impl<M: Machine> std::fmt::Debug for View<M> {
 /// The interval at which the leader advances the sessions' time. Less than [`table::MAX_STEP`], so that no time is
 /// lost.
 const ADVANCE_EVERY: Duration = Duration::from_millis(500);
+const EXPORTED_CHUNK_BYTES: usize = 256 << 10;

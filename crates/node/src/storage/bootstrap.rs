@@ -6,12 +6,14 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, HardState, Index, SnapshotMeta, Term};
+use quorate_segments::{Owner, Segments};
 use quorate_wal::{Disk, OpenMode, Record, Wal};
 
+use super::records::{INLINE_BUDGET, RecordStore};
 use super::{Options, Snapshots, StorageError, WAL_DIR, identity, make_directories, reset_to, stored};
 
 /// The entry after which the log of a restored group begins.
@@ -33,7 +35,52 @@ pub fn bootstrap(
 ) -> Result<(), StorageError> {
     identity::refuse_used(disk.as_ref(), &options.directory)?;
     make_directories(disk.as_ref())?;
-    write_state(disk, &options, state)?;
+    write_state(&Snapshots::open(Arc::clone(disk))?, &options, state)?;
+    complete(disk, options, files)
+}
+
+/// The chunks of a state.
+pub type StateChunks<'a> = Box<dyn Iterator<Item = io::Result<Bytes>> + 'a>;
+
+/// As [`bootstrap`], for a machine with segments. `fill` appends all records, and returns the machine's chunks.
+///
+/// # Errors
+/// As [`bootstrap`].
+pub fn bootstrap_with_segments<'a>(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    files: &[(&str, &[u8])],
+    sizes: quorate_segments::Options,
+    fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
+) -> Result<(), StorageError> {
+    identity::refuse_used(disk.as_ref(), &options.directory)?;
+    make_directories(disk.as_ref())?;
+    let snapshots = Snapshots::open(Arc::clone(disk))?;
+    let records = snapshots.open_records(sizes, crate::machine::no_export)?;
+    records
+        .store()
+        .set_owner(Arc::new(Filling(Arc::downgrade(&records))));
+    let mut state = fill(records.segments()).map_err(|error| StorageError::io("the state", error))?;
+    write_state(&snapshots, &options, &mut state)?;
+    complete(disk, options, files)
+}
+
+/// Writes the records on the thread that appends them. A full disk ends the work, because nothing will make room.
+struct Filling(Weak<RecordStore>);
+
+impl Owner for Filling {
+    fn hold_back(&self) -> bool {
+        self.0.upgrade().is_some_and(|records| {
+            records
+                .write(INLINE_BUDGET)
+                .inspect_err(|error| records.segments().stop(error))
+                .unwrap_or(false)
+        })
+    }
+}
+
+/// Writes everything but the state.
+fn complete(disk: &Arc<dyn Disk>, options: Options, files: &[(&str, &[u8])]) -> Result<(), StorageError> {
     let group = options.group;
     let begun = HardState {
         term: RESTORED.term,
@@ -55,7 +102,7 @@ pub fn bootstrap(
 }
 
 fn write_state(
-    disk: &Arc<dyn Disk>,
+    snapshots: &Snapshots,
     options: &Options,
     state: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), StorageError> {
@@ -63,10 +110,13 @@ fn write_state(
         id: RESTORED,
         configuration: Arc::new(options.configuration.clone()),
     };
-    let mut writer = Snapshots::open(Arc::clone(disk))?.create(&meta)?;
+    let mut writer = snapshots.create_own(&meta)?;
     for chunk in state {
         let chunk = chunk.map_err(|error| StorageError::io("the state", error))?;
         writer.write_chunk(&chunk)?;
+    }
+    if let Some(records) = snapshots.records() {
+        records.cut(RESTORED)?;
     }
     writer.finish()
 }

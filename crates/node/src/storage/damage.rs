@@ -97,7 +97,14 @@ impl StorageError {
             Self::Open(OpenError::Damaged {
                 file, offset, what, ..
             }) => Some(format!("{} is damaged at byte {offset}: {what}", file.display())),
-            Self::Read(ReadError::Damaged { .. })
+            Self::OpenSegments(error @ quorate_segments::OpenError::Damaged { .. }) => {
+                Some(error.to_string())
+            }
+            Self::List {
+                source: quorate_segments::ListError::Damaged(_),
+                ..
+            }
+            | Self::Read(ReadError::Damaged { .. })
             | Self::Snapshot {
                 source: CheckpointError::Damaged { .. },
                 ..
@@ -117,6 +124,10 @@ impl StorageError {
             | Self::Read(_)
             | Self::Snapshot { .. }
             | Self::Snapshots(_)
+            | Self::Segments(_)
+            | Self::OpenSegments(_)
+            | Self::List { .. }
+            | Self::NeedsSegments { .. }
             | Self::NoSnapshot { .. }
             | Self::Busy { .. }
             | Self::Record { .. }
@@ -131,6 +142,14 @@ pub(super) fn advice(problem: &str, remedy: &str) -> String {
     match is_newer(problem) {
         true => String::new(),
         false => format!("; {remedy}"),
+    }
+}
+
+/// The remedy for a damaged segment that no other member can send.
+pub(super) fn segment_advice(error: &quorate_segments::OpenError) -> &'static str {
+    match matches!(error, quorate_segments::OpenError::Damaged { .. }) {
+        true => "; restore that file from a copy of this very directory, or the cluster from a backup",
+        false => "",
     }
 }
 

@@ -201,7 +201,12 @@ pub const FILE: &str = "IDENTITY";
 const TEMPORARY: &str = "IDENTITY.tmp";
 const MAX_BYTES: usize = 4096;
 /// Files that only exist in a directory that a node has used.
-const OWN: [&str; 3] = [super::WAL_DIR, super::snapshots::DIR, super::peers::FILE];
+const OWN: [&str; 4] = [
+    super::WAL_DIR,
+    super::SEGMENTS_DIR,
+    super::snapshots::DIR,
+    super::peers::FILE,
+];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
 /// interrupted.
 pub(super) const HARMLESS: [&str; 4] = [TEMPORARY, "LOCK", "lost+found", "tls"];

@@ -7,6 +7,7 @@
 //! STARTS         the last start of each peer, and the entry that its log must have reached
 //! wal/           the log's segments (quorate-wal): terms, votes, entries
 //! snapshots/     one file a snapshot, named by index and term
+//! segments/      the records that snapshots list, if the machine has any (quorate-segments)
 //! ```
 //!
 //! - [`Storage`] belongs to the log thread, and appends and syncs. Meanwhile other threads read entries with
@@ -24,9 +25,11 @@ pub mod identity;
 mod peers;
 mod progress;
 mod reader;
+mod records;
 mod recovered;
 mod recovery;
 mod room;
+mod self_contained;
 mod snapshots;
 mod starts;
 mod whole_file;
@@ -41,15 +44,17 @@ use quorate_raft::{Configuration, Entry, EntryId, GroupId, Index, Stored, Write,
 use quorate_wal::{Cut, Disk, Record, Wal};
 
 pub use backlog::Backlog;
-pub use bootstrap::{RESTORED, bootstrap};
+pub use bootstrap::{RESTORED, StateChunks, bootstrap, bootstrap_with_segments};
 pub use damage::{Damage, Remedy};
 pub use identity::{FORMAT, Identity};
 pub use peers::KnownPeers;
 pub use progress::{Loss, ProgressFile, ProgressNote};
 pub use reader::LogReader;
+pub use records::{DIR as SEGMENTS_DIR, RecordStore};
 pub use recovery::{Contradiction, last_after};
 pub use room::DiskRoom;
-pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Outgoing, SnapshotWriter, Snapshots};
+pub use self_contained::remove_segments;
+pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWriter, Snapshots};
 pub use starts::{OldCopy, PeerStarts, Unsaved};
 
 use crate::codec::{DecodeError, Incarnation, stored};
@@ -488,6 +493,28 @@ pub enum StorageError {
     /// The snapshots cannot be listed or removed.
     #[error(transparent)]
     Snapshots(#[from] quorate_wal::CheckpointError),
+    /// The segments cannot be written.
+    #[error(transparent)]
+    Segments(#[from] quorate_segments::SegmentsError),
+    /// The segments of a snapshot cannot be opened.
+    #[error("{0}{advice}", advice = damage::segment_advice(.0))]
+    OpenSegments(#[from] quorate_segments::OpenError),
+    /// The list of segments in a snapshot cannot be used.
+    #[error("snapshot {id}: {source}")]
+    List {
+        /// The id of the snapshot.
+        id: EntryId,
+        /// The cause.
+        source: quorate_segments::ListError,
+    },
+    /// The snapshot lists segments, and this node's machine has none.
+    #[error(
+        "snapshot {id} keeps its records in segments, and this state machine has none; use the program that wrote it"
+    )]
+    NeedsSegments {
+        /// The id of the snapshot.
+        id: EntryId,
+    },
     /// The snapshot does not exist.
     #[error("there is no snapshot {id}")]
     NoSnapshot {
@@ -561,6 +588,10 @@ impl StorageError {
             | Self::Read(_)
             | Self::Snapshot { .. }
             | Self::Snapshots(_)
+            | Self::Segments(_)
+            | Self::OpenSegments(_)
+            | Self::List { .. }
+            | Self::NeedsSegments { .. }
             | Self::NoSnapshot { .. }
             | Self::Busy { .. }
             | Self::Record { .. }

@@ -3,6 +3,10 @@
 //! - A snapshot gets its name, and so becomes visible, once it is complete and durable.
 //! - The newest two are kept, and each that is being sent: a slow transfer keeps its file, and need not be
 //!   finished before the next snapshot.
+//! - The snapshot of a machine with segments ends with their list: see `listed` and `transfer`.
+
+mod listed;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +19,9 @@ use quorate_raft::{EntryId, Index, SnapshotMeta, Term};
 use quorate_wal::locks::Mutex;
 use quorate_wal::{CheckpointReader, CheckpointWriter, Disk, OpenMode};
 
-use super::StorageError;
+pub use transfer::Incoming;
+
+use super::{RecordStore, StorageError};
 use crate::codec::stored;
 
 /// The snapshots on a disk. Cheap to clone; all clones share one view.
@@ -29,6 +35,7 @@ struct Shared {
     in_use: Mutex<InUse>,
     /// Locked while files are removed, so that no two threads remove the same one.
     pruning: Mutex<()>,
+    records: Mutex<Option<Arc<RecordStore>>>,
 }
 
 #[derive(Default)]
@@ -53,6 +60,7 @@ impl Snapshots {
                 disk,
                 in_use: Mutex::default(),
                 pruning: Mutex::default(),
+                records: Mutex::default(),
             }),
         }
     }
@@ -65,15 +73,12 @@ impl Snapshots {
         self.ids()?.last().map(|id| self.meta(*id)).transpose()
     }
 
-    /// The chunks of a snapshot in order. Each is verified when it is read.
+    /// The machine's chunks of a snapshot, in order. Each is verified when it is read.
     ///
     /// # Errors
     /// If the snapshot does not exist, or its header is damaged.
     pub fn read(&self, id: EntryId) -> Result<Chunks, StorageError> {
-        Ok(Chunks {
-            reader: self.reader(id)?,
-            next: 0,
-        })
+        Chunks::of(id, self.reader(id)?)
     }
 
     /// Opens a snapshot for sending. Its file is kept as long as the returned value lives.
@@ -88,15 +93,22 @@ impl Snapshots {
             id,
             snapshots: self.clone(),
         };
-        let reader = self.reader(id)?;
-        Ok(Outgoing { reader, _pin: pin })
+        self.open_outgoing(id, pin)
     }
 
-    /// Begins to write a snapshot.
+    /// Begins to write a snapshot whose chunks are the whole state.
     ///
     /// # Errors
     /// If the file cannot be created, or this snapshot is being written already.
     pub fn create(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
+        self.create_with(meta, None)
+    }
+
+    fn create_with(
+        &self,
+        meta: &SnapshotMeta,
+        records: Option<Arc<RecordStore>>,
+    ) -> Result<SnapshotWriter, StorageError> {
         let id = meta.id;
         // A second writer would remove the unfinished file of the first.
         if !self.shared.in_use.lock().writing.insert(id) {
@@ -106,13 +118,16 @@ impl Snapshots {
             id,
             snapshots: self.clone(),
         };
-        let header = stored::encode_snapshot_meta(meta);
+        let mark = if records.is_some() { listed::MARK } else { &[] };
+        let header = [mark, &stored::encode_snapshot_meta(meta)].concat();
         let disk = Arc::clone(&self.shared.disk);
         let writer = CheckpointWriter::create(disk, Path::new(DIR), &name_of(id), &header)
             .map_err(|source| StorageError::Snapshot { id, source })?;
         Ok(SnapshotWriter {
             writer,
             chunks: 0,
+            bytes: 0,
+            records,
             claim,
         })
     }
@@ -171,7 +186,7 @@ impl Snapshots {
         Ok((newest_bytes, other_bytes))
     }
 
-    fn remove(&self, ids: Vec<EntryId>) -> Result<(), StorageError> {
+    pub(super) fn remove(&self, ids: Vec<EntryId>) -> Result<(), StorageError> {
         for id in ids {
             // Locked until the file is gone, so that no transfer of it begins in between.
             let in_use = self.shared.in_use.lock();
@@ -180,7 +195,7 @@ impl Snapshots {
             }
             quorate_wal::remove_checkpoint(self.shared.disk.as_ref(), Path::new(DIR), &name_of(id))?;
         }
-        Ok(())
+        self.release_lists()
     }
 
     /// The ids of all complete snapshots, in order.
@@ -200,8 +215,9 @@ impl Snapshots {
     /// If the snapshot does not exist, or its header is damaged.
     pub fn meta(&self, id: EntryId) -> Result<SnapshotMeta, StorageError> {
         let reader = self.reader(id)?;
-        let meta = stored::decode_snapshot_meta(reader.meta())
-            .map_err(|source| StorageError::record(format!("snapshot {id}"), source))?;
+        let meta =
+            stored::decode_snapshot_meta(reader.meta().strip_prefix(listed::MARK).unwrap_or(reader.meta()))
+                .map_err(|source| StorageError::record(format!("snapshot {id}"), source))?;
         if meta.id != id {
             let source = crate::codec::DecodeError::Missing("header of its name");
             return Err(StorageError::record(format!("snapshot {id}"), source));
@@ -209,26 +225,35 @@ impl Snapshots {
         Ok(meta)
     }
 
-    fn reader(&self, id: EntryId) -> Result<CheckpointReader, StorageError> {
+    fn reader(&self, id: EntryId) -> Result<Arc<CheckpointReader>, StorageError> {
         if !self.ids()?.contains(&id) {
             return Err(StorageError::NoSnapshot { id });
         }
         CheckpointReader::open(self.shared.disk.as_ref(), Path::new(DIR), &name_of(id))
+            .map(Arc::new)
             .map_err(|source| StorageError::Snapshot { id, source })
     }
 }
 
 /// The chunks of a snapshot, in order.
 pub struct Chunks {
-    reader: CheckpointReader,
+    reader: Arc<CheckpointReader>,
     next: u32,
+    end: u32,
+}
+
+impl Chunks {
+    fn of(id: EntryId, reader: Arc<CheckpointReader>) -> Result<Self, StorageError> {
+        let end = listed::machine_chunks(id, &reader)?;
+        Ok(Self { reader, next: 0, end })
+    }
 }
 
 impl Iterator for Chunks {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.next == self.reader.chunks() {
+        if self.next == self.end {
             return None;
         }
         let chunk = self.reader.chunk(self.next);
@@ -239,15 +264,18 @@ impl Iterator for Chunks {
 
 /// A snapshot that is being sent. Its file is kept meanwhile.
 pub struct Outgoing {
-    reader: CheckpointReader,
-    _pin: Pin,
+    reader: Arc<CheckpointReader>,
+    chunks: u32,
+    /// The records of its list, if it has one.
+    segments: Option<quorate_segments::Segments>,
+    pin: Pin,
 }
 
 impl Outgoing {
-    /// The number of chunks.
+    /// The number of the machine's chunks.
     #[must_use]
     pub fn chunks(&self) -> u32 {
-        self.reader.chunks()
+        self.chunks
     }
 
     /// Reads and verifies one chunk. Chunks are numbered from 0.
@@ -264,6 +292,9 @@ impl Outgoing {
 pub struct SnapshotWriter {
     writer: CheckpointWriter,
     chunks: u32,
+    bytes: u64,
+    /// Set if the file ends with a list.
+    records: Option<Arc<RecordStore>>,
     claim: Claim,
 }
 
@@ -278,6 +309,7 @@ impl SnapshotWriter {
             .write_chunk(chunk)
             .map_err(|source| StorageError::Snapshot { id, source })?;
         self.chunks += 1;
+        self.bytes += chunk.len() as u64;
         Ok(())
     }
 
@@ -300,6 +332,9 @@ impl SnapshotWriter {
     /// # Errors
     /// If it is not certain that the snapshot is durable.
     pub fn finish(self) -> Result<(), StorageError> {
+        if let Some(records) = self.records.clone() {
+            return self.finish_own(&records);
+        }
         let id = self.claim.id;
         self.writer
             .finish()

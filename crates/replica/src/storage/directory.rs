@@ -1,10 +1,12 @@
-//! Checks a path before a node uses it as its data directory, without changing it.
+//! Checks a path before a node uses it as its data directory, without changing it, and prepares a directory for
+//! an earlier release.
 
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use quorate_wal::DirLock;
+use quorate_wal::{DirLock, Disk, OsDisk};
 
 use super::StorageError;
 use super::identity::{self, FILE, Identity};
@@ -37,6 +39,29 @@ pub fn owner(path: &Path) -> Result<Option<Identity>, StorageError> {
         Err(error) if !is_used(path) && error.kind() != io::ErrorKind::PermissionDenied => Ok(None),
         Err(error) => Err(failed(&directory, error)),
     }
+}
+
+/// Prepares the directory of a stopped node for a release without segments: its snapshot is replaced by the
+/// [`export`](crate::Machine::export). Returns false if there was nothing to do. After a crash it can be called again.
+///
+/// # Errors
+/// If it is not a data directory, is in use or damaged, or has no room for the whole state.
+pub fn make_self_contained<M: crate::Machine>(data_dir: &Path) -> Result<bool, StorageError> {
+    let directory = data_dir.display().to_string();
+    if owner(data_dir)?.is_none() {
+        let problem = "no node has used this directory; give the data directory of a member";
+        return Err(failed(
+            &directory,
+            io::Error::new(io::ErrorKind::NotFound, problem),
+        ));
+    }
+    let _lock = DirLock::acquire(data_dir)?;
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(data_dir).map_err(|error| failed(&directory, error))?);
+    let changed = super::remove_segments::<M>(&disk, crate::config::FIRST_GROUP)
+        .map_err(|error| error.within(&directory))?;
+    // The directory may be missing or a mount point. An empty one disturbs no release.
+    let _ = fs::remove_dir(data_dir.join(super::SEGMENTS_DIR));
+    Ok(changed)
 }
 
 /// True if a node has used the directory before.

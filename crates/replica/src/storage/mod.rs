@@ -8,6 +8,6 @@ mod directory;
 mod offline;
 
 pub(crate) use directory::{examine, is_used};
-pub use directory::{inspect, owner};
+pub use directory::{inspect, make_self_contained, owner};
 pub use offline::{OfflineDirectory, OfflineError};
 pub use quorate_node::storage::*;

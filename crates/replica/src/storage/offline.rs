@@ -107,12 +107,20 @@ impl OfflineDirectory {
         Ok(ids)
     }
 
-    /// The header and the chunks of a snapshot.
+    /// The header and the machine's chunks of a snapshot.
     ///
     /// # Errors
     /// If the snapshot does not exist, or its header is damaged. Its chunks may still be damaged.
     pub fn snapshot(&self, id: EntryId) -> Result<(SnapshotMeta, Chunks), StorageError> {
         Ok((self.snapshots.meta(id)?, self.snapshots.read(id)?))
+    }
+
+    /// The records of a snapshot, or `None` if its chunks are the whole state. Appended records stay in memory.
+    ///
+    /// # Errors
+    /// If the snapshot, its list or one of its segments is missing or damaged. Records may still be damaged.
+    pub fn segments(&self, id: EntryId) -> Result<Option<crate::segments::Segments>, StorageError> {
+        self.snapshots.segments(id)
     }
 
     /// The last entry that the log has after a snapshot, or the snapshot's own id if there is none.

@@ -265,11 +265,15 @@ impl<M: Machine> ApplyLoop<M> {
             }
             ApplyWork::Local(reading) => self.applier.read_local(reading),
             ApplyWork::BeginSnapshot(asker) => {
+                if self.snapshots.records().is_some() {
+                    self.applier.request_snapshot();
+                }
                 let begun = self.begin_snapshot();
                 // The caller may have given up.
                 let _ = asker.send(begun.map(|meta| meta.id));
             }
             ApplyWork::SnapshotDamaged(id) => self.replace_snapshot(id)?,
+            ApplyWork::RequestSnapshot => self.applier.request_snapshot(),
             ApplyWork::Upkeep(passed) => self.upkeep(passed),
             ApplyWork::NextChunk => self.next_chunk(),
             ApplyWork::SnapshotEnded => self.applier.snapshot_ended(),
@@ -442,7 +446,7 @@ impl<M: Machine> SnapshotLoop<M> {
             id: meta.id,
             bytes: 0,
         };
-        let writer = match self.snapshots.create(&meta) {
+        let writer = match self.snapshots.create_own(&meta) {
             Ok(writer) => writer,
             // This snapshot is being received from a peer at the moment: one of the two is enough.
             Err(StorageError::Busy { .. }) => {

@@ -7,6 +7,8 @@
 //! | log reader | a reader of the log | requests of the core | `LogRead` |
 //! | apply | [`Applier`] with the machine | tasks, local reads | answers, `Applied`, `Restored` |
 //! | snapshots | the file being written | chunks | `SnapshotSaved` |
+//! | segments | the background work, if the machine has segments | appended records | requests for snapshots |
+//! | repair | nothing | damaged records | requests for their copies |
 //! | transport | all sockets | messages | messages, `SnapshotSent`, `PeerGone` |
 //!
 //! - The loop waits for its inbox only, never for a disk, a socket or the machine: while it waits, so do its
@@ -20,6 +22,7 @@ mod log;
 mod loops;
 mod ports;
 mod requests;
+mod segments;
 mod settings;
 mod snapshot_retry;
 mod workers;
@@ -31,7 +34,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_raft::{
     Configuration, EntryId, Envelope, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, SnapshotSent,
     Status, Stored,
@@ -42,6 +44,7 @@ use tokio::sync::watch;
 pub(crate) use inbox::{Inbox, StopSignal};
 pub(crate) use ports::ApplyWork;
 pub(crate) use requests::{Asker, Operator};
+pub(crate) use segments::Fetcher;
 
 use crate::apply::Applier;
 use crate::codec::Incarnation;
@@ -423,19 +426,17 @@ impl<M: Machine> Deliver for InboxDelivery<M> {
 pub(crate) fn bootstrap(
     config: &Config,
     files: &[(&str, &[u8])],
-    state: &mut dyn Iterator<Item = io::Result<Bytes>>,
+    with_state: impl FnOnce(&Arc<dyn Disk>, Options) -> Result<(), StorageError>,
 ) -> Result<(), StartError> {
     config.check()?;
     let configuration = config.configuration()?;
     let (disk, _lock) = open_directory(config)?;
     let options = storage_options(config, configuration)?;
     let directory = options.directory.clone();
-    let none = &mut std::iter::empty();
-    let state = match config.kind() {
-        MemberKind::Full => state,
-        MemberKind::Witness => none,
+    let founded = match config.kind() {
+        MemberKind::Full => with_state(&disk, options),
+        MemberKind::Witness => storage::bootstrap(&disk, options, files, &mut std::iter::empty()),
     };
-    let founded = storage::bootstrap(&disk, options, files, state);
     Ok(founded.map_err(|error| error.within(&directory))?)
 }
 

@@ -38,6 +38,8 @@ pub(crate) enum ApplyWork<M: Machine> {
     Local(Reader<M>),
     /// Begins a snapshot, and returns its last entry.
     BeginSnapshot(oneshot::Sender<Option<EntryId>>),
+    /// Makes a snapshot due, because the last one keeps garbage or damage on the disk.
+    RequestSnapshot,
     /// Replaces this snapshot, whose file is damaged.
     SnapshotDamaged(EntryId),
     /// Does the leader's upkeep. Contains the time since the last one.

@@ -13,6 +13,7 @@ use super::log::{LogLoop, Schedule};
 use super::loops::{ApplyLoop, Attempt, ReadLoop, SnapshotLoop};
 use super::ports::{ApplyWork, Log, LogWork, PeerOutbox, SnapshotWork, ThreadPorts};
 use super::requests::Asker;
+use super::segments::{self, SegmentLoop};
 use super::{DiskWatch, PanicGuard, PeerThread, Stopper, spawn};
 use crate::apply::Applier;
 use crate::config::{Config, Observer};
@@ -20,7 +21,7 @@ use crate::error::StartError;
 use crate::local::MemoryLog;
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::storage::{Backlog, Storage};
+use crate::storage::{Backlog, Snapshots, Storage};
 
 /// The queues between the node's threads, except for the loop's inbox.
 pub(super) struct Queues<M: Machine> {
@@ -28,6 +29,8 @@ pub(super) struct Queues<M: Machine> {
     pub(super) apply: Arc<Queue<ApplyWork<M>>>,
     reads: Arc<Queue<ReadLog>>,
     snapshots: Arc<Queue<SnapshotWork>>,
+    segments: Arc<Queue<()>>,
+    repairs: Arc<Queue<()>>,
 }
 
 impl<M: Machine> Queues<M> {
@@ -74,6 +77,8 @@ impl<M: Machine> Workers<M> {
                 apply: Arc::new(Queue::new()),
                 reads: Arc::new(Queue::new()),
                 snapshots: Arc::new(Queue::new()),
+                segments: Arc::new(Queue::new()),
+                repairs: Arc::new(Queue::new()),
             },
             carrier: None,
             threads: Vec::new(),
@@ -99,6 +104,8 @@ impl<M: Machine> Workers<M> {
         stop_signal: &Arc<StopSignal<M>>,
     ) -> Result<(), StartError> {
         let snapshots = storage.snapshots();
+        // First, so that the first command can have a damaged record fetched.
+        self.start_segments(config, &snapshots, &carrier, stop_signal)?;
         let mut reads = ReadLoop {
             reader: storage.reader(),
             work: Arc::clone(&self.queues.reads),
@@ -157,6 +164,39 @@ impl<M: Machine> Workers<M> {
         }
     }
 
+    fn start_segments(
+        &mut self,
+        config: &Config,
+        snapshots: &Snapshots,
+        carrier: &PeerThread,
+        stop_signal: &Arc<StopSignal<M>>,
+    ) -> Result<(), StartError> {
+        let Some(records) = snapshots.records() else {
+            return Ok(());
+        };
+        let fetcher = match carrier {
+            PeerThread::Sockets(transport) => transport.fetcher(),
+            PeerThread::Local(courier, _) => courier.fetcher(),
+        };
+        let mut background = SegmentLoop::new(
+            Arc::clone(&records),
+            snapshots.clone(),
+            Arc::clone(&self.queues.segments),
+            fetcher,
+        );
+        let (apply, signal) = (Arc::clone(&self.queues.apply), Arc::clone(stop_signal));
+        self.watched(config, "segments", stop_signal, move || {
+            // The queue is closed only when the node ends.
+            if let Err(error) = background.run(&|| drop(apply.push(ApplyWork::RequestSnapshot))) {
+                signal.fail_on_disk(&error);
+            }
+        })?;
+        let stop = Arc::clone(&self.queues.repairs);
+        self.watched(config, "repair", stop_signal, move || {
+            segments::repair(&records, &stop)
+        })
+    }
+
     fn watched(
         &mut self,
         config: &Config,
@@ -181,6 +221,8 @@ impl<M: Machine> Workers<M> {
         self.queues.reads.abandon();
         self.queues.apply.close();
         self.queues.snapshots.abandon();
+        self.queues.segments.abandon();
+        self.queues.repairs.abandon();
         for thread in self.threads.drain(..) {
             // A panic has ended the node already.
             let _ = thread.join();

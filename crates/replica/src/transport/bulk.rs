@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_raft::{Delivery, EntryId, MemberKind, Message, NodeId, SendSnapshot, SnapshotMeta};
-use quorate_wal::CheckpointError;
 use tokio::task::spawn_blocking;
 
-use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::dial::Backoff;
-use crate::codec::frame::SnapshotOffer;
-use crate::codec::{Frame, Refusal, StreamKind};
+use super::export::Export;
+use super::{TransportContext, listed};
+use crate::codec::frame::{FETCH_BYTES, SnapshotOffer};
+use crate::codec::{Fetch, Frame, Refusal, StreamKind};
 use crate::config::SnapshotDirection;
 use crate::storage::{Outgoing, SnapshotWriter, StorageError};
 
@@ -31,15 +31,15 @@ pub(super) struct Receiving {
 }
 
 /// A transfer, as reported to the observer. It ends when it is dropped.
-struct Transfer<'a> {
+pub(super) struct Transfer<'a> {
     shared: &'a TransportContext,
     way: SnapshotDirection,
     began: Instant,
-    outcome: Delivery,
+    pub(super) outcome: Delivery,
 }
 
 impl<'a> Transfer<'a> {
-    fn begin(shared: &'a TransportContext, way: SnapshotDirection) -> Self {
+    pub(super) fn begin(shared: &'a TransportContext, way: SnapshotDirection) -> Self {
         shared.observe(|observer| observer.snapshot_began(way));
         Self {
             shared,
@@ -101,7 +101,7 @@ async fn bring(shared: &Arc<TransportContext>, request: SendSnapshot) -> Result<
     let mut backoff = Backoff::new(shared.patience);
     let mut attempts = 1;
     loop {
-        match attempt(shared, to, &offer, &outgoing).await {
+        match attempt(shared, to, request.kind, &offer, &outgoing).await {
             Ok(()) => return Ok(()),
             Err(error @ ConnectionError::SnapshotDamaged(_)) => {
                 shared.deliver.snapshot_damaged(id);
@@ -118,12 +118,26 @@ async fn bring(shared: &Arc<TransportContext>, request: SendSnapshot) -> Result<
 async fn attempt(
     shared: &TransportContext,
     to: NodeId,
+    kind: MemberKind,
     offer: &SnapshotOffer,
     outgoing: &Arc<Outgoing>,
 ) -> Result<(), ConnectionError> {
     let roster = shared.roster();
     let contact = roster.contacts().get(&to).ok_or(ConnectionError::Left)?;
-    let mut connection = Connection::dial(shared, to, &contact.address, StreamKind::Bulk).await?;
+    let dial = || Connection::dial(shared, to, &contact.address, StreamKind::Bulk);
+    let (mut connection, mut export) = (dial().await?, None);
+    if kind == MemberKind::Full && outgoing.is_listed() {
+        if connection.has_lists() {
+            return listed::send(connection, offer, outgoing).await;
+        }
+        // Counting may take longer than the peer waits for an offer.
+        drop(connection);
+        export = Some(Export::count(outgoing).await?);
+        connection = dial().await?;
+    }
+    let offer = export
+        .as_ref()
+        .map_or_else(|| offer.clone(), |export| export.offer(offer));
     connection.write(&Frame::SnapshotOffer(offer.clone())).await?;
     let first = match connection.read_soon(ANSWER).await? {
         Frame::SnapshotResume { next } => next,
@@ -132,11 +146,15 @@ async fn attempt(
         Frame::Refusal(refusal) => return Err(refusal.into()),
         other => return Err(ConnectionError::Unexpected(other.name())),
     };
-    for number in first..offer.chunks {
-        let file = Arc::clone(outgoing);
-        let chunk = blocking(move || file.chunk(number)).await?;
-        let data = chunk.map_err(ConnectionError::SnapshotDamaged)?;
-        connection.write(&Frame::SnapshotChunk { number, data }).await?;
+    if let Some(export) = export {
+        export.send(&mut connection, outgoing, first).await?;
+    } else {
+        for number in first..offer.chunks {
+            let file = Arc::clone(outgoing);
+            let chunk = blocking(move || file.chunk(number)).await?;
+            let data = chunk.map_err(ConnectionError::SnapshotDamaged)?;
+            connection.write(&Frame::SnapshotChunk { number, data }).await?;
+        }
     }
     match connection.read_soon(ANSWER).await? {
         Frame::SnapshotDone => Ok(()),
@@ -145,7 +163,7 @@ async fn attempt(
     }
 }
 
-/// Receives the snapshots that a peer offers, until the connection ends.
+/// Receives the snapshots that a peer offers and answers its requests for copies, until the connection ends.
 pub(super) async fn receive(
     shared: &TransportContext,
     mut connection: Connection,
@@ -153,8 +171,21 @@ pub(super) async fn receive(
 ) -> Result<Infallible, ConnectionError> {
     loop {
         let frame = connection.read_soon(ANSWER).await?;
-        let Frame::SnapshotOffer(offer) = frame else {
-            return Err(ConnectionError::Unexpected(frame.name()));
+        let (offer, is_listed) = match frame {
+            Frame::SnapshotOffer(offer) => (offer, false),
+            Frame::ListOffer(offer) if connection.has_lists() => (offer, true),
+            Frame::Fetch(Fetch::Copies(positions)) if connection.has_lists() => {
+                // A node that knows no members admits anybody, and a removed member may still be connected.
+                let is_member = shared.roster().configuration().is_member(from);
+                let snapshots = shared.snapshots.clone();
+                let copies =
+                    blocking(move || is_member.then(|| snapshots.copies(&positions, FETCH_BYTES))).await?;
+                connection
+                    .write(&Frame::Fetched(copies.unwrap_or_default()))
+                    .await?;
+                continue;
+            }
+            other => return Err(ConnectionError::Unexpected(other.name())),
         };
         shared.check_address(&offer.announcement, from)?;
         let Message::InstallSnapshot(meta) = offer.announcement.message.clone() else {
@@ -162,7 +193,11 @@ pub(super) async fn receive(
                 "announcement of something else than a snapshot",
             ));
         };
-        match take(shared, &mut connection, from, &offer, meta).await {
+        let taken = match is_listed {
+            true => listed::take(shared, &mut connection, from, &offer, meta).await,
+            false => take(shared, &mut connection, from, &offer, meta).await,
+        };
+        match taken {
             Ok(()) => {
                 // Before the last frame, after which the sender does not offer the snapshot again.
                 shared.take_in(from, &mut vec![offer.announcement]);
@@ -192,6 +227,7 @@ async fn take(
     let Ok(mut slot) = shared.receiving.try_lock() else {
         return Err(refusal("another snapshot is being received"));
     };
+    listed::give_up(shared, Duration::ZERO).await?;
     let half = match slot.take() {
         Some(half) if (half.from, half.id, half.life) == (from, id, offer.life) => Some(half),
         Some(stale) => abandon(shared, stale).await.map(|()| None)?,
@@ -232,7 +268,7 @@ async fn read_chunk(connection: &mut Connection, writer: &SnapshotWriter) -> Res
     }
 }
 
-async fn has(shared: &TransportContext, id: EntryId) -> Result<bool, ConnectionError> {
+pub(super) async fn has(shared: &TransportContext, id: EntryId) -> Result<bool, ConnectionError> {
     let snapshots = shared.snapshots.clone();
     let ids = blocking(move || snapshots.ids()).await?;
     Ok(shared.or_fail(ids)?.contains(&id))
@@ -270,7 +306,7 @@ async fn write(
     Ok(receiving)
 }
 
-async fn abandon(shared: &TransportContext, receiving: Receiving) -> Result<(), ConnectionError> {
+pub(super) async fn abandon(shared: &TransportContext, receiving: Receiving) -> Result<(), ConnectionError> {
     let abandoned = blocking(move || receiving.writer.abandon()).await?;
     shared.or_fail(abandoned)
 }
@@ -282,20 +318,13 @@ async fn finish(shared: &TransportContext, receiving: Receiving) -> Result<(), C
 
 impl TransportContext {
     /// Ends the node if its disk fails. A full disk only refuses the snapshot, which the peer will offer again,
-    /// and a chunk that is too large only ends the peer's connection.
-    fn or_fail<T>(&self, result: Result<T, StorageError>) -> Result<T, ConnectionError> {
+    /// and a wrong or oversized part only ends the peer's connection.
+    pub(super) fn or_fail<T>(&self, result: Result<T, StorageError>) -> Result<T, ConnectionError> {
         result.map_err(|error| {
             if error.is_full() {
                 return refusal("this node's disk has no room for a snapshot");
             }
-            let is_peers_fault = matches!(
-                error,
-                StorageError::Snapshot {
-                    source: CheckpointError::TooLarge { .. },
-                    ..
-                }
-            );
-            if !is_peers_fault {
+            if !error.is_senders_fault() {
                 self.deliver.fail(&error);
             }
             ConnectionError::Io(std::io::Error::other(error))
@@ -303,7 +332,7 @@ impl TransportContext {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ConnectionError> {
     spawn_blocking(work)
@@ -311,11 +340,11 @@ async fn blocking<T: Send + 'static>(
         .map_err(|error| ConnectionError::Io(error.into()))
 }
 
-fn refusal(reason: &str) -> ConnectionError {
+pub(super) fn refusal(reason: &str) -> ConnectionError {
     ConnectionError::Refused(Refusal::because(reason))
 }
 
 /// The number of attempts after which a transfer has failed.
 const MAX_ATTEMPTS: u32 = 6;
 /// The time that the other end may need for its disk.
-const ANSWER: Duration = Duration::from_secs(30);
+pub(super) const ANSWER: Duration = Duration::from_secs(30);

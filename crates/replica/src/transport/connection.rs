@@ -241,6 +241,11 @@ impl Connection {
         self.version >= frame::PINGS_SINCE
     }
 
+    /// True if both ends support lists of segments. Valid after the handshake.
+    pub(super) fn has_lists(&self) -> bool {
+        self.version >= frame::LISTS_SINCE
+    }
+
     /// Waits for bytes, and returns their number. Can be cancelled without losing any.
     pub(super) async fn fill(&mut self) -> Result<usize, ConnectionError> {
         self.inbound.reserve(READ_BYTES);

@@ -23,11 +23,14 @@ mod accept;
 mod bulk;
 mod connection;
 mod dial;
+mod export;
 pub(crate) mod inquiry;
+mod listed;
 mod memory;
 mod peer_streams;
 mod ping;
 mod quorum;
+mod repair;
 pub(crate) mod roster;
 mod send_queue;
 
@@ -131,6 +134,8 @@ struct TransportContext {
     observer: Option<Arc<dyn Observer>>,
     /// The snapshot that is being received, or that is incomplete because its connection broke.
     receiving: tokio::sync::Mutex<Option<Receiving>>,
+    /// The same for a snapshot with a list. It changes only while `receiving` is locked.
+    interrupted: Mutex<Option<listed::Interrupted>>,
     /// The first known directory of each peer.
     known: Mutex<KnownPeers>,
     /// The starts of the peers and of this node.
@@ -299,6 +304,10 @@ pub(crate) struct Transport {
     most: ConnectionLimits,
     lanes: Arc<SendQueues>,
     snapshots: mpsc::UnboundedReceiver<SendSnapshot>,
+    repairs: (
+        mpsc::UnboundedSender<repair::Request>,
+        mpsc::UnboundedReceiver<repair::Request>,
+    ),
     stop: oneshot::Receiver<()>,
     stopper: Option<Stopper>,
 }
@@ -389,6 +398,7 @@ impl Transport {
             deliver,
             observer: config.observer.clone(),
             receiving: tokio::sync::Mutex::default(),
+            interrupted: Mutex::default(),
             known: Mutex::new(known),
             start_checks,
             arrivals: Mutex::default(),
@@ -406,6 +416,7 @@ impl Transport {
             },
             lanes,
             snapshots: snapshot_receiver,
+            repairs: mpsc::unbounded_channel(),
             stop,
             stopper: Some(Stopper { _stop: stop_sender }),
         };
@@ -415,6 +426,11 @@ impl Transport {
     /// The address on which the transport listens.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The means to get copies of damaged records from the peers.
+    pub(crate) fn fetcher(&self) -> crate::threads::Fetcher {
+        repair::fetcher(self.repairs.0.clone())
     }
 
     /// The handle that stops the transport. It can be taken once.
@@ -453,6 +469,8 @@ impl Transport {
         tokio::spawn(memory::keep(Arc::clone(&self.shared.start_checks)));
         tokio::spawn(quorum::watch(Arc::clone(&self.shared), Arc::clone(&self.lanes)));
         tokio::spawn(peer_streams::keep(Arc::clone(&self.shared), self.lanes));
+        tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
+        tokio::spawn(listed::expire(Arc::clone(&self.shared)));
         let senders = async {
             while let Some(request) = self.snapshots.recv().await {
                 tokio::spawn(bulk::send(Arc::clone(&self.shared), request));

@@ -41,6 +41,6 @@ impl Unpacker {
 }
 
 /// Makes no dictionary.
-pub(crate) fn train(_samples: &[Bytes], _limit: usize) -> Option<Vec<u8>> {
+pub(crate) fn train(_samples: &[Bytes], _limit: usize, _present: Option<&[u8]>) -> Option<Vec<u8>> {
     None
 }

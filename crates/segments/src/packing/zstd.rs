@@ -114,8 +114,8 @@ impl Unpacker {
 }
 
 /// Makes a dictionary of at most `limit` bytes. Returns `None` if the samples are too few, or too varied for a
-/// dictionary to save a tenth of others like them.
-pub(crate) fn train(samples: &[Bytes], limit: usize) -> Option<Vec<u8>> {
+/// dictionary to save a tenth of others like them, compared with the present one.
+pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> Option<Vec<u8>> {
     // Every eighth sample is kept to try the dictionary on.
     let (learned, tried): (Vec<_>, Vec<_>) = samples
         .iter()
@@ -136,6 +136,6 @@ pub(crate) fn train(samples: &[Bytes], limit: usize) -> Option<Vec<u8>> {
         }
         Some(packed.len())
     };
-    let (without, with) = (size_with(None)?, size_with(Some(&dictionary))?);
+    let (without, with) = (size_with(present)?, size_with(Some(&dictionary))?);
     (with < without - without / 10).then_some(dictionary)
 }

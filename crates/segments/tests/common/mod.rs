@@ -70,6 +70,13 @@ pub fn stored(count: u64) -> (MemDisk, SegmentList) {
     (disk, list)
 }
 
+/// The offset of the last byte of a segment's dictionary.
+pub fn in_dictionary(disk: &MemDisk, file: &Path) -> u64 {
+    let bytes = disk.contents(file).unwrap();
+    assert_ne!(bytes[bytes.len() - 32..][..4], [0; 4], "it has no dictionary");
+    bytes.len() as u64 - 65
+}
+
 /// A small random number generator, which gives the same numbers in every run.
 pub struct Numbers(pub u64);
 

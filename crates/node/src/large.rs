@@ -1,0 +1,244 @@
+//! A state machine whose values are too many for memory.
+//!
+//! The state is a serde type, as with [`StateMachine`](crate::StateMachine). In place of each large value it has a
+//! handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
+
+use std::cell::OnceCell;
+use std::marker::PhantomData;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use quorate_raft::EntryId;
+use quorate_segments::{Options, Position, Segments};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{
+    ApplyError, DecodeResponseError, EncodeError, EncodedState, Machine, Repeatable, RestoreError,
+    SnapshotError, decode_state, encode_value,
+};
+
+/// As [`StateMachine`](crate::StateMachine), with [`Values`] on disk. The same rules hold.
+pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
+    /// A change of the state, as callers propose it.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The result of a command, returned to the caller that proposed it.
+    type Response: Send + 'static;
+    /// A question about the state.
+    type Query: Send + 'static;
+    /// The result of a query.
+    type Answer: Send + 'static;
+
+    /// Changes the state. All members must insert the same values in the same order.
+    ///
+    /// # Errors
+    /// Only those of `values`. Each of them stops the node, even if it is not returned: other members may not have it.
+    fn apply(&mut self, command: Self::Command, values: &mut Values) -> io::Result<Self::Response>;
+
+    /// Answers a query from the state. Commands wait meanwhile, and while a value is read from the disk.
+    fn query(&self, query: Self::Query, values: &Values) -> Self::Answer;
+}
+
+/// The handle of a value on disk. The value stays until the handle is given to [`Values::remove`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent, bound = "")]
+#[must_use = "a value without a handle stays on the disk for ever"]
+pub struct Stored<T> {
+    number: u64,
+    #[serde(skip)]
+    value: PhantomData<fn() -> T>,
+}
+
+/// The values of a [`LargeStateMachine`].
+#[derive(Debug)]
+pub struct Values {
+    segments: Segments,
+    /// The first error of the present command.
+    failure: OnceCell<String>,
+}
+
+impl Values {
+    /// Values that stay in memory, for testing a machine without a node.
+    #[must_use]
+    pub fn in_memory() -> Self {
+        Self {
+            segments: Segments::in_memory(),
+            failure: OnceCell::new(),
+        }
+    }
+
+    /// Stores a value. It is written in the background.
+    ///
+    /// # Errors
+    /// If it cannot be encoded, has more than 64 MiB, or the disk has failed.
+    pub fn insert<T: Serialize>(&mut self, value: &T) -> io::Result<Stored<T>> {
+        let number = self.segments.last().main + 1;
+        let bytes = self.noted(rmp_serde::to_vec_named(value))?;
+        self.noted(
+            self.segments
+                .append(Position::new(number, 0), bytes.into_boxed_slice().into()),
+        )?;
+        Ok(Stored {
+            number,
+            value: PhantomData,
+        })
+    }
+
+    /// Reads a value. A damaged one is fetched from another member.
+    ///
+    /// # Errors
+    /// If no member has it, or it is not a `T`.
+    pub fn get<T: DeserializeOwned>(&self, stored: &Stored<T>) -> io::Result<T> {
+        let place = self.noted(self.segments.place(Position::new(stored.number, 0)))?;
+        let place = self.noted(place.ok_or("the value of this handle was removed"))?;
+        self.noted(rmp_serde::from_slice(&self.noted(place.read())?))
+    }
+
+    /// Removes a value. Its room is freed in the background.
+    ///
+    /// # Errors
+    /// If the disk has failed.
+    pub fn remove<T>(&mut self, stored: Stored<T>) -> io::Result<()> {
+        self.noted(self.segments.remove(Position::new(stored.number, 0)))
+            .map(drop)
+    }
+
+    fn noted<T>(&self, result: Result<T, impl fmt::Display>) -> io::Result<T> {
+        result.map_err(|error| {
+            self.failure.get_or_init(|| error.to_string());
+            io::Error::other(error.to_string())
+        })
+    }
+}
+
+/// Turns a [`LargeStateMachine`] into a [`Machine`].
+#[derive(Debug)]
+pub struct Large<S> {
+    state: S,
+    values: Values,
+    options: Options,
+}
+
+impl<S: LargeStateMachine> Large<S> {
+    /// A machine whose segments have these sizes.
+    #[must_use]
+    pub fn new(options: Options) -> Self {
+        Self {
+            state: S::default(),
+            values: Values::in_memory(),
+            options,
+        }
+    }
+}
+
+impl<S: LargeStateMachine> Default for Large<S> {
+    fn default() -> Self {
+        Self::new(Options::default())
+    }
+}
+
+impl<S: LargeStateMachine> Machine for Large<S> {
+    type Command = S::Command;
+    type Response = S::Response;
+    type Query = S::Query;
+    type Answer = S::Answer;
+    type Snapshot = EncodedState;
+
+    fn encode(command: S::Command) -> Result<Bytes, EncodeError> {
+        encode_value(&command)
+    }
+
+    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<S::Response, ApplyError> {
+        let failed = |error: &dyn fmt::Display| ApplyError(format!("entry {id}: {error}"));
+        let command = rmp_serde::from_slice(&command).map_err(|error| failed(&error))?;
+        // The error of a query has changed nothing.
+        self.values.failure.take();
+        let response = self
+            .state
+            .apply(command, &mut self.values)
+            .map_err(|error| failed(&error))?;
+        self.values
+            .failure
+            .take()
+            .map_or(Ok(response), |error| Err(failed(&error)))
+    }
+
+    fn query(&mut self, query: S::Query) -> S::Answer {
+        self.state.query(query, &self.values)
+    }
+
+    fn begin_snapshot(&mut self) -> EncodedState {
+        EncodedState::of(&self.state)
+    }
+
+    fn snapshot_chunk(
+        &mut self,
+        snapshot: &mut EncodedState,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, SnapshotError> {
+        snapshot.chunk(max_bytes)
+    }
+
+    fn end_snapshot(&mut self, _snapshot: EncodedState) {}
+
+    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        self.state = decode_state(chunks)?;
+        Ok(())
+    }
+
+    fn segment_options(&self) -> Option<Options> {
+        Some(self.options)
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        self.values.segments = segments;
+    }
+}
+
+impl<S: LargeStateMachine<Response: Serialize + DeserializeOwned>> Repeatable for Large<S> {
+    fn encode_response(response: &S::Response) -> Result<Bytes, EncodeError> {
+        encode_value(response)
+    }
+
+    fn decode_response(bytes: Bytes) -> Result<S::Response, DecodeResponseError> {
+        rmp_serde::from_slice(&bytes).map_err(|error| DecodeResponseError(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads the handle in each command and query, and hides all errors.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Careless;
+
+    impl LargeStateMachine for Careless {
+        type Command = Stored<u8>;
+        type Response = Option<u8>;
+        type Query = Stored<u8>;
+        type Answer = Option<u8>;
+
+        fn apply(&mut self, stored: Stored<u8>, values: &mut Values) -> io::Result<Option<u8>> {
+            Ok(self.query(stored, values))
+        }
+
+        fn query(&self, stored: Stored<u8>, values: &Values) -> Option<u8> {
+            values.get(&stored).ok()
+        }
+    }
+
+    #[test]
+    fn a_hidden_error_stops_a_command_and_one_of_a_query_does_not() {
+        let mut machine = Large::<Careless>::default();
+        let missing = || Stored {
+            number: 9,
+            value: PhantomData,
+        };
+        let present = machine.values.insert(&7).unwrap();
+        assert_eq!(machine.query(missing()), None);
+        let mut apply = |stored| machine.apply(EntryId::ZERO, Large::<Careless>::encode(stored).unwrap());
+        assert_eq!(apply(present), Ok(Some(7)));
+        assert!(apply(missing()).is_err());
+    }
+}

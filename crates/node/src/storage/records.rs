@@ -1,0 +1,189 @@
+//! The records of a machine that keeps its state in segments: the present engine, and the lists of the snapshots.
+//!
+//! - Segments are durable before the snapshot that lists them gets its name.
+//! - A list is held until its snapshot is durably removed or replaced. Only then can its files go.
+//! - A start holds the lists of all snapshots before anything is removed.
+//!
+//! `docs/internals/formats/segments.md` goes through the crashes in between.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use quorate_raft::EntryId;
+use quorate_segments::{Background, Hold, Load, OnDamage, Owner, Position, SegmentList, Segments, Store};
+use quorate_wal::locks::Mutex;
+
+use super::StorageError;
+
+/// The signature of [`Machine::export`](crate::Machine::export).
+pub(crate) type Export = fn(
+    Segments,
+    &mut dyn Iterator<Item = io::Result<Bytes>>,
+    &mut dyn FnMut(Bytes) -> io::Result<()>,
+) -> io::Result<()>;
+
+/// The segments of a node. Its owner calls [`Self::write`], [`Self::reclaim`] and [`Self::scrub`] again and again.
+///
+/// All three return an error if the disk fails, and the node must stop then. After an error that
+/// [`is_full`](StorageError::is_full), the work goes on with a later call.
+pub struct RecordStore {
+    store: Store,
+    pub(super) export: Export,
+    engine: Mutex<Engine>,
+    /// The snapshot that is being made, and its engine. A received snapshot may have replaced that one since.
+    cut: Mutex<Option<(EntryId, Engine)>>,
+    pub(super) holds: Mutex<BTreeMap<EntryId, Hold>>,
+    /// The newest snapshot that the machine has reached, and its bytes.
+    pub(super) reached: Mutex<(EntryId, u64)>,
+}
+
+#[derive(Clone)]
+struct Engine {
+    segments: Segments,
+    background: Arc<Mutex<Background>>,
+}
+
+/// The owner until another one is set: an append that has to wait does the writing itself.
+struct Inline(Weak<RecordStore>);
+
+impl Owner for Inline {
+    fn hold_back(&self) -> bool {
+        // After a failure the append finds the engine stopped.
+        self.0
+            .upgrade()
+            .is_some_and(|records| records.write(INLINE_BUDGET).unwrap_or(false))
+    }
+}
+
+impl Engine {
+    fn start(store: &Store, list: Option<&SegmentList>, on_damage: OnDamage) -> Result<Self, StorageError> {
+        let (segments, background) = store.start(list, on_damage)?;
+        Ok(Self {
+            segments,
+            background: Arc::new(Mutex::new(background)),
+        })
+    }
+}
+
+impl RecordStore {
+    pub(super) fn new(
+        store: Store,
+        export: Export,
+        holds: BTreeMap<EntryId, Hold>,
+    ) -> Result<Arc<Self>, StorageError> {
+        let records = Arc::new(Self {
+            engine: Mutex::new(Engine::start(&store, None, OnDamage::Refuse)?),
+            store,
+            export,
+            cut: Mutex::default(),
+            holds: Mutex::new(holds),
+            reached: Mutex::default(),
+        });
+        records
+            .store
+            .set_owner(Arc::new(Inline(Arc::downgrade(&records))));
+        Ok(records)
+    }
+
+    /// The directory: it takes the owner's hooks, repairs records, and has lines for the log.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The records that the machine has at present.
+    #[must_use]
+    pub fn segments(&self) -> Segments {
+        self.engine.lock().segments.clone()
+    }
+
+    /// Writes appended records of about `budget` bytes. Returns false if there was nothing to do.
+    pub fn write(&self, budget: usize) -> Result<bool, StorageError> {
+        Ok(self.background().lock().write(budget)?)
+    }
+
+    /// Removes a needless file, or rewrites about `budget` bytes. Returns false if there was nothing to do.
+    pub fn reclaim(&self, budget: usize, load: Load) -> Result<bool, StorageError> {
+        let keep_free = self.room_for_snapshot();
+        Ok(self.background().lock().reclaim(budget, load, keep_free)?)
+    }
+
+    /// Checks stored records of about `budget` bytes. [`Store::repair`] fetches the damaged ones.
+    pub fn scrub(&self, budget: usize) -> Result<(), StorageError> {
+        Ok(self.background().lock().scrub(budget)?)
+    }
+
+    /// Replaces the engine by that of a snapshot.
+    pub(super) fn replace(
+        &self,
+        list: Option<&SegmentList>,
+        on_damage: OnDamage,
+    ) -> Result<Segments, StorageError> {
+        let engine = Engine::start(&self.store, list, on_damage)?;
+        *self.engine.lock() = engine;
+        Ok(self.segments())
+    }
+
+    /// Notes a durable snapshot of a state that the machine has or had.
+    pub(super) fn note_reached(&self, id: EntryId, bytes: u64, through: Position) {
+        self.store.forget_received(through);
+        let mut reached = self.reached.lock();
+        if id.index >= reached.0.index {
+            *reached = (id, bytes);
+        }
+    }
+
+    /// Fixes the records of the snapshot `id`.
+    pub(crate) fn cut(&self, id: EntryId) -> Result<(), StorageError> {
+        let engine = self.engine.lock().clone();
+        engine.segments.cut()?;
+        *self.cut.lock() = Some((id, engine));
+        Ok(())
+    }
+
+    /// Ends the snapshot that was being made, whether or not it was finished.
+    pub(crate) fn end_cut(&self) {
+        if let Some((_, engine)) = self.cut.lock().take() {
+            engine.segments.abandon_cut();
+        }
+    }
+
+    /// Makes the records of the snapshot `id` durable.
+    pub(super) fn list(&self, id: EntryId) -> Result<(SegmentList, Hold), StorageError> {
+        let cut = self.cut.lock().clone().filter(|(cut, _)| *cut == id);
+        let (_, engine) = cut.ok_or(StorageError::NoSnapshot { id })?;
+        let mut background = engine.background.lock();
+        let list = background.list()?;
+        // A second list would have later records than the snapshot's chunks.
+        *self.cut.lock() = None;
+        let hold = self.store.hold(&list);
+        background.release(list.number())?;
+        Ok((list, hold))
+    }
+
+    /// The bytes of the last snapshot, with its list.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.reached.lock().1
+    }
+
+    /// The bytes that the next snapshot will probably need.
+    pub(super) fn room_for_snapshot(&self) -> u64 {
+        self.snapshot_bytes() + self.store.options().segment_bytes / 4
+    }
+
+    fn background(&self) -> Arc<Mutex<Background>> {
+        Arc::clone(&self.engine.lock().background)
+    }
+}
+
+impl std::fmt::Debug for RecordStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecordStore").finish_non_exhaustive()
+    }
+}
+
+/// The directory of the segments.
+pub const DIR: &str = "segments";
+pub(super) const INLINE_BUDGET: usize = 1 << 20;

@@ -1,0 +1,252 @@
+//! Snapshots that end with a list of segments.
+//!
+//! ```text
+//! header   0 | the header of any snapshot
+//! chunks   those of the machine | those of the list | the number of the machine's chunks: 4 bytes
+//! ```
+//!
+//! No protobuf begins with 0, so a release without segments refuses such a file.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_raft::{EntryId, MemberKind, SnapshotMeta};
+use quorate_segments::{Hold, Load, OnDamage, Options, Position, SegmentList, Segments, Store};
+use quorate_wal::CheckpointReader;
+
+use super::{Chunks, DIR, SnapshotWriter, Snapshots};
+use crate::codec::DecodeError;
+use crate::storage::StorageError;
+use crate::storage::records::{self, Export, RecordStore};
+
+/// A snapshot from which a machine is about to be restored.
+pub(crate) struct Restoring {
+    pub(crate) chunks: Chunks,
+    /// The new engine, if the machine has segments.
+    pub(crate) segments: Option<Segments>,
+    pub(crate) is_listed: bool,
+}
+
+impl Snapshots {
+    /// The segments beside the snapshots, once an [`Applier`](crate::apply::Applier) with such a machine exists.
+    #[must_use]
+    pub fn records(&self) -> Option<Arc<RecordStore>> {
+        self.shared.records.lock().clone()
+    }
+
+    /// As [`Self::create`], for the snapshot that this node's applier has begun. If the machine has segments,
+    /// [`SnapshotWriter::finish`] makes them durable and adds their list.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn create_own(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
+        self.create_with(meta, self.records())
+    }
+
+    /// Opens the records of a snapshot without changing the directory. Returns `None` if it has no list.
+    ///
+    /// # Errors
+    /// If the list or a segment is missing or damaged.
+    pub fn segments(&self, id: EntryId) -> Result<Option<Segments>, StorageError> {
+        let open = |list| Segments::read_only(Arc::clone(&self.shared.disk), Path::new(records::DIR), &list);
+        Ok(read_list(id, &*self.reader(id)?)?.map(open).transpose()?)
+    }
+
+    /// Removes the older snapshots if they keep much garbage on the disk. Returns true if a new snapshot is due,
+    /// because the newest one does, or names a damaged file: see
+    /// [`Applier::request_snapshot`](crate::apply::Applier::request_snapshot).
+    ///
+    /// # Errors
+    /// If the directory cannot be read or written.
+    pub fn release_garbage(&self, load: Load) -> Result<bool, StorageError> {
+        let Some(records) = self.records() else {
+            return Ok(false);
+        };
+        let (segments, (newest, bytes)) = (records.segments(), *records.reached.lock());
+        let sending = self.shared.in_use.lock().sending.clone();
+        let (mut all, mut in_newest) = (Hold::default(), 0);
+        // Later snapshots were received, and are still to be restored.
+        for (id, hold) in records
+            .holds
+            .lock()
+            .iter()
+            .filter(|(id, _)| id.index <= newest.index)
+        {
+            if !sending.contains_key(id) {
+                all.extend(hold);
+                in_newest += if *id == newest {
+                    hold.bytes_unused_by(&segments)
+                } else {
+                    0
+                };
+            }
+        }
+        let segment = records.store().options().segment_bytes;
+        let much = match load {
+            _ if self.free()? < 2 * (records.room_for_snapshot() + segment) => 1,
+            Load::Idle => (bytes / 2).max(segment / 32),
+            Load::Busy => (bytes * 4).max(segment * 2).max(segments.usage().live_bytes / 4),
+        };
+        if all.bytes_unused_by(&segments).saturating_sub(in_newest) >= much {
+            self.make_room_for(newest)?;
+        }
+        Ok(in_newest >= much || segments.has_unlisted_repair())
+    }
+
+    pub(crate) fn is_listed(&self, id: EntryId) -> Result<bool, StorageError> {
+        Ok(self.reader(id)?.meta().starts_with(MARK))
+    }
+
+    /// Opens the directory of segments, with an empty engine.
+    pub(crate) fn open_records(
+        &self,
+        options: Options,
+        export: Export,
+    ) -> Result<Arc<RecordStore>, StorageError> {
+        let disk = &self.shared.disk;
+        // A process that was killed may have left a name that is not durable. A power failure would bring back the
+        // snapshot that it replaced, whose files are about to be removed.
+        disk.sync_dir(Path::new(DIR))
+            .map_err(|error| StorageError::io(DIR, error))?;
+        let store = Store::open(Arc::clone(disk), Path::new(records::DIR), options)?;
+        // A snapshot without a readable list is of no use. If the node needs it, restoring reports the damage.
+        let hold = |id| Some((id, store.hold(&read_list(id, &*self.reader(id).ok()?).ok()??)));
+        let holds = self.ids()?.into_iter().filter_map(hold).collect();
+        let records = RecordStore::new(store, export, holds)?;
+        *self.shared.records.lock() = Some(Arc::clone(&records));
+        Ok(records)
+    }
+
+    /// Opens a snapshot, and replaces the engine by one with its records.
+    pub(crate) fn restore(&self, meta: &SnapshotMeta) -> Result<Restoring, StorageError> {
+        let (id, members) = (meta.id, &meta.configuration);
+        let reader = self.reader(id)?;
+        let list = read_list(id, &reader)?;
+        let segments = match self.records() {
+            None if list.is_some() => return Err(StorageError::NeedsSegments { id }),
+            None => None,
+            Some(records) => {
+                let copies = members
+                    .members()
+                    .into_iter()
+                    .filter(|node| members.kind(*node) == MemberKind::Full);
+                let on_damage = if copies.count() > 1 {
+                    OnDamage::Repair
+                } else {
+                    OnDamage::Refuse
+                };
+                // The list may have been unreadable for a moment when the others were held.
+                records
+                    .holds
+                    .lock()
+                    .extend(list.as_ref().map(|list| (id, records.store().hold(list))));
+                let segments = records.replace(list.as_ref(), on_damage)?;
+                records.note_reached(
+                    id,
+                    reader.bytes(),
+                    list.as_ref().map_or(Position::START, SegmentList::through),
+                );
+                Some(segments)
+            }
+        };
+        Ok(Restoring {
+            chunks: Chunks::of(id, reader)?,
+            segments,
+            is_listed: list.is_some(),
+        })
+    }
+
+    /// Lets go of the lists of snapshots that are gone.
+    pub(super) fn release_lists(&self) -> Result<(), StorageError> {
+        if let Some(records) = self.records() {
+            // Locked first: a list is added after its snapshot has got its name.
+            let mut holds = records.holds.lock();
+            let ids = self.ids()?;
+            holds.retain(|id, _| ids.contains(id));
+        }
+        Ok(())
+    }
+}
+
+impl SnapshotWriter {
+    /// Finishes the snapshot of this node's machine.
+    pub(super) fn finish_own(self, records: &RecordStore) -> Result<(), StorageError> {
+        let id = self.claim.id;
+        let (list, hold) = match records.list(id) {
+            Ok(listed) => listed,
+            Err(error) => return Err(self.give_up(error)),
+        };
+        let bytes = self.finish_with(records, &list, hold)?;
+        records.note_reached(id, bytes, list.through());
+        Ok(())
+    }
+
+    /// Adds a list whose files are durable, and finishes the snapshot. Returns its bytes.
+    pub(super) fn finish_with(
+        mut self,
+        records: &RecordStore,
+        list: &SegmentList,
+        hold: Hold,
+    ) -> Result<u64, StorageError> {
+        let (id, count, list) = (self.claim.id, self.chunks.to_le_bytes(), list.encode());
+        if let Err(error) = list
+            .chunks(LIST_CHUNK)
+            .chain([&count[..]])
+            .try_for_each(|chunk| self.write_chunk(chunk))
+        {
+            return Err(self.give_up(error));
+        }
+        if let Err(source) = self.writer.finish() {
+            // It is unknown whether this file or an earlier one has the name, so the segments of both stay.
+            records.holds.lock().entry(id).or_default().extend(&hold);
+            return Err(StorageError::Snapshot { id, source });
+        }
+        records.holds.lock().insert(id, hold);
+        Ok(self.bytes)
+    }
+
+    pub(super) fn give_up(self, error: StorageError) -> StorageError {
+        // The first error says more than one of removing.
+        let _ = self.abandon();
+        error
+    }
+}
+
+/// The number of the machine's chunks.
+pub(super) fn machine_chunks(id: EntryId, reader: &CheckpointReader) -> Result<u32, StorageError> {
+    if !reader.meta().starts_with(MARK) {
+        return Ok(reader.chunks());
+    }
+    let last = reader.chunks().saturating_sub(1);
+    let count = reader
+        .chunk(last)
+        .map_err(|source| StorageError::Snapshot { id, source })?;
+    let count = count
+        .first_chunk()
+        .map(|bytes| u32::from_le_bytes(*bytes))
+        .filter(|count| *count < last);
+    count.ok_or_else(|| {
+        StorageError::record(format!("snapshot {id}"), DecodeError::Missing("list of segments"))
+    })
+}
+
+pub(super) fn read_list(id: EntryId, reader: &CheckpointReader) -> Result<Option<SegmentList>, StorageError> {
+    if !reader.meta().starts_with(MARK) {
+        return Ok(None);
+    }
+    let mut bytes = Vec::new();
+    for number in machine_chunks(id, reader)?..reader.chunks() - 1 {
+        bytes.extend_from_slice(
+            &reader
+                .chunk(number)
+                .map_err(|source| StorageError::Snapshot { id, source })?,
+        );
+    }
+    SegmentList::decode(&bytes)
+        .map(Some)
+        .map_err(|source| StorageError::List { id, source })
+}
+
+/// The beginning of the header.
+pub(super) const MARK: &[u8] = &[0];
+const LIST_CHUNK: usize = 256 << 10;

@@ -1,0 +1,255 @@
+//! Both ends of the transfer of a listed snapshot.
+//!
+//! The receiver asks, and the sender answers without keeping any state: first come the machine's chunks and the
+//! sender's list, then the records that the receiver lacks. The receiver stores the chunks with a list of its own.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, SnapshotMeta};
+use quorate_segments::{OnDamage, Packed, Position, Receiver, SegmentList, Segments, SegmentsError};
+
+use super::listed::{machine_chunks, read_list};
+use super::{Chunks, Outgoing, Pin, SnapshotWriter, Snapshots};
+use crate::codec::Fetch;
+use crate::storage::{RecordStore, StorageError};
+
+impl Snapshots {
+    /// Begins to receive a listed snapshot that has `chunks` chunks of the machine.
+    ///
+    /// # Errors
+    /// As [`Self::create`], and if this node's machine has no segments.
+    pub fn receive(&self, meta: &SnapshotMeta, chunks: u32) -> Result<Incoming, StorageError> {
+        let records = self
+            .records()
+            .ok_or(StorageError::NeedsSegments { id: meta.id })?;
+        let writer = self.create_with(meta, Some(Arc::clone(&records)))?;
+        Ok(Incoming {
+            writer,
+            records,
+            chunks,
+            stage: Stage::Chunks {
+                next: 0,
+                list: Vec::new(),
+            },
+        })
+    }
+
+    /// The answer to [`Fetch::Copies`], of about `budget` bytes.
+    #[must_use]
+    pub fn copies(&self, positions: &[Position], budget: usize) -> Vec<Bytes> {
+        self.records()
+            .map_or_else(Vec::new, |records| records.segments().copies(positions, budget))
+    }
+
+    pub(super) fn open_outgoing(&self, id: EntryId, pin: Pin) -> Result<Outgoing, StorageError> {
+        let records = self.records();
+        // A new snapshot of the same id may replace this one before its segments are open.
+        let _hold = records
+            .as_ref()
+            .and_then(|records| records.holds.lock().get(&id).cloned());
+        let reader = self.reader(id)?;
+        let segments = match (read_list(id, &reader)?, records) {
+            (None, _) => None,
+            (Some(list), Some(records)) => Some(records.store().view(Some(&list), OnDamage::Repair)?),
+            (Some(_), None) => return Err(StorageError::NeedsSegments { id }),
+        };
+        Ok(Outgoing {
+            chunks: machine_chunks(id, &reader)?,
+            reader,
+            segments,
+            pin,
+        })
+    }
+}
+
+impl Outgoing {
+    /// True if the chunks alone are not the state. The receiver needs [`Self::answer`] or [`Self::export`].
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.segments.is_some()
+    }
+
+    /// The checksum of the file. Two snapshots of the same id may differ, and their chunks must not be combined.
+    #[must_use]
+    pub fn checksum(&self) -> u32 {
+        self.reader.checksum()
+    }
+
+    /// Answers [`Incoming::wanted`] with about `budget` bytes.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged, and no other member has the damaged record.
+    pub fn answer(&self, fetch: &Fetch, budget: usize) -> io::Result<Vec<Bytes>> {
+        let segments = self.listed()?;
+        match fetch {
+            Fetch::Chunks { first } => {
+                let (mut parts, mut bytes) = (Vec::new(), 0);
+                // The last chunk only counts those of the machine, which the offer does too.
+                for number in *first..self.reader.chunks() - 1 {
+                    let chunk = self.chunk(number)?;
+                    bytes += chunk.len();
+                    parts.push(chunk);
+                    if bytes >= budget || parts.len() == Fetch::MAX_PARTS {
+                        break;
+                    }
+                }
+                Ok(parts)
+            }
+            Fetch::Records(gap) => {
+                let packed = segments.packed(*gap, budget).map_err(io::Error::other)?;
+                Ok(vec![packed.dictionary, packed.records])
+            }
+            Fetch::Copies(positions) => Ok(segments.copies(positions, budget)),
+        }
+    }
+
+    /// Gives `out` the chunks of a snapshot that needs no list: see [`Machine::export`](crate::Machine::export).
+    ///
+    /// # Errors
+    /// If the snapshot is damaged, the machine cannot export, or `out` fails.
+    pub fn export(&self, out: &mut dyn FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
+        let records = self.pin.snapshots.records().ok_or(io::ErrorKind::Unsupported)?;
+        // A view of its own, because the machine may change it.
+        let list = read_list(self.pin.id, &self.reader).map_err(io::Error::other)?;
+        let segments = records
+            .store()
+            .view(list.as_ref(), OnDamage::Repair)
+            .map_err(io::Error::other)?;
+        let mut chunks = Chunks {
+            reader: Arc::clone(&self.reader),
+            next: 0,
+            end: self.chunks,
+        };
+        (records.export)(segments, &mut chunks, out)
+    }
+
+    fn listed(&self) -> io::Result<&Segments> {
+        self.segments
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the snapshot has no list of segments"))
+    }
+}
+
+/// A listed snapshot that is being received. After an error, call [`Self::abandon`].
+pub struct Incoming {
+    writer: SnapshotWriter,
+    records: Arc<RecordStore>,
+    /// The number of the machine's chunks.
+    chunks: u32,
+    stage: Stage,
+}
+
+enum Stage {
+    Chunks { next: u32, list: Vec<u8> },
+    Records(Box<Receiver>),
+}
+
+impl Incoming {
+    /// The next request to the sender, or `None` if it is time for [`Self::finish`].
+    pub fn wanted(&mut self) -> Option<Fetch> {
+        match &mut self.stage {
+            Stage::Chunks { next, .. } => Some(Fetch::Chunks { first: *next }),
+            Stage::Records(receiver) => receiver.gap().map(Fetch::Records),
+        }
+    }
+
+    /// Takes the answer to `fetch`. One to an earlier request is ignored.
+    ///
+    /// # Errors
+    /// If the disk is full or fails, or the answer [is wrong](StorageError::is_senders_fault).
+    pub fn take(&mut self, fetch: &Fetch, parts: &[Bytes]) -> Result<(), StorageError> {
+        if self.wanted().as_ref() != Some(fetch) {
+            return Ok(());
+        }
+        match (&mut self.stage, parts) {
+            (Stage::Chunks { list, .. }, []) => {
+                let list = SegmentList::decode(list)
+                    .map_err(|_| wrong("its list is damaged, or of a newer release"))?;
+                self.stage = Stage::Records(Box::new(self.records.store().receive(&list)?));
+            }
+            (Stage::Chunks { next, list }, _) => {
+                for chunk in parts {
+                    if *next < self.chunks {
+                        self.writer.write_chunk(chunk)?;
+                    } else if !chunk.is_empty() && list.len() + chunk.len() <= MAX_LIST {
+                        list.extend_from_slice(chunk);
+                    } else {
+                        return Err(wrong("its list has no end"));
+                    }
+                    *next += 1;
+                }
+            }
+            (Stage::Records(receiver), [dictionary, records]) => {
+                receiver.take(&Packed {
+                    dictionary: dictionary.clone(),
+                    records: records.clone(),
+                })?;
+            }
+            (Stage::Records(_), _) => return Err(wrong("it is not a dictionary with records")),
+        }
+        Ok(())
+    }
+
+    /// Makes the snapshot durable and visible.
+    ///
+    /// # Errors
+    /// If something is still wanted, or it is not certain that the snapshot is durable.
+    pub fn finish(self) -> Result<(), StorageError> {
+        let listed = match self.stage {
+            Stage::Records(receiver) => receiver.finish().map_err(StorageError::from),
+            Stage::Chunks { .. } => Err(wrong("chunks are missing")),
+        };
+        match listed {
+            Ok((list, hold)) => self.writer.finish_with(&self.records, &list, hold).map(drop),
+            Err(error) => Err(self.writer.give_up(error)),
+        }
+    }
+
+    /// Removes the unfinished snapshot. The records that have arrived stay for the next transfer.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn abandon(self) -> Result<(), StorageError> {
+        self.writer.abandon()?;
+        let Stage::Records(mut receiver) = self.stage else {
+            return Ok(());
+        };
+        match receiver.save() {
+            Err(SegmentsError::DiskFull { .. }) => Ok(()),
+            saved => Ok(saved?),
+        }
+    }
+}
+
+impl std::fmt::Debug for Incoming {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Incoming")
+            .field("writer", &self.writer)
+            .finish_non_exhaustive()
+    }
+}
+
+impl StorageError {
+    /// True if a transfer has failed because of what was sent. This node's disk is sound.
+    #[must_use]
+    pub fn is_senders_fault(&self) -> bool {
+        matches!(
+            self,
+            Self::Segments(SegmentsError::BadTransfer(_))
+                | Self::NeedsSegments { .. }
+                | Self::Snapshot {
+                    source: quorate_wal::CheckpointError::TooLarge { .. },
+                    ..
+                }
+        )
+    }
+}
+
+fn wrong(what: &'static str) -> StorageError {
+    SegmentsError::BadTransfer(what).into()
+}
+
+/// The most bytes of a received list: enough for a hundred million scattered records.
+const MAX_LIST: usize = 256 << 20;

@@ -1,0 +1,204 @@
+//! Replacing damaged records by those of other members, and the hooks through which an engine reaches its owner.
+//!
+//! A record at a position is the same on all members. A copy travels with its position and a checksum.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use quorate_wal::locks::Mutex;
+
+use crate::error::{Damage, SegmentsError};
+use crate::layout::{Packing, RECORD_HEADER, encode_plain, split_record};
+use crate::position::Position;
+use crate::segments::Segments;
+use crate::state::State;
+use crate::store::Store;
+
+/// The hooks of the program that runs an engine. No lock of the engine is held during a call.
+pub trait Owner: Send + Sync {
+    /// Reports that enough records wait for [`Background::write`](crate::Background::write). Must not block.
+    fn wake(&self) {}
+
+    /// Holds back a caller of [`Segments::append`] for a moment, because too many records wait to be written. Returns
+    /// false if waiting is of no use, as on a full disk. The record is accepted then.
+    fn hold_back(&self) -> bool {
+        false
+    }
+
+    /// Asks other members for their [`Segments::copies`], and adds those to `wanted`. May block for a bounded time.
+    fn fetch(&self, _wanted: &mut Wanted) {}
+}
+
+/// Damaged records, and the copies of them that have arrived.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    first: Position,
+    records: BTreeMap<Position, Option<Bytes>>,
+}
+
+impl Wanted {
+    /// The positions without a copy, in order.
+    pub fn missing(&self) -> Vec<Position> {
+        let missing = self.records.iter().filter(|(_, copy)| copy.is_none());
+        missing.map(|(position, _)| *position).collect()
+    }
+
+    /// Takes a member's answer, and ignores all that is damaged or not wanted. Returns true once the first record is
+    /// there: no further member need be asked.
+    pub fn add(&mut self, copies: &[Bytes]) -> bool {
+        for (position, header, stored) in copies.iter().filter_map(|copy| split_record(copy)) {
+            let body = &stored[RECORD_HEADER..];
+            let is_plain = header.packing == Packing::Plain && header.length as usize == body.len();
+            if let Some(slot) = self.records.get_mut(&position).filter(|_| is_plain) {
+                *slot = Some(Bytes::copy_from_slice(body));
+            }
+        }
+        self.records[&self.first].is_some()
+    }
+}
+
+/// The way from a damaged file to the present engine and its owner.
+#[derive(Default)]
+pub(crate) struct Repairer {
+    pub(crate) owner: Mutex<Option<Arc<dyn Owner>>>,
+    pub(crate) current: Mutex<Weak<Mutex<State>>>,
+    pub(crate) repaired: AtomicU64,
+    /// The most memory for repaired records that are in no segment yet.
+    limit: usize,
+    /// The position from which [`Store::repair`] goes on.
+    next: Mutex<Position>,
+    notices: Mutex<Vec<String>>,
+}
+
+impl Repairer {
+    pub(crate) fn new(limit: usize) -> Repairer {
+        Repairer {
+            limit,
+            ..Repairer::default()
+        }
+    }
+
+    pub(crate) fn owner(&self) -> Option<Arc<dyn Owner>> {
+        self.owner.lock().clone()
+    }
+
+    pub(crate) fn current(&self) -> Option<Arc<Mutex<State>>> {
+        self.current.lock().upgrade()
+    }
+
+    pub(crate) fn notice(&self, text: String) {
+        let mut notices = self.notices.lock();
+        if notices.len() < MAX_NOTICES && !notices.contains(&text) {
+            notices.push(text);
+        }
+    }
+
+    /// Finds a record that a reader could not get from its file.
+    pub(crate) fn recover(&self, damage: &Damage) -> Option<Bytes> {
+        let (owner, state) = (self.owner()?, self.current()?);
+        // The reader's place may be older than a repair.
+        let place = state.lock().place(damage.position);
+        if let Some(record) = place.and_then(|place| place.read_here().ok()) {
+            return Some(record);
+        }
+        state.lock().note_damage(damage.position);
+        self.fetch(&*owner, &state, damage)
+            .records
+            .remove(&damage.position)?
+    }
+
+    /// Fetches a record and the damaged ones after it, and repairs those that arrive.
+    fn fetch(&self, owner: &dyn Owner, state: &Mutex<State>, damage: &Damage) -> Wanted {
+        let first = damage.position;
+        let others = state.lock().damages(first, MAX_WANTED - 1);
+        let positions = others.iter().map(|damage| damage.position).chain([first]);
+        let mut wanted = Wanted {
+            first,
+            records: positions.map(|position| (position, None)).collect(),
+        };
+        owner.fetch(&mut wanted);
+        for (position, copy) in &wanted.records {
+            if let Some(copy) = copy {
+                // A record for which there is no memory stays damaged, and is fetched again.
+                let _ = self.repair(state, *position, copy.clone());
+            }
+        }
+        self.notice(match wanted.records[&first] {
+            Some(_) => format!("{damage}: it was fetched from another member; check this disk"),
+            None => format!(
+                "{damage}, and no other member has sent it: start the other members, or restore the cluster from a backup"
+            ),
+        });
+        wanted
+    }
+
+    pub(crate) fn repair(
+        &self,
+        state: &Mutex<State>,
+        position: Position,
+        record: Bytes,
+    ) -> Result<bool, SegmentsError> {
+        let mut state = state.lock();
+        let is_new = !state.repairs.contains_key(&position);
+        let found = state.repair(position, record, self.limit)?;
+        self.repaired
+            .fetch_add(u64::from(found && is_new), Ordering::Relaxed);
+        Ok(found)
+    }
+}
+
+impl Store {
+    /// Fetches some of the records that are known to be damaged, through [`Owner::fetch`]. Returns true if any was
+    /// repaired.
+    pub fn repair(&self) -> bool {
+        let repairer = &self.directory.repairer;
+        let Some((owner, state)) = repairer.owner().zip(repairer.current()) else {
+            return false;
+        };
+        let next = std::mem::take(&mut *repairer.next.lock());
+        let damage = [next, Position::START]
+            .into_iter()
+            .find_map(|from| state.lock().damages(from, 1).pop());
+        let Some(damage) = damage else { return false };
+        let before = repairer.repaired.load(Ordering::Relaxed);
+        let wanted = repairer.fetch(&*owner, &state, &damage);
+        let is_repaired = repairer.repaired.load(Ordering::Relaxed) > before;
+        // Records that nobody has must not keep those after them waiting.
+        let passed = wanted.records.keys().next_back().filter(|_| !is_repaired);
+        *repairer.next.lock() = passed.unwrap_or(&damage.position).next().unwrap_or_default();
+        is_repaired
+    }
+
+    /// Takes the lines for the owner's log. Each names a damaged file, and says what was done.
+    pub fn notices(&self) -> Vec<String> {
+        std::mem::take(&mut self.directory.repairer.notices.lock())
+    }
+}
+
+impl Segments {
+    /// Copies of about `budget` bytes for another member's [`Wanted`]. Removed records count as long as they are in
+    /// a file. Damaged ones are left out, and nobody is asked for them.
+    pub fn copies(&self, positions: &[Position], budget: usize) -> Vec<Bytes> {
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for position in positions.iter().take(MAX_WANTED) {
+            let place = self.state.lock().place_even_if_removed(*position);
+            if let Some(record) = place.and_then(|place| place.read_here().ok()) {
+                let mut copy = Vec::new();
+                encode_plain(*position, &record, &mut copy);
+                bytes += copy.len();
+                copies.push(copy.into());
+                if bytes >= budget {
+                    break;
+                }
+            }
+        }
+        copies
+    }
+}
+
+/// The most records that are asked for at once.
+const MAX_WANTED: usize = 1024;
+/// Further lines are dropped until the owner has taken these.
+const MAX_NOTICES: usize = 16;

@@ -1,0 +1,269 @@
+//! Bringing the records of a list to another member.
+//!
+//! The receiver has the sender's list, which names all living positions. It keeps each segment of its own that has all
+//! of them within its range, and asks for the ranges in between. The sender keeps no state.
+//!
+//! - The resulting list has exactly the living records of the sender's. Each received record is checked.
+//! - Records travel as they are stored, with their dictionary.
+//! - Received segments outlast a transfer that breaks, and a restart. The next one keeps them, whoever sends it.
+
+use std::collections::VecDeque;
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::dead::DeadSet;
+use crate::draft::{Batch, Draft};
+use crate::error::{ReadError, SegmentsError};
+use crate::layout::{MAX_DICTIONARY, Packing, decode_record, encode_plain, split_record};
+use crate::list::{Living, SegmentList};
+use crate::packing::CAN_UNPACK;
+use crate::place::Place;
+use crate::position::Position;
+use crate::rewrite::near_entries;
+use crate::segments::Segments;
+use crate::state::Segment;
+use crate::store::{Hold, Store};
+
+/// A range of records that a receiver lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The first position.
+    pub from: Position,
+    /// The position from which the receiver has records again.
+    pub before: Option<Position>,
+    /// False if the receiver was built without zstd.
+    pub can_unpack: bool,
+}
+
+/// The first records of a [`Gap`], as they are stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Packed {
+    /// The dictionary of these records. It may be empty.
+    pub dictionary: Bytes,
+    /// The records, one after the other.
+    pub records: Bytes,
+}
+
+impl Segments {
+    /// The first records of a gap, of about `budget` bytes, from a [`Store::view`]. Damaged ones are fetched first.
+    pub fn packed(&self, gap: Gap, budget: usize) -> Result<Packed, ReadError> {
+        let state = self.state.lock();
+        let Some(segment) = state.segment_of(gap.from).map(|at| state.segments[at].clone()) else {
+            return Ok(Packed::default());
+        };
+        drop(state);
+        let (mut records, mut next) = (Vec::new(), Some(gap.from));
+        while let Some(from) = next.filter(|_| records.len() < budget.max(1)) {
+            let living = segment
+                .from(from)
+                .take_while(|entry| gap.before.is_none_or(|end| entry.position < end));
+            let Some(entries) = near_entries(living, budget - records.len()) else {
+                break;
+            };
+            // After an error the records are read one by one.
+            let stretch = segment
+                .file
+                .read_stretch(&entries)
+                .ok()
+                .filter(|_| gap.can_unpack);
+            for entry in entries {
+                let stored = stretch.as_ref().map(|stretch| stretch.record(&entry));
+                match stored.filter(|stored| decode_record(entry.position, stored).is_some()) {
+                    Some(stored) => records.extend_from_slice(stored),
+                    None => {
+                        let record = Place::in_file(Arc::clone(&segment.file), entry).read()?;
+                        encode_plain(entry.position, &record, &mut records);
+                    }
+                }
+                next = entry.position.next();
+                if records.len() >= budget {
+                    break;
+                }
+            }
+        }
+        let dictionary = gap.can_unpack.then(|| segment.file.dictionary.content.clone());
+        Ok(Packed {
+            dictionary: dictionary.unwrap_or_default(),
+            records: records.into(),
+        })
+    }
+}
+
+/// Builds a list of this store with the records of another member's list. After an error it must be dropped.
+pub struct Receiver {
+    store: Store,
+    through: Position,
+    /// The positions that are in no segment of `done`, nor in the draft.
+    wanted: Peekable<Living>,
+    /// The segments that were here already, after those in `done`.
+    kept: VecDeque<Segment>,
+    done: Vec<Segment>,
+    draft: Option<Draft>,
+}
+
+impl Store {
+    /// Begins to receive the records of another member's list.
+    pub fn receive(&self, list: &SegmentList) -> Result<Receiver, SegmentsError> {
+        let kept = choose(self.sound_segments(), list);
+        let is_kept = |segment: &Segment| kept.iter().any(|kept| kept.file.number == segment.file.number);
+        self.directory.received.lock().retain(is_kept);
+        let mut receiver = Receiver {
+            store: self.clone(),
+            through: list.through,
+            wanted: list.living().peekable(),
+            kept,
+            done: Vec::new(),
+            draft: None,
+        };
+        receiver.pass_kept()?;
+        Ok(receiver)
+    }
+
+    /// The finished segments without known damage. Their ranges may overlap.
+    fn sound_segments(&self) -> Vec<Segment> {
+        let mut segments = self.directory.received.lock().clone();
+        if let Some(state) = self.directory.repairer.current() {
+            let state = state.lock();
+            let sound = state.segments.iter().filter(|segment| {
+                segment.seal.is_some()
+                    && !segment.worn
+                    && segment.damaged_records == 0
+                    && !state.has_repairs(segment)
+            });
+            segments.extend(sound.cloned());
+        }
+        segments
+    }
+}
+
+/// The segments that have all of the list's records within their ranges, with exactly those alive.
+fn choose(mut segments: Vec<Segment>, list: &SegmentList) -> VecDeque<Segment> {
+    segments.sort_by_key(|segment| (segment.first, std::cmp::Reverse(segment.table.last())));
+    let (mut chosen, mut end) = (VecDeque::new(), Position::START);
+    let mut wanted = list.living().peekable();
+    for mut segment in segments {
+        if segment.first <= end || segment.table.last() > list.through {
+            continue;
+        }
+        while wanted.next_if(|position| *position < segment.first).is_some() {}
+        let (mut rest, mut dead) = (wanted.clone(), DeadSet::default());
+        // A record that was removed here and is still in the file is alive again if the sender has it.
+        for entry in segment.table.from(Position::START) {
+            if rest.next_if_eq(&entry.position).is_none() {
+                dead.insert(entry.number);
+            }
+        }
+        segment.set_dead(Arc::new(dead));
+        // `rest` has stopped at the first position that the segment lacks.
+        if segment.live_records() > 0 && rest.peek().is_none_or(|next| *next > segment.table.last()) {
+            (wanted, end) = (rest, segment.table.last());
+            chosen.push_back(segment);
+        }
+    }
+    chosen
+}
+
+impl Receiver {
+    /// The next records to ask for, or `None` if all are here.
+    pub fn gap(&mut self) -> Option<Gap> {
+        Some(Gap {
+            from: *self.wanted.peek()?,
+            before: self.kept.front().map(|segment| segment.first),
+            can_unpack: CAN_UNPACK,
+        })
+    }
+
+    /// Checks and writes the answer to [`Receiver::gap`].
+    pub fn take(&mut self, packed: &Packed) -> Result<(), SegmentsError> {
+        let batch = self.check(packed).map_err(SegmentsError::BadTransfer)?;
+        let content = Some(&packed.dictionary).filter(|content| content.len() <= MAX_DICTIONARY);
+        let dictionary = content.and_then(|content| self.store.directory.dictionary(content));
+        let dictionary = dictionary.ok_or(SegmentsError::BadTransfer("its dictionary is not valid"))?;
+        if self
+            .draft
+            .as_ref()
+            .is_some_and(|draft| draft.file.dictionary.content != dictionary.content)
+        {
+            self.save()?;
+        }
+        let mut draft = match self.draft.take() {
+            Some(draft) => draft,
+            None => Draft::create(&self.store.directory, dictionary, self.store.options, 0)?,
+        };
+        draft.append(&batch)?;
+        if self.draft.insert(draft).table.end() >= self.store.options.segment_bytes {
+            self.save()?;
+        }
+        self.pass_kept()
+    }
+
+    /// Makes the records that have arrived durable, so that no later transfer asks for them.
+    pub fn save(&mut self) -> Result<(), SegmentsError> {
+        if let Some(mut draft) = self.draft.take() {
+            let seal = draft.seal()?;
+            let segment = draft.into_segment(&self.store.directory, seal);
+            self.done.push(segment.clone());
+            self.store.directory.add_received(segment)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the list. All that it names is durable.
+    pub fn finish(mut self) -> Result<(SegmentList, Hold), SegmentsError> {
+        self.save()?;
+        let listed = self
+            .done
+            .iter()
+            .filter_map(|segment| Some(segment.listed(segment.seal?, &segment.dead)));
+        let list = SegmentList {
+            number: 1,
+            through: self.through,
+            segments: listed.collect(),
+        };
+        if self.wanted.peek().is_some() {
+            return Err(SegmentsError::BadTransfer("records are missing"));
+        }
+        // The name of a kept segment is not durable yet if no list has named it.
+        self.store.directory.sync()?;
+        let hold = self.store.hold(&list);
+        Ok((list, hold))
+    }
+
+    fn check(&mut self, packed: &Packed) -> Result<Batch, &'static str> {
+        let before = self.kept.front().map(|segment| segment.first);
+        let (mut batch, mut rest) = (Batch::default(), &packed.records[..]);
+        loop {
+            let (position, header, stored) = split_record(rest).ok_or("a record is damaged or missing")?;
+            if before.is_some_and(|end| position >= end) || self.wanted.next_if_eq(&position).is_none() {
+                return Err("a record is not the next one of its list");
+            }
+            let lacks_dictionary = header.packing == Packing::Dictionary && packed.dictionary.is_empty();
+            if lacks_dictionary || !CAN_UNPACK && header.packing != Packing::Plain {
+                return Err("a record cannot be unpacked here");
+            }
+            batch.copy(position, stored);
+            rest = &rest[stored.len()..];
+            if rest.is_empty() {
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Goes past the kept segments before which nothing is missing.
+    fn pass_kept(&mut self) -> Result<(), SegmentsError> {
+        while let Some(&next) = self.wanted.peek()
+            && let Some(segment) = self.kept.pop_front_if(|segment| segment.first <= next)
+        {
+            self.save()?;
+            while self
+                .wanted
+                .next_if(|position| *position <= segment.table.last())
+                .is_some()
+            {}
+            self.done.push(segment);
+        }
+        Ok(())
+    }
+}
