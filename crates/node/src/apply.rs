@@ -315,12 +315,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             every_entries,
             every_bytes,
         } = self.policy;
-        let reached = self.since.entries >= every_entries || self.since.bytes >= every_bytes;
-        let least = match &self.records {
-            Some(records) => records.snapshot_bytes() * 4,
-            None => self.snapshot_bytes / 2,
+        let (spacing, least) = match &self.records {
+            Some(records) => (records.spacing(), records.snapshot_bytes() * 4),
+            None => (1, self.snapshot_bytes / 2),
         };
-        self.is_owed || reached && self.since.bytes >= least
+        let (entries, bytes) = (self.since.entries / spacing, self.since.bytes / spacing);
+        let reached = entries >= every_entries || bytes >= every_bytes;
+        self.is_owed || reached && bytes >= least
     }
 
     /// Makes a snapshot due even if nothing was applied, unless one is being made. See [`Snapshots::release_garbage`].

@@ -96,7 +96,7 @@ impl Background {
     /// While nothing else is to be done, each call checks some stored records. So the pace of idle calls is the pace
     /// at which damage is found.
     ///
-    /// The first step with enough records trains the dictionary, which takes longer than others.
+    /// Now and then a step trains a dictionary, which takes longer than others.
     pub fn step(&mut self, budget: usize) -> Result<bool, SegmentsError> {
         self.guarded(|background| background.work(budget.min(MAX_BUDGET)))
     }
@@ -237,4 +237,4 @@ impl Drop for Background {
 /// The most bytes of records in one step. So no segment gets longer than [`crate::layout::MAX_SEGMENT`].
 const MAX_BUDGET: usize = 1 << 30;
 /// The bytes of records that are written at once while a list is finished.
-const LIST_BUDGET: usize = 4 << 20;
+const LIST_BUDGET: usize = 256 << 10;

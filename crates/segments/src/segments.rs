@@ -144,6 +144,7 @@ impl Segments {
             return Err(SegmentsError::Behind { waiting, limit });
         }
         state.tail.push(position, record.clone());
+        state.pushed += 1;
         let becomes_due = (waiting + 1..=state.tail.waiting_bytes()).contains(&self.options.write_at());
         drop(state);
         if becomes_due && let Some(owner) = self.directory.repairer.owner() {
@@ -175,6 +176,11 @@ impl Segments {
     /// The last position that was pushed, even if that record was removed.
     pub fn last(&self) -> Position {
         self.state.lock().tail.last()
+    }
+
+    /// The number of records that were pushed since the engine was opened.
+    pub fn pushed(&self) -> u64 {
+        self.state.lock().pushed
     }
 
     /// Begins a list of everything that exists at this moment. [`crate::Background::list`] finishes it. What is pushed

@@ -21,6 +21,8 @@ use crate::tail::Tail;
 /// The records of an engine, and what is known of its files.
 pub(crate) struct State {
     pub(crate) tail: Tail,
+    /// The number of records that were pushed.
+    pub(crate) pushed: u64,
     /// True if a record was refused because too many wait to be written. Then all of them are.
     pub(crate) behind: bool,
     pub(crate) segments: Vec<Segment>,
@@ -179,6 +181,7 @@ impl State {
         State {
             tail,
             behind: false,
+            pushed: 0,
             segments: Vec::new(),
             cut: None,
             repairs: BTreeMap::new(),

@@ -317,10 +317,11 @@ fn places_outlive_their_segments() {
     background.list().unwrap();
     background.release(list.number()).unwrap();
     work(&mut background);
-    assert!(segments.usage().disk_bytes < 4000, "{:?}", segments.usage());
     for (main, place) in (1..).zip(places) {
         assert_eq!(place.read().unwrap(), object(main));
     }
+    work(&mut background);
+    assert!(segments.usage().disk_bytes < 4000, "{:?}", segments.usage());
 }
 
 #[test]

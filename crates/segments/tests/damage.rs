@@ -196,8 +196,10 @@ fn with_number(list: &SegmentList, at: usize, number: u64) -> Result<SegmentList
 #[test]
 fn a_list_that_ends_before_its_records_is_refused() {
     let (disk, list) = stored(RECORDS);
-    let early = with_number(&list, 24, RECORDS - 1).unwrap();
-    assert!(matches!(open(&disk, &[early]), Err(OpenError::Damaged { .. })));
+    assert!(matches!(
+        with_number(&list, 24, RECORDS - 1),
+        Err(ListError::Damaged(_))
+    ));
     let late = with_number(&list, 24, RECORDS + 1).unwrap();
     let (segments, _background) = open(&disk, &[late]).unwrap();
     assert_eq!(segments.last(), Position::new(RECORDS + 1, 0));

@@ -37,6 +37,9 @@ pub struct RecordStore {
     pub(super) holds: Mutex<BTreeMap<EntryId, Hold>>,
     /// The newest snapshot that the machine has reached, and its bytes.
     pub(super) reached: Mutex<(EntryId, u64)>,
+    /// The factor by which snapshots are spaced more widely after a transfer. The receiver has to catch up from the
+    /// log before the next snapshot trims it. Otherwise it would get one snapshot after the other, and never vote.
+    spacing: Mutex<u64>,
 }
 
 #[derive(Clone)]
@@ -80,6 +83,7 @@ impl RecordStore {
             cut: Mutex::default(),
             holds: Mutex::new(holds),
             reached: Mutex::default(),
+            spacing: Mutex::new(1),
         });
         records
             .store
@@ -163,6 +167,22 @@ impl RecordStore {
         Ok((list, hold))
     }
 
+    pub(crate) fn spacing(&self) -> u64 {
+        *self.spacing.lock()
+    }
+
+    /// Notes that a member has fetched a list.
+    pub(super) fn widen_spacing(&self) {
+        let mut spacing = self.spacing.lock();
+        *spacing = (*spacing * 4).min(MAX_SPACING);
+    }
+
+    /// Notes a snapshot that was saved while none was being sent.
+    pub(super) fn narrow_spacing(&self) {
+        let mut spacing = self.spacing.lock();
+        *spacing = spacing.div_ceil(2);
+    }
+
     /// The bytes of the last snapshot, with its list.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.reached.lock().1
@@ -187,3 +207,4 @@ impl std::fmt::Debug for RecordStore {
 /// The directory of the segments.
 pub const DIR: &str = "segments";
 pub(super) const INLINE_BUDGET: usize = 1 << 20;
+const MAX_SPACING: u64 = 8;

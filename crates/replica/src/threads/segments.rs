@@ -50,6 +50,8 @@ pub(super) struct SegmentLoop {
     hooks: Arc<Hooks>,
     /// The node counts as busy until then.
     busy_until: Instant,
+    /// The number of appended records at the last check.
+    pushed: u64,
     /// True if the last step of reclaiming found work.
     is_reclaiming: bool,
     next_reclaim: Instant,
@@ -75,6 +77,7 @@ impl SegmentLoop {
             snapshots,
             hooks,
             busy_until: now + BUSY_FOR,
+            pushed: 0,
             is_reclaiming: false,
             next_reclaim: now,
             next_check: now,
@@ -87,7 +90,9 @@ impl SegmentLoop {
         while self.hooks.work.take(&mut Vec::new(), Some(next)) == Taken::Open {
             let wrote = self.write()?;
             let now = Instant::now();
-            if wrote {
+            // Small records may all be written by snapshots, and none here.
+            let pushed = self.records.segments().pushed();
+            if wrote || pushed >= self.pushed + BUSY_RECORDS {
                 self.busy_until = now + BUSY_FOR;
             }
             let load = if now < self.busy_until {
@@ -100,6 +105,7 @@ impl SegmentLoop {
             }
             if now >= self.next_check {
                 self.next_check = now + CHECK_EVERY;
+                self.pushed = pushed;
                 self.records.scrub(SCRUB_BYTES)?;
                 // One snapshot at the end of the rewriting frees as much as many on the way.
                 let load = if self.is_reclaiming { Load::Busy } else { load };
@@ -208,6 +214,8 @@ const RECLAIM_BYTES: usize = 1 << 20;
 /// The bytes that are checked in each [`CHECK_EVERY`]: 4 GB in about two hours.
 const SCRUB_BYTES: usize = 256 << 10;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The appended records between two checks that make a node busy.
+const BUSY_RECORDS: u64 = 100;
 const BUSY_FOR: Duration = Duration::from_secs(2);
 const HOLD_BACK: Duration = Duration::from_micros(500);
 /// With answers of 4 MiB, repairs take at most 80 MiB a second.

@@ -176,6 +176,9 @@ impl SnapshotWriter {
             Ok(listed) => listed,
             Err(error) => return Err(self.give_up(error)),
         };
+        if self.claim.snapshots.shared.in_use.lock().sending.is_empty() {
+            records.narrow_spacing();
+        }
         let bytes = self.finish_with(records, &list, hold)?;
         records.note_reached(id, bytes, list.through());
         Ok(())

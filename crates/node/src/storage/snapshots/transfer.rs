@@ -95,6 +95,9 @@ impl Outgoing {
                         break;
                     }
                 }
+                if let Some(records) = self.pin.snapshots.records().filter(|_| parts.is_empty()) {
+                    records.widen_spacing();
+                }
                 Ok(parts)
             }
             Fetch::Records(gap) => {

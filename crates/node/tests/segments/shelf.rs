@@ -1,0 +1,126 @@
+//! A machine with segments and no index. It also reads and writes snapshots without segments.
+
+use std::io;
+
+use bytes::{Buf, Bytes};
+use quorate_node::Machine;
+use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate_node::segments::{Options, Position, Segments};
+use quorate_raft::EntryId;
+
+/// A command `(number, kept)` appends the records up to `number`, and removes those before it that are no multiples
+/// of `kept`. To repeat it changes nothing. A query returns the segments.
+pub(crate) struct Shelf(pub(crate) Segments);
+
+pub(crate) const OPTIONS: Options = Options {
+    segment_bytes: 8 << 10,
+    tail_bytes: 16 << 10,
+    waiting_limit: 32 << 10,
+    dictionary_bytes: 512,
+};
+pub(crate) const HEAD: Bytes = Bytes::from_static(b"shelf");
+
+pub(crate) fn shelf() -> Shelf {
+    Shelf(Segments::in_memory())
+}
+
+pub(crate) fn at(number: u64) -> Position {
+    Position::new(number, 0)
+}
+
+pub(crate) fn record(number: u64) -> Bytes {
+    let field = |n: u64| {
+        format!(
+            r#"{{"type":"Ready","uid":"{:x}"}}"#,
+            (number * 8 + n).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        )
+    };
+    [
+        &number.to_be_bytes(),
+        (0..6).map(field).collect::<String>().as_bytes(),
+    ]
+    .concat()
+    .into()
+}
+
+/// The numbers of all records, each of which is read and compared.
+pub(crate) fn numbers(segments: &Segments) -> Vec<u64> {
+    let records = segments.from(Position::START).unwrap();
+    records
+        .map(|(position, read)| {
+            assert_eq!(read.unwrap(), record(position.main));
+            position.main
+        })
+        .collect()
+}
+
+impl Machine for Shelf {
+    type Command = (u64, u64);
+    type Response = ();
+    type Query = ();
+    type Answer = Segments;
+    type Snapshot = Option<Bytes>;
+
+    fn encode((number, kept): (u64, u64)) -> Result<Bytes, EncodeError> {
+        Ok([number.to_be_bytes(), kept.to_be_bytes()].concat().into())
+    }
+
+    fn apply(&mut self, _id: EntryId, mut command: Bytes) -> Result<(), ApplyError> {
+        let (last, kept) = (command.get_u64(), command.get_u64());
+        let appended =
+            (self.0.last().main + 1..=last).try_for_each(|number| self.0.append(at(number), record(number)));
+        let mut removed = (1..last).filter(|number| number % kept != 0);
+        appended
+            .and_then(|()| removed.try_for_each(|number| self.0.remove(at(number)).map(drop)))
+            .map_err(|error| ApplyError(error.to_string()))
+    }
+
+    fn query(&mut self, (): ()) -> Segments {
+        self.0.clone()
+    }
+
+    fn begin_snapshot(&mut self) -> Option<Bytes> {
+        Some(HEAD)
+    }
+
+    fn snapshot_chunk(
+        &mut self,
+        view: &mut Option<Bytes>,
+        _max: usize,
+    ) -> Result<Option<Bytes>, SnapshotError> {
+        Ok(view.take())
+    }
+
+    fn end_snapshot(&mut self, _view: Option<Bytes>) {}
+
+    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        assert_eq!(chunks.next().unwrap()?, HEAD);
+        for chunk in chunks {
+            let chunk = chunk?;
+            self.0
+                .append(at(chunk.clone().get_u64()), chunk)
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    fn segment_options(&self) -> Option<Options> {
+        Some(OPTIONS)
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        self.0 = segments;
+    }
+
+    fn export(
+        segments: Segments,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let records = segments
+            .from(Position::START)
+            .unwrap()
+            .map(|(_, read)| read.map_err(io::Error::other));
+        chunks.chain(records).try_for_each(|chunk| out(chunk?))
+    }
+}
