@@ -1,4 +1,4 @@
-//! Runs many seeds of all kinds: `cargo run --release -p quorate-sim --example soak -- [FIRST] [COUNT] [LINES]`.
+//! Runs many seeds: `cargo run --release -p quorate-sim --example soak -- [PROFILE] [FIRST] [COUNT] [LINES]`.
 //!
 //! For each failing seed it prints the failure after the last LINES lines of its trace, and at the end how much
 //! was simulated and how fast. The exit code is not 0 if any seed failed, or if many seeds together never reached
@@ -14,12 +14,13 @@ use std::time::Instant;
 use quorate_sim::{Kind, Marks, Options, Report, soak};
 
 fn main() -> ExitCode {
+    let kind: Option<Kind> = std::env::args().nth(1).and_then(|name| name.parse().ok());
     let numbers: Result<Vec<u64>, _> = std::env::args()
-        .skip(1)
+        .skip(1 + usize::from(kind.is_some()))
         .map(|argument| argument.parse())
         .collect();
     let Ok(numbers) = numbers else {
-        println!("usage: soak [FIRST SEED] [NUMBER OF SEEDS] [LINES OF EACH FAILURE]");
+        println!("usage: soak [PROFILE] [FIRST SEED] [NUMBER OF SEEDS] [LINES OF EACH FAILURE]");
         return ExitCode::FAILURE;
     };
     let number = |place: usize, default| numbers.get(place).copied().unwrap_or(default);
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let trace_lines = usize::try_from(number(2, 0)).unwrap_or(usize::MAX);
     let options = |seed| Options {
-        kind: Kind::of_seed(seed),
+        kind: kind.unwrap_or(Kind::of_seed(seed)),
         trace_lines,
         ..Options::default()
     };
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
         }
         ControlFlow::Continue(())
     });
-    totals.verdict()
+    totals.verdict(kind)
 }
 
 /// The results of all runs together.
@@ -99,10 +100,11 @@ impl Totals {
         );
     }
 
-    fn verdict(&self) -> ExitCode {
+    fn verdict(&self, kind: Option<Kind>) -> ExitCode {
         let marks = self.marks.iter().map(|(mark, count)| format!("{mark} {count}"));
         println!("{}", marks.collect::<Vec<_>>().join(", "));
-        let reached = self.marks.check(self.seeds);
+        // No single profile reaches all marks.
+        let reached = kind.map_or_else(|| self.marks.check(self.seeds), |_| Ok(()));
         if let Err(never) = &reached {
             println!("{never}");
         }

@@ -30,6 +30,10 @@ impl Profile {
         if nodes == 1 && !faults.contains(&Fault::Reconfigure) {
             faults.retain(|fault| Fault::ALONE.contains(fault));
         }
+        if nodes < 3 || faults.contains(&Fault::Reconfigure) {
+            // The disk that rots must never hold the only copy.
+            faults.remove(&Fault::Rot);
+        }
         // Strikes choose among these even if a fault is left out, so that all others stay the same.
         let strikes: Vec<Fault> = faults
             .iter()
@@ -68,7 +72,33 @@ impl Profile {
         if options.kind == Kind::Fetch {
             profile.hurry();
         }
+        if options.kind == Kind::Keyspace {
+            profile.favor_storage(rng);
+        }
         profile
+    }
+
+    /// Spends the time of a run on storage: few heartbeats and register operations, many faults and short logs.
+    fn favor_storage(&mut self, rng: &mut Rng) {
+        self.strike_every = Duration::from_millis(rng.log_between(300, 1_500));
+        self.strike_lasts = Duration::from_millis(rng.log_between(50, 2_000));
+        if self.strikes.contains(&Fault::Rot) {
+            self.witnesses = Chance::NEVER;
+        }
+        self.node.tick = Duration::from_millis(100);
+        (self.node.heartbeat_ticks, self.node.election_ticks) = (1, 4);
+        self.node.turn = Duration::from_micros(500);
+        self.node.limits = Limits {
+            retained_entries: *rng.pick(&[0, 0, 10]),
+            ..Limits::default()
+        };
+        self.node.snapshot_every = *rng.pick(&[3, 20, 100]);
+        self.node.segment_bytes = 64 << 10;
+        self.node.chunk_bytes = *rng.pick(&[300, 64 << 10]);
+        self.disk.jitter *= *rng.pick(&[1, 20]);
+        self.client.clients = self.client.clients.min(2);
+        self.client.readers = 0;
+        self.client.think = Duration::from_secs(2);
     }
 
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its
@@ -88,6 +118,7 @@ fn draw_nodes(rng: &mut Rng, options: &Options) -> u64 {
     match (options.size, options.kind) {
         (Size::Exactly(nodes), _) => nodes,
         (Size::Drawn, Kind::Lite) => 3,
+        (Size::Drawn, Kind::Keyspace) => drawn.min(3),
         (Size::Drawn, Kind::Partial | Kind::Forgetting | Kind::Fetch) => drawn.max(3),
         (
             Size::Drawn,
@@ -114,6 +145,27 @@ fn draw_faults(rng: &mut Rng, kind: Kind) -> BTreeSet<Fault> {
             &[Fault::Crash, Fault::Drop, Fault::Transfer, Fault::Comeback],
         ),
         Kind::Fetch => half_and(rng, &Fault::PARTIAL, &[Fault::Crash]),
+        Kind::Keyspace => {
+            let often = [
+                Fault::Rot,
+                Fault::BrokenStep,
+                Fault::Crash,
+                Fault::PowerLoss,
+                Fault::Blackhole,
+                Fault::BrokenSnapshot,
+            ];
+            let more = [
+                Fault::DiskFull,
+                Fault::DiskStall,
+                Fault::RestartLoop,
+                Fault::Isolate,
+                Fault::SlowNode,
+                Fault::Duplicate,
+                Fault::Transfer,
+                Fault::Reconfigure,
+            ];
+            half_and(rng, &often, &more)
+        }
         Kind::Membership => {
             let more = [
                 Fault::Crash,

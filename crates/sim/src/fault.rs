@@ -78,6 +78,10 @@ pub enum Fault {
     OldCopy,
     /// The newest file of a log is removed, or its end is zeros.
     LostEnd,
+    /// A segment or a snapshot gets a wrong bit, or a segment is cut, removed or replaced by another member's.
+    Rot,
+    /// A disk fails or fills up in the middle of a step of the storage engine.
+    BrokenStep,
 }
 
 /// The way in which a fault is applied.
@@ -154,6 +158,9 @@ impl Fault {
         Self::BrokenSnapshot,
     ];
 
+    /// The faults that only runs of the keyspace have.
+    pub const SEGMENTS: [Self; 2] = [Self::Rot, Self::BrokenStep];
+
     /// The faults of clocks, and those that look like them to a node.
     pub const CLOCK: [Self; 5] = [
         Self::Drift,
@@ -164,7 +171,8 @@ impl Fault {
     ];
 
     /// The faults that can strike a node without peers.
-    pub(crate) const ALONE: [Self; 11] = [
+    pub(crate) const ALONE: [Self; 12] = [
+        Self::BrokenStep,
         Self::Crash,
         Self::RestartLoop,
         Self::PowerLoss,
@@ -214,6 +222,8 @@ impl Fault {
             | Self::FalseReport
             | Self::Comeback
             | Self::OldCopy
+            | Self::Rot
+            | Self::BrokenStep
             | Self::LostEnd => Manner::Strikes,
         }
     }
@@ -255,6 +265,8 @@ impl Fault {
             Self::Comeback => "comeback",
             Self::OldCopy => "old-copy",
             Self::LostEnd => "lost-end",
+            Self::Rot => "rot",
+            Self::BrokenStep => "broken-step",
         }
     }
 }
@@ -269,7 +281,11 @@ impl FromStr for Fault {
     type Err = UnknownName;
 
     fn from_str(text: &str) -> Result<Self, UnknownName> {
-        let all: Vec<Self> = Self::ALL.into_iter().chain(Self::FORGETTING).collect();
+        let all: Vec<Self> = Self::ALL
+            .into_iter()
+            .chain(Self::FORGETTING)
+            .chain(Self::SEGMENTS)
+            .collect();
         let found = all.iter().find(|fault| fault.name() == text);
         found
             .copied()
@@ -303,7 +319,11 @@ mod tests {
 
     #[test]
     fn every_fault_is_known_by_its_name() {
-        for fault in Fault::ALL.into_iter().chain(Fault::FORGETTING) {
+        for fault in Fault::ALL
+            .into_iter()
+            .chain(Fault::FORGETTING)
+            .chain(Fault::SEGMENTS)
+        {
             assert_eq!(fault.to_string().parse(), Ok(fault));
         }
         let error = "dropp".parse::<Fault>().unwrap_err().to_string();

@@ -83,6 +83,28 @@ pub enum Invariant {
     LeaderSheltered,
     /// An assertion of the code under test failed.
     Assertion,
+    /// K1: each response, read and event of each member is that of the model at the same index.
+    EqualByRevision,
+    /// K2: a request is refused exactly if its caller lacks the right at that index.
+    Permissions,
+    /// K3: a lease has its keys and a deadline on each member, and does not expire early.
+    KeyLeases,
+    /// W1: events and progress never go back, nor before the start of the watch.
+    WatchOrdered,
+    /// W2: no event comes twice.
+    WatchUnique,
+    /// W3: no event is left out.
+    WatchReliable,
+    /// W4: the events of a revision come together.
+    WatchAtomic,
+    /// W5: a watch can begin on any member at any revision that is not compacted.
+    WatchResumable,
+    /// W6: progress is reported only after all events up to its revision.
+    WatchBookmarkable,
+    /// S1: only rot damages a record, and it is repaired if a member that has it can be reached.
+    RecordsReadable,
+    /// S2: a member at rest keeps exactly the versions and segments that it needs.
+    Reclaimed,
 }
 
 impl fmt::Display for Invariant {
@@ -125,6 +147,17 @@ impl fmt::Display for Invariant {
             Self::FalseProgress => "L3 no false progress",
             Self::LeaderSheltered => "L2 a leader that is heard of is left alone",
             Self::Assertion => "an assertion of the code",
+            Self::EqualByRevision => "K1 equal state by revision",
+            Self::Permissions => "K2 permissions",
+            Self::KeyLeases => "K3 leases of keys",
+            Self::WatchOrdered => "W1 watches are ordered",
+            Self::WatchUnique => "W2 events are unique",
+            Self::WatchReliable => "W3 watches are reliable",
+            Self::WatchAtomic => "W4 watches are atomic",
+            Self::WatchResumable => "W5 watches are resumable",
+            Self::WatchBookmarkable => "W6 watches are bookmarkable",
+            Self::RecordsReadable => "S1 records are readable",
+            Self::Reclaimed => "S2 room is reclaimed",
         })
     }
 }

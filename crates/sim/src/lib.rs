@@ -11,6 +11,7 @@
 //!              ├─ network, faults     what goes wrong
 //!              ├─ clients ─ history   what was asked and answered ─ linearizable
 //!              ├─ safety ─ mirror     what must be true, after every step
+//!              ├─ keyspace            the real keyspace on segments beside the registers, and its model
 //!              └─ executions          what was carried out, and what local reads may find
 //! ```
 //!
@@ -26,8 +27,7 @@
 //!
 //! Reading order: [`run()`], [`profile`], `world`, `safety`, [`linearizable`].
 //!
-//! Left out: damage to data that was synced (bit rot, misdirected writes), and the keyspace with its watchers and
-//! leases.
+//! Left out: damage to the synced part of the log, and the server's services around the keyspace.
 
 #![forbid(unsafe_code)]
 
@@ -43,6 +43,7 @@ mod fault;
 pub mod history;
 mod incident;
 mod invariant;
+mod keyspace;
 pub mod linearizable;
 mod marks;
 pub mod model;

@@ -122,14 +122,44 @@ pub enum Mark {
     ForgottenUnnoticed,
     /// A node refused to follow a leader that lacks what is committed.
     LeaderRefused,
+    /// A user was refused a command.
+    PermissionDenied,
+    /// A lease of keys expired.
+    KeyLeaseExpired,
+    /// A reader was used after its revision had been compacted.
+    ReaderOutlivedCompaction,
+    /// A watcher got events.
+    WatchEvents,
+    /// A watcher was told its progress.
+    WatchProgress,
+    /// A watcher went on over a new stream.
+    WatchResumed,
+    /// A watcher was canceled because its history was compacted.
+    WatchCompacted,
+    /// A step rewrote or removed a segment.
+    RoomReclaimed,
+    /// A step of the storage engine found the disk full.
+    SegmentsFull,
+    /// The background work fetched a damaged record from another member.
+    RecordRepaired,
+    /// A member was given up: it had to apply a command to a damaged value that all others had compacted.
+    RecordLost,
+    /// A member was given up: the snapshot that it had to start from was damaged.
+    SnapshotLost,
+    /// A snapshot with a list of segments was received.
+    ListReceived,
+    /// The transfer of such a snapshot went on after a break.
+    ListResumed,
+    /// Such a snapshot was sent as a whole state.
+    ListExported,
 }
 
 /// The number of times that each mark was reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks([u64; Mark::ALL.len()]);
+pub struct Marks([u64; Mark::ALL.len() + Mark::KEYSPACE.len()]);
 
 impl Mark {
-    /// All of them, in the order of their declaration.
+    /// All but those of [`Self::KEYSPACE`], in the order of their declaration.
     pub const ALL: [Self; 55] = [
         Self::LeaderReplaced,
         Self::QuorumLost,
@@ -186,6 +216,25 @@ impl Mark {
         Self::ForgottenNoticed,
         Self::ForgottenUnnoticed,
         Self::LeaderRefused,
+    ];
+
+    /// The marks that only runs of the keyspace reach, in the order of their declaration.
+    pub const KEYSPACE: [Self; 15] = [
+        Self::PermissionDenied,
+        Self::KeyLeaseExpired,
+        Self::ReaderOutlivedCompaction,
+        Self::WatchEvents,
+        Self::WatchProgress,
+        Self::WatchResumed,
+        Self::WatchCompacted,
+        Self::RoomReclaimed,
+        Self::SegmentsFull,
+        Self::RecordRepaired,
+        Self::RecordLost,
+        Self::SnapshotLost,
+        Self::ListReceived,
+        Self::ListResumed,
+        Self::ListExported,
     ];
 
     /// The mark that an event of a core reaches.
@@ -263,7 +312,7 @@ impl Marks {
     /// Counts of zero for all marks.
     #[must_use]
     pub fn new() -> Self {
-        Self([0; Mark::ALL.len()])
+        Self([0; Mark::ALL.len() + Mark::KEYSPACE.len()])
     }
 
     /// Counts a mark once more.
@@ -278,9 +327,11 @@ impl Marks {
         }
     }
 
-    /// Each mark, and the number of times that it was reached.
+    /// Each mark, and the number of times that it was reached. Those of the keyspace are left out if it has not run.
     pub fn iter(&self) -> impl Iterator<Item = (Mark, u64)> + '_ {
-        Mark::ALL.into_iter().zip(self.0)
+        let has_run = self.0[Mark::ALL.len()..].iter().any(|count| *count > 0);
+        let of_keyspace = Mark::KEYSPACE.into_iter().filter(move |_| has_run);
+        Mark::ALL.into_iter().chain(of_keyspace).zip(self.0)
     }
 
     /// The marks that were never reached.
@@ -382,6 +433,21 @@ impl fmt::Display for Mark {
             Self::ForgottenNoticed => "forgotten-noticed",
             Self::ForgottenUnnoticed => "forgotten-unnoticed",
             Self::LeaderRefused => "leader-refused",
+            Self::PermissionDenied => "permission-denied",
+            Self::KeyLeaseExpired => "key-lease-expired",
+            Self::ReaderOutlivedCompaction => "reader-outlived-compaction",
+            Self::WatchEvents => "watch-events",
+            Self::WatchProgress => "watch-progress",
+            Self::WatchResumed => "watch-resumed",
+            Self::WatchCompacted => "watch-compacted",
+            Self::RoomReclaimed => "room-reclaimed",
+            Self::SegmentsFull => "segments-full",
+            Self::RecordRepaired => "record-repaired",
+            Self::RecordLost => "record-lost",
+            Self::SnapshotLost => "snapshot-lost",
+            Self::ListReceived => "list-received",
+            Self::ListResumed => "list-resumed",
+            Self::ListExported => "list-exported",
         })
     }
 }
@@ -393,7 +459,7 @@ mod tests {
 
     #[test]
     fn every_mark_counts_at_its_own_place() {
-        for (place, mark) in Mark::ALL.into_iter().enumerate() {
+        for (place, mark) in Mark::ALL.into_iter().chain(Mark::KEYSPACE).enumerate() {
             assert_eq!(mark as usize, place, "{mark}");
         }
         let mut marks = Marks::new();

@@ -40,11 +40,14 @@ pub enum Kind {
     /// Links that fail and heal as quickly as leaders are replaced, and entries that travel one by one. Nodes
     /// fetch each other's logs while leaders come back.
     Fetch,
+    /// The real keyspace on segments, with watchers, leases and users. Nodes crash or are away, disks fill up, and
+    /// files rot.
+    Keyspace,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Swarm,
         Self::Calm,
         Self::Lite,
@@ -56,15 +59,17 @@ impl Kind {
         Self::Performance,
         Self::Forgetting,
         Self::Fetch,
+        Self::Keyspace,
     ];
 
-    /// The kind of a seed when kinds take turns. Every second seed is a swarm. [`Kind::Fetch`] takes no turn.
+    /// The kind of a seed when kinds take turns. Every second seed is a swarm. [`Kind::Fetch`] and
+    /// [`Kind::Keyspace`] take no turn.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         if seed.is_multiple_of(2) {
             return Self::Swarm;
         }
-        let turn = seed / 2 % (Self::ALL.len() as u64 - 2);
+        let turn = seed / 2 % (Self::ALL.len() as u64 - 3);
         Self::ALL[usize::try_from(turn).expect("below the number of kinds") + 1]
     }
 }
@@ -83,6 +88,7 @@ impl fmt::Display for Kind {
             Self::Performance => "performance",
             Self::Forgetting => "forgetting",
             Self::Fetch => "fetch",
+            Self::Keyspace => "keyspace",
         })
     }
 }

@@ -1,18 +1,178 @@
-//! The state machine that the simulated nodes replicate: registers inside production's client sessions.
+//! The state machine that the simulated nodes replicate: registers inside production's client sessions, and in some
+//! runs the keyspace beside them. Then the first byte of each command and of each chunk tells the two apart.
+
+use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_node::machine::{DecodeResponseError, EncodeError, Repeatable};
-use quorate_node::sessions::Sessions;
-use quorate_raft::{EntryId, Index, Term};
+use quorate_kv::{Keyspace, Proposal, Storage};
+use quorate_node::machine::{
+    ApplyError, DecodeResponseError, EncodeError, Machine, Repeatable, RestoreError, SnapshotError,
+};
+use quorate_node::sessions::{Reply, Sessions, Table};
+use quorate_raft::{EntryId, Event, Index, Term};
+use quorate_segments::Segments;
 
 use crate::digest::Digest;
 use crate::history::{Answer, Value};
+use crate::keyspace::Member;
 use crate::registers::{Registers, Response};
 
-/// Registers inside client sessions.
-pub(crate) type Replicated = Sessions<Registers>;
+#[derive(Debug)]
+pub(crate) struct Replicated {
+    pub(crate) sessions: Inner,
+    pub(crate) keyspace: Option<Member>,
+}
 
-/// A hash over everything that a snapshot must carry.
+type Inner = Sessions<Registers>;
+type Chunks<'a> = dyn Iterator<Item = io::Result<Bytes>> + 'a;
+
+/// A snapshot that is being read: first the keyspace, then the sessions.
+pub(crate) struct View {
+    keyspace: Option<quorate_kv::Snapshot>,
+    sessions: <Inner as Machine>::Snapshot,
+}
+
+impl Replicated {
+    pub(crate) fn machine(&self) -> &Registers {
+        self.sessions.machine()
+    }
+
+    pub(crate) fn machine_mut(&mut self) -> &mut Registers {
+        self.sessions.machine_mut()
+    }
+
+    pub(crate) fn table(&self) -> &Table {
+        self.sessions.table()
+    }
+
+    pub(crate) fn encode_proposal(proposal: &Proposal, nonce: u64) -> Bytes {
+        tagged(KEYSPACE, &proposal.encode_with_nonce(nonce))
+    }
+}
+
+impl Machine for Replicated {
+    type Command = <Inner as Machine>::Command;
+    type Response = <Inner as Machine>::Response;
+    type Query = <Inner as Machine>::Query;
+    type Answer = <Inner as Machine>::Answer;
+    type Snapshot = View;
+
+    const UPKEEP_EVERY: Option<Duration> = Inner::UPKEEP_EVERY;
+
+    fn encode(command: Self::Command) -> Result<Bytes, EncodeError> {
+        Inner::encode(command)
+    }
+
+    fn is_unique(command: &[u8]) -> bool {
+        match command {
+            [KEYSPACE, proposal @ ..] => Proposal::has_nonce(proposal),
+            _ => Inner::is_unique(command),
+        }
+    }
+
+    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Self::Response, ApplyError> {
+        match (&mut self.keyspace, command.first()) {
+            (Some(member), Some(&KEYSPACE)) => {
+                member.apply(id.index, command.slice(1..)).map(|()| Reply::Done)
+            }
+            _ => self.sessions.apply(id, command),
+        }
+    }
+
+    fn batch_applied(&mut self) {
+        self.sessions.batch_applied();
+        self.keyspace.iter_mut().for_each(Member::batch_applied);
+    }
+
+    fn query(&mut self, query: Self::Query) -> Self::Answer {
+        self.sessions.query(query)
+    }
+
+    fn observe(&mut self, event: &Event) {
+        self.sessions.observe(event);
+    }
+
+    fn upkeep(&mut self, passed: Duration) -> Vec<Self::Command> {
+        self.sessions.upkeep(passed)
+    }
+
+    fn begin_snapshot(&mut self) -> View {
+        View {
+            keyspace: self
+                .keyspace
+                .as_mut()
+                .map(|member| member.keyspace.begin_index_snapshot()),
+            sessions: self.sessions.begin_snapshot(),
+        }
+    }
+
+    fn snapshot_chunk(&mut self, view: &mut View, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
+        let Some((member, snapshot)) = self.keyspace.as_ref().zip(view.keyspace.as_mut()) else {
+            return self.sessions.snapshot_chunk(&mut view.sessions, max_bytes);
+        };
+        if let Some(chunk) = member.keyspace.snapshot_chunk(snapshot, max_bytes) {
+            return Ok(Some(tagged(KEYSPACE, &chunk)));
+        }
+        let chunk = self.sessions.snapshot_chunk(&mut view.sessions, max_bytes)?;
+        Ok(chunk.map(|chunk| tagged(SESSIONS, &chunk)))
+    }
+
+    fn end_snapshot(&mut self, view: View) {
+        self.sessions.end_snapshot(view.sessions);
+        if let Some((member, snapshot)) = self.keyspace.as_mut().zip(view.keyspace) {
+            member.keyspace.end_snapshot(snapshot);
+        }
+    }
+
+    fn restore(&mut self, chunks: &mut Chunks<'_>) -> Result<(), RestoreError> {
+        let Some(member) = &mut self.keyspace else {
+            return self.sessions.restore(chunks);
+        };
+        let chunks: Vec<Bytes> = chunks.collect::<io::Result<_>>()?;
+        member.restore(&mut with_tag(KEYSPACE, &chunks))?;
+        self.sessions.restore(&mut with_tag(SESSIONS, &chunks))
+    }
+
+    fn segment_options(&self) -> Option<quorate_segments::Options> {
+        self.keyspace.as_ref().map(|member| member.sizes.segments)
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        if let Some(member) = &mut self.keyspace {
+            member.attach(segments);
+        }
+    }
+
+    fn export(
+        segments: Segments,
+        chunks: &mut Chunks<'_>,
+        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let chunks: Vec<Bytes> = chunks.collect::<io::Result<_>>()?;
+        let restored = Keyspace::restore_on(Storage::new(segments), &mut with_tag(KEYSPACE, &chunks));
+        let mut keyspace = restored.map_err(io::Error::other)?;
+        let mut whole = keyspace.begin_snapshot();
+        while let Some(chunk) = keyspace
+            .try_snapshot_chunk(&mut whole, EXPORTED_BYTES)
+            .map_err(io::Error::other)?
+        {
+            out(tagged(KEYSPACE, &chunk))?;
+        }
+        with_tag(SESSIONS, &chunks).try_for_each(|chunk| out(tagged(SESSIONS, &chunk?)))
+    }
+}
+
+fn tagged(tag: u8, bytes: &[u8]) -> Bytes {
+    [&[tag], bytes].concat().into()
+}
+
+fn with_tag(tag: u8, chunks: &[Bytes]) -> impl Iterator<Item = io::Result<Bytes>> {
+    let wanted = chunks.iter().filter(move |chunk| chunk.first() == Some(&tag));
+    wanted.map(|chunk| Ok(chunk.slice(1..)))
+}
+
+/// A hash over the registers and the sessions.
 pub(crate) fn content(machine: &Replicated) -> Digest {
     let registers = machine.machine().content();
     registers.display(&format_args!("{:?}", machine.table()))
@@ -52,6 +212,11 @@ impl Repeatable for Registers {
         })
     }
 }
+
+/// No command of a session begins with this byte.
+const KEYSPACE: u8 = 0xff;
+const SESSIONS: u8 = 0;
+const EXPORTED_BYTES: usize = 4_000;
 
 const WRITTEN: u8 = 1;
 const SWAPPED: u8 = 2;

@@ -48,6 +48,8 @@ pub(crate) enum Stream {
     Priorities,
     /// The priority of one node as leader.
     Priority(u64),
+    /// The keyspace's requests, sizes and background work.
+    Workload,
 }
 
 /// A chance in parts per million.
@@ -168,6 +170,7 @@ impl Stream {
             Self::Kind(node) => (10, node),
             Self::Priorities => (9, 4),
             Self::Priority(node) => (13, node),
+            Self::Workload => (14, 0),
         }
     }
 }

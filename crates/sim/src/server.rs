@@ -17,12 +17,12 @@ use quorate_node::codec::{Incarnation, StartRecord};
 use quorate_node::machine::Machine;
 use quorate_node::sessions::Sessions;
 use quorate_node::storage::{
-    Backlog, Identity, LogReader, Opened, Options, PeerStarts, SnapshotWriter, Snapshots, Storage,
+    Backlog, Identity, Incoming, LogReader, Opened, Options, PeerStarts, SnapshotWriter, Snapshots, Storage,
 };
 use quorate_raft::invariants::{self, View};
 use quorate_raft::{
-    Config, Configuration, Event, GroupId, Index, Leases, MemberKind, Node, NodeId, RoleKind, Session,
-    SnapshotMeta, Status, Stored, WriteSeq,
+    Config, Configuration, EntryId, Event, GroupId, Index, Leases, MemberKind, Node, NodeId, RoleKind,
+    Session, SnapshotMeta, Status, Stored, WriteSeq,
 };
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
@@ -30,6 +30,7 @@ use crate::clients::outcomes::Outcomes;
 use crate::clock::Clock;
 use crate::disruption::DisruptionCheck;
 use crate::invariant::{Invariant, Violation, require};
+use crate::keyspace::Member;
 use crate::marks::Mark;
 use crate::ports::{Caller, DriverOutputs, Input, LogJob, Outbox, SimDriver, Task};
 use crate::profile::NodeProfile;
@@ -61,6 +62,8 @@ pub(crate) struct Server {
     pub(crate) is_full: bool,
     /// True if the disk will refuse a call that has not come yet.
     is_armed: bool,
+    /// The way in which the process ends after that call.
+    pub(crate) death_by_disk: Death,
     pub(crate) presence: DirectoryState,
     /// The kind of member: one that keeps data, or a witness. It never changes.
     pub(crate) kind: MemberKind,
@@ -120,6 +123,8 @@ pub(crate) struct Process {
     pub(crate) reader: LogReader,
     pub(crate) snapshots: Snapshots,
     pub(crate) apply: ApplySide,
+    /// The listed snapshot that is being received, or whose transfer broke off.
+    pub(crate) incoming: Option<(Source, Incoming)>,
     pub(crate) outbox: Outbox,
     /// The inputs that wait for the loop's next turn.
     pub(crate) inbox: Vec<Input>,
@@ -136,6 +141,9 @@ pub(crate) struct Process {
     /// The time since the last upkeep of this leader's state machine, by its own clock; none if it does not lead.
     since_upkeep: Option<Duration>,
 }
+
+/// The sender of a snapshot, its id, and the checksum of its file.
+pub(crate) type Source = (NodeId, EntryId, u32);
 
 /// The log of a process, which has a thread of its own in production.
 #[derive(Debug)]
@@ -196,6 +204,7 @@ impl Server {
             slow_until: Time::START,
             is_full: false,
             is_armed: false,
+            death_by_disk: Death::PowerLost,
             presence: DirectoryState::Here,
             kind,
             copy: None,
@@ -205,7 +214,12 @@ impl Server {
     }
 
     /// Starts a process from the contents of the disk. Returns what the recovery found.
-    pub(crate) fn start(&mut self, profile: &NodeProfile, quirk: MachineFlaw) -> Result<Opened, NotStarted> {
+    pub(crate) fn start(
+        &mut self,
+        profile: &NodeProfile,
+        quirk: MachineFlaw,
+        keyspace: Option<Member>,
+    ) -> Result<Opened, NotStarted> {
         self.life = Life(self.life.0 + 1);
         self.campaign = None;
         let options = self.storage_options(profile);
@@ -220,9 +234,15 @@ impl Server {
             MemberKind::Full => Applier::new,
             MemberKind::Witness => Applier::new_witness,
         };
-        let machine = Sessions::new(Registers::new(quirk), profile.sessions);
+        let machine = Replicated {
+            sessions: Sessions::new(Registers::new(quirk), profile.sessions),
+            keyspace: keyspace.filter(|_| self.kind == MemberKind::Full),
+        };
         let applier = restore(machine, storage.snapshots(), &stored.snapshot, policy)
             .map_err(|error| self.not_started(error))?;
+        if let (Some(member), Some(records)) = (&applier.machine().keyspace, storage.snapshots().records()) {
+            member.peers.own(&records);
+        }
         let node = Node::restarted(self.config(profile), stored.clone(), opened.committed)
             .map_err(|error| self.not_started(error))?;
         let node = node.with_unique_commands(Replicated::is_unique);
@@ -294,8 +314,22 @@ impl Server {
 
     /// Makes the disk refuse the next call of `op`.
     pub(crate) fn fail_next(&mut self, op: DiskOp) {
-        self.disk.fail_nth(op, 1);
+        self.fail_nth(op, 1, Death::PowerLost);
+    }
+
+    /// Makes the disk refuse a later call of `op`, which ends the process by `death`.
+    pub(crate) fn fail_nth(&mut self, op: DiskOp, nth: u64, death: Death) {
+        self.disk.fail_nth(op, nth);
+        self.death_by_disk = if self.is_armed { Death::PowerLost } else { death };
         self.is_armed = true;
+    }
+
+    /// Leaves the disk room for so many more bytes.
+    pub(crate) fn leave_room(&mut self, bytes: u64) {
+        self.make_room();
+        let used = u64::MAX - self.disk.free().expect("a disk in memory knows its room");
+        self.disk.set_capacity(used + bytes);
+        self.is_full = true;
     }
 
     /// Leaves the disk without room for anything more.
@@ -445,6 +479,7 @@ impl Process {
             },
             outbox,
             inbox: Vec::new(),
+            incoming: None,
             view,
             disruption,
             outcomes: Outcomes::default(),

@@ -34,7 +34,16 @@ const ALLOWED: [(&str, &[&str]); 18] = [
             "quorate-connections",
         ],
     ),
-    ("quorate-sim", &["quorate-node", "quorate-raft", "quorate-wal"]),
+    (
+        "quorate-sim",
+        &[
+            "quorate-kv",
+            "quorate-node",
+            "quorate-raft",
+            "quorate-segments",
+            "quorate-wal",
+        ],
+    ),
     ("quorate-hunt", &["quorate-sim", "quorate-mutants"]),
     (
         "quorate-server",

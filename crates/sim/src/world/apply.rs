@@ -7,8 +7,9 @@ use quorate_node::machine::Machine;
 use quorate_node::storage::StorageError;
 use quorate_raft::NodeId;
 
+use super::damage::Step;
 use super::{SLOW, ScheduledEvent, World};
-use crate::invariant::{Invariant, Violation};
+use crate::invariant::Violation;
 use crate::marks::Mark;
 use crate::ports::{Caller, Task};
 use crate::replicated::{Replicated, content};
@@ -39,11 +40,13 @@ impl World {
             .take()
             .expect("an apply side that is busy has a task");
         self.check_task(node, &task)?;
+        self.prepare_keyspace(node);
         let applied = self.running(node).apply.applier.process(task);
-        let progress = applied.map_err(|error| Violation {
-            invariant: Invariant::Assertion,
-            detail: format!("{node} cannot apply: {error}"),
-        })?;
+        let progress = match applied {
+            Ok(progress) => progress,
+            Err(error) => return self.apply_failed(node, &error),
+        };
+        self.check_keyspace(node)?;
         let machine = self.running(node).apply.applier.machine_mut();
         let content = content(machine);
         let has_sessions = !machine.table().is_empty();
@@ -97,7 +100,7 @@ impl World {
         }
     }
 
-    fn begin_save(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+    pub(super) fn begin_save(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };
@@ -110,7 +113,7 @@ impl World {
         let Some(meta) = applier.begin_snapshot() else {
             return Ok(());
         };
-        match process.snapshots.create(&meta) {
+        match process.snapshots.create_own(&meta) {
             Ok(writer) => {
                 process.apply.saving = Some(Saving {
                     meta: meta.clone(),
@@ -132,6 +135,7 @@ impl World {
     }
 
     fn finish_save(&mut self, node: NodeId, life: Life, saving: Saving) -> Result<(), Violation> {
+        self.enter(node, Step::FinishSnapshot);
         if let Err(error) = saving.writer.finish() {
             return self.snapshot_failed(node, &error);
         }
@@ -192,7 +196,7 @@ impl World {
     }
 
     /// The process of a node that is known to run.
-    fn running(&mut self, node: NodeId) -> &mut Process {
+    pub(super) fn running(&mut self, node: NodeId) -> &mut Process {
         self.server(node)
             .process
             .as_mut()

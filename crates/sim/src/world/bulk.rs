@@ -11,7 +11,7 @@ use super::{ScheduledEvent, World};
 use crate::invariant::Violation;
 use crate::marks::Mark;
 use crate::rng::{Rng, Stream};
-use crate::server::Life;
+use crate::server::{Life, Source};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TransferId(u64);
@@ -21,22 +21,24 @@ pub(super) struct TransferId(u64);
 pub(super) struct Transfer {
     from: (NodeId, Life),
     to: (NodeId, Life),
-    request: SendSnapshot,
-    outgoing: Outgoing,
-    receiving: Receiving,
-    rng: Rng,
+    pub(super) request: SendSnapshot,
+    pub(super) outgoing: Outgoing,
+    pub(super) receiving: Receiving,
+    pub(super) rng: Rng,
 }
 
 /// The part of the snapshot that the receiver has.
 #[derive(Debug)]
-enum Receiving {
+pub(super) enum Receiving {
     Nothing,
     Half(SnapshotWriter),
+    /// So many answers about a listed snapshot.
+    Listed(u32),
     Whole,
 }
 
 /// The result of a chunk at the receiver.
-enum Taken {
+pub(super) enum Taken {
     /// It is not the next one.
     Ignored,
     More,
@@ -48,6 +50,10 @@ impl Transfer {
     /// The sender.
     pub(super) fn from(&self) -> NodeId {
         self.from.0
+    }
+
+    pub(super) fn source(&self) -> Source {
+        (self.from(), self.request.meta.id, self.outgoing.checksum())
     }
 
     /// The receiver.
@@ -68,8 +74,14 @@ impl World {
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };
-        let Ok(outgoing) = process.snapshots.send(request.meta.id) else {
-            return self.give(node, life, sent(&request, Delivery::Failed));
+        let outgoing = match process.snapshots.send(request.meta.id) {
+            Ok(outgoing) => outgoing,
+            Err(error) => {
+                if error.damage().is_some() {
+                    self.cannot_send(node, &error);
+                }
+                return self.give(node, life, sent(&request, Delivery::Failed));
+            }
         };
         let number = self.network.begin_transfer();
         let id = TransferId(number);
@@ -97,6 +109,9 @@ impl World {
         }
         let taken = self.take_chunk(&mut transfer, number);
         match taken {
+            Ok(Taken::Refused) | Err(StorageError::Busy { .. }) => {
+                self.end_transfer(transfer, Delivery::Failed)
+            }
             Err(error) => {
                 self.end_transfer(transfer, Delivery::Failed)?;
                 if error.is_full() {
@@ -106,7 +121,6 @@ impl World {
                 }
                 self.stop_failed(node, &error)
             }
-            Ok(Taken::Refused) => self.end_transfer(transfer, Delivery::Failed),
             Ok(Taken::Ignored) => {
                 self.transfers.insert(id, transfer);
                 Ok(())
@@ -155,6 +169,7 @@ impl World {
         if let Some(after) = self.network.send_chunk(from, to, id.0, &mut transfer.rng) {
             let number = match &transfer.receiving {
                 Receiving::Half(writer) => writer.chunks(),
+                Receiving::Listed(round) => *round,
                 Receiving::Nothing | Receiving::Whole => 0,
             };
             let again = self.network.repeat_chunk(id.0, &mut transfer.rng);
@@ -188,6 +203,9 @@ impl World {
                 transfer.receiving = Receiving::Whole;
                 return Ok(Taken::Whole);
             }
+            if transfer.outgoing.is_listed() && transfer.request.kind == MemberKind::Full {
+                return self.begin_listed(transfer);
+            }
             match process.snapshots.create(&transfer.request.meta) {
                 Ok(writer) => transfer.receiving = Receiving::Half(writer),
                 Err(StorageError::Busy { .. }) => {
@@ -196,6 +214,9 @@ impl World {
                 }
                 Err(error) => return Err(error),
             }
+        }
+        if matches!(transfer.receiving, Receiving::Listed(round) if round == number) {
+            return self.take_listed(transfer, number);
         }
         let Receiving::Half(writer) = &mut transfer.receiving else {
             return Ok(Taken::Ignored);
@@ -206,8 +227,9 @@ impl World {
                 self.marks.reach(Mark::ChunkAgain);
                 return Ok(Taken::Ignored);
             }
-            let Ok(chunk) = transfer.outgoing.chunk(number) else {
-                return Ok(Taken::Refused);
+            let chunk = match transfer.outgoing.chunk(number) {
+                Ok(chunk) => chunk,
+                Err(error) => return Ok(self.cannot_send(transfer.from.0, &error)),
             };
             writer.write_chunk(&chunk)?;
             if writer.chunks() < transfer.outgoing.chunks() {
@@ -216,7 +238,7 @@ impl World {
         }
         match std::mem::replace(&mut transfer.receiving, Receiving::Whole) {
             Receiving::Half(writer) => writer.finish().map(|()| Taken::Whole),
-            Receiving::Nothing | Receiving::Whole => Ok(Taken::Ignored),
+            Receiving::Nothing | Receiving::Listed(_) | Receiving::Whole => Ok(Taken::Ignored),
         }
     }
 }

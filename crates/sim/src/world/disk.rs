@@ -94,11 +94,11 @@ impl World {
     fn look_at_disk(&mut self, node: NodeId) -> Result<(), Violation> {
         let profile = self.profile.node.clone();
         let server = self.server(node);
-        if server.disk_rng.below(SYNCS_PER_LOOK) != 0 {
+        if server.disk_rng.below(SYNCS_PER_LOOK) != 0 || self.has_rotten_snapshot(node) {
             return Ok(());
         }
         let invariant = Invariant::Recovery;
-        let stored = server.found_if_power_failed(&profile);
+        let stored = self.server(node).found_if_power_failed(&profile);
         let stored = stored.map_err(|detail| Violation { invariant, detail })?;
         self.check_safety(|safety| safety.holds_on_disk(node, &stored))
     }

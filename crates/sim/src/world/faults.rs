@@ -38,7 +38,12 @@ impl fmt::Display for Strike {
         let is_cut = Fault::PARTIAL.contains(fault);
         write!(f, "{fault}")?;
         // These faults choose their nodes by themselves.
-        if !is_cut && !matches!(fault, Fault::Comeback | Fault::PowerLoss) {
+        if !is_cut
+            && !matches!(
+                fault,
+                Fault::Comeback | Fault::PowerLoss | Fault::Rot | Fault::BrokenStep
+            )
+        {
             write!(f, " of {node}")?;
         }
         if is_cut || LASTING.contains(fault) {
@@ -137,6 +142,8 @@ impl World {
                         .after(after, ScheduledEvent::SecondOperator(self.strikes));
                 }
             }
+            Fault::Rot => self.rot(node, lasts, rng),
+            Fault::BrokenStep => self.break_a_step(lasts, rng),
             Fault::LostDirectory => self.lose_directory(node),
             Fault::OldCopy => self.copy_directory(node, lasts, rng),
             Fault::LostEnd => {
@@ -248,7 +255,7 @@ impl World {
             process.driver.stop();
         }
         self.answer(node, life)?;
-        self.die(node, Death::PowerLost);
+        self.die(node, self.servers[&node].death_by_disk);
         let after = if self.are_faults_over() {
             Duration::ZERO
         } else {

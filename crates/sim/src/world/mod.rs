@@ -7,14 +7,19 @@
 //! This file has the loop and the messages. [`start`] has the starts of processes, [`disk`] the log of a node,
 //! [`apply`] its state machine, [`service`] the clients, [`bulk`] snapshots on their way, [`faults`] the faults,
 //! [`copies`] directories that forget, [`members`] changes of the members, and [`settle`] healing and the end.
+//! Runs of the keyspace add [`keyspace`], [`segments`], [`listed`] and [`damage`].
 
 mod apply;
 mod bulk;
 mod comeback;
 mod copies;
+mod damage;
 mod disk;
 mod faults;
+mod keyspace;
+mod listed;
 mod members;
+mod segments;
 mod service;
 mod settle;
 mod start;
@@ -31,6 +36,8 @@ use quorate_raft::{Configuration, Entry, Envelope, Event, MemberKind, NodeId, Pa
 
 use self::comeback::Comeback;
 use self::copies::AmnesiaState;
+use self::damage::DamageState;
+use self::keyspace::KeyspaceRun;
 use crate::clients::{Clients, RetryPolicy};
 use crate::digest::Digest;
 use crate::executions::Executions;
@@ -41,7 +48,7 @@ use crate::invariant::{Invariant, Violation};
 use crate::marks::{Mark, Marks};
 use crate::network::{Arrival, Network, NetworkFaultId, Packet, State};
 use crate::ports::{DriverOutputs, Input};
-use crate::profile::{Options, Profile};
+use crate::profile::{Kind, Options, Profile};
 use crate::rng::{Rng, Stream};
 use crate::safety::Safety;
 use crate::schedule::{Schedule, Time};
@@ -109,6 +116,8 @@ pub(crate) struct World {
     /// The members that an operator saw last.
     members_seen: Option<Arc<Configuration>>,
     forgetting: AmnesiaState,
+    keyspace: Option<KeyspaceRun>,
+    damage: DamageState,
     trace: Trace,
     spec_trace: Option<SpecTrace>,
 }
@@ -140,6 +149,8 @@ enum ScheduledEvent {
     Wake(u64),
     /// The time for which a client waits for an operation is over.
     TimedOut(u64, OperationId),
+    /// The keyspace of some node has its turn.
+    Keyspace,
     /// A fault strikes.
     Strike,
     /// A second operator asks for other members, after the strike with this number.
@@ -199,6 +210,8 @@ impl World {
             could_settle: false,
             members_seen: None,
             forgetting: AmnesiaState::default(),
+            keyspace: (options.kind == Kind::Keyspace).then(|| KeyspaceRun::new(seed)),
+            damage: DamageState::default(),
             trace: Trace::new(options.trace_lines),
             spec_trace: None,
             profile,
@@ -214,6 +227,7 @@ impl World {
             self.wake_later(wake);
         }
         self.plan_strike();
+        self.keyspace_step()?;
         self.schedule.after(faults_last, ScheduledEvent::Heal);
         while self.phase != Phase::Settled {
             let happening = self.schedule.next().expect("clocks tick as long as nodes run");
@@ -301,6 +315,7 @@ impl World {
                 self.marks.reach(Mark::PeerGone);
                 self.give(node, life, DriverInput::PeerGone(peer))
             }
+            ScheduledEvent::Keyspace => self.keyspace_step(),
             ScheduledEvent::Strike => self.strike(),
             ScheduledEvent::SecondOperator(strike) => self.ask_once_more(strike),
             ScheduledEvent::Mend(damage) => {
@@ -355,6 +370,7 @@ impl World {
             ScheduledEvent::Wake(_)
             | ScheduledEvent::TimedOut(..)
             | ScheduledEvent::Strike
+            | ScheduledEvent::Keyspace
             | ScheduledEvent::SecondOperator(_)
             | ScheduledEvent::Mend(_)
             | ScheduledEvent::MendWhenBehind(..)

@@ -106,8 +106,9 @@ impl World {
                     members.retain(|node| self.servers[node].kind == MemberKind::Full);
                     let wake = self.clients.audit(&members);
                     self.wake_later(wake);
+                    return Ok(());
                 }
-                Ok(())
+                self.audit_keyspaces()
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_node::storage::Opened;
 use quorate_raft::{Configuration, EntryId, MemberInfo, MemberKind, NodeId, Priority};
 
+use super::damage::Step;
 use super::{ScheduledEvent, Wiring, World};
 use crate::digest::Digest;
 use crate::invariant::Violation;
@@ -81,11 +82,19 @@ impl World {
         if server.process.is_some() || server.is_lost() {
             return Ok(());
         }
-        let opened = match server.start(&profile, quirk) {
+        self.enter(node, Step::Start);
+        let keyspace = self.new_keyspace(node);
+        let opened = match self.server(node).start(&profile, quirk, keyspace) {
             Ok(opened) => opened,
             Err(NotStarted::DiskFailed(error)) => {
                 self.marks.reach(Mark::StartFailed);
                 return self.stop_failed(node, &error);
+            }
+            Err(NotStarted::Refused(detail))
+                if self.has_rotten_snapshot(node) && detail.contains("snapshot") =>
+            {
+                self.give_up(node, Mark::SnapshotLost, &detail);
+                return Ok(());
             }
             Err(NotStarted::Refused(detail)) => {
                 return self.refused_to_start(node, detail);
@@ -109,6 +118,7 @@ impl World {
             let (state, content) = (machine.machine().state(), content(machine));
             self.check_safety(|safety| safety.in_state(node, stored.snapshot.id.index, state))?;
             self.check_safety(|safety| safety.holds(node, stored.snapshot.id.index, content))?;
+            self.check_keyspace(node)?;
         }
         self.schedule.after(first_tick, ScheduledEvent::Tick(node, life));
         for Arrival { after, packet } in self.network.replay_after_restart(node, life.0) {

@@ -1,0 +1,270 @@
+//! The keyspace of one process with its watchers and lease deadlines, put together as the server does it.
+
+use std::fmt::{self, Debug};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kv::{
+    AuthSwitch, Caller, Change, Command, Error, KeyRange, Keyspace, LeaseClock, Projection, Proposal, Range,
+    Response, Revision, RevokeCause, Storage, WatchHub,
+};
+use quorate_node::machine::{ApplyError, RestoreError};
+use quorate_raft::{Index, NodeId};
+use quorate_segments::Segments;
+
+use super::peers::Peers;
+use super::reads::Read;
+use super::{Model, Sizes};
+use crate::invariant::{Invariant, Violation, require};
+use crate::marks::{Mark, Marks};
+
+pub(crate) struct Member {
+    pub(super) node: NodeId,
+    pub(crate) sizes: Sizes,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) now: Duration,
+    pub(super) hub: WatchHub,
+    /// The reads that have left the apply thread, and are not carried out yet.
+    pub(super) reads: Vec<Read>,
+    /// The index at which the state was last compared with the model.
+    pub(super) index: Index,
+    storage: Option<Storage>,
+    leases: LeaseClock,
+    changes: Vec<Change>,
+    unchecked: Vec<(Index, Proposal, Result<Response, Error>)>,
+    is_restored: bool,
+}
+
+impl Member {
+    pub(crate) fn new(node: NodeId, sizes: Sizes, now: Duration) -> Self {
+        Self {
+            node,
+            sizes,
+            keyspace: Keyspace::new(),
+            peers: Arc::default(),
+            now,
+            hub: WatchHub::new(sizes.watches, Revision::FIRST, Arc::new(|| {})),
+            reads: Vec::new(),
+            index: Index::ZERO,
+            storage: None,
+            leases: LeaseClock::new(),
+            changes: Vec::new(),
+            unchecked: Vec::new(),
+            is_restored: false,
+        }
+    }
+
+    pub(crate) fn attach(&mut self, segments: Segments) {
+        let storage = Storage {
+            cache_bytes: self.sizes.cache_bytes,
+            ..Storage::new(segments)
+        };
+        self.keyspace = Keyspace::on(storage.clone());
+        self.storage = Some(storage);
+    }
+
+    pub(crate) fn apply(&mut self, index: Index, command: Bytes) -> Result<(), ApplyError> {
+        let proposal = Proposal::decode(command).map_err(|error| ApplyError(error.to_string()))?;
+        let applied = self.keyspace.apply(proposal.clone());
+        if let Err(error @ Error::StorageFailed(_)) = &applied.result {
+            return Err(ApplyError(error.to_string()));
+        }
+        self.changes.extend(applied.changes);
+        for event in &applied.leases {
+            self.leases.observe(event, self.now);
+        }
+        self.unchecked.push((index, proposal, applied.result));
+        Ok(())
+    }
+
+    pub(crate) fn batch_applied(&mut self) {
+        if !self.changes.is_empty() {
+            self.hub.publish(&self.changes, self.keyspace.revision());
+            self.changes.clear();
+        }
+    }
+
+    pub(crate) fn restore(
+        &mut self,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+    ) -> Result<(), RestoreError> {
+        let storage = self
+            .storage
+            .take()
+            .expect("segments are attached before each restore");
+        self.keyspace = Keyspace::restore_on(storage, chunks)
+            .map_err(|error| RestoreError::Invalid(error.to_string()))?;
+        self.changes.clear();
+        self.leases.restart(self.keyspace.leases(), self.now);
+        self.hub.restored(self.keyspace.revision());
+        self.is_restored = true;
+        Ok(())
+    }
+
+    /// Ends all streams. Their unread events keep old segments on the disk.
+    pub(crate) fn close_streams(&mut self) {
+        self.hub = WatchHub::new(self.sizes.watches, self.keyspace.revision(), Arc::new(|| {}));
+    }
+
+    /// The commands by which a leader ends the leases whose time is over.
+    pub(crate) fn expiries(&mut self, model: &Model) -> Result<Vec<Proposal>, Violation> {
+        self.leases.resume(self.now);
+        let mut proposals = Vec::new();
+        for (id, epoch) in self.leases.expired(self.now, usize::MAX) {
+            let deadline = model.deadlines[&epoch];
+            require(self.now >= deadline, Invariant::KeyLeases, || {
+                format!(
+                    "{} ends the lease {id}, which lasts until {deadline:?}",
+                    self.node
+                )
+            })?;
+            let cause = RevokeCause::Expired { epoch };
+            proposals.push(Proposal {
+                caller: Caller::Member,
+                command: Command::LeaseRevoke { id, cause },
+            });
+        }
+        Ok(proposals)
+    }
+
+    /// Compares the new responses, and the state at `index`, with the model. No record is read, so that no damage is
+    /// repaired by the check.
+    pub(crate) fn check(
+        &mut self,
+        index: Index,
+        model: &mut Model,
+        marks: &mut Marks,
+    ) -> Result<(), Violation> {
+        for (index, proposal, result) in std::mem::take(&mut self.unchecked) {
+            if result == Err(Error::PermissionDenied) {
+                marks.reach(Mark::PermissionDenied);
+            }
+            self.check_answer(&proposal, &result, model.result(index, &proposal, self.now))?;
+        }
+        self.index = index;
+        let (state, keyspace) = (model.at(index), &self.keyspace);
+        let revisions = (keyspace.revision(), keyspace.compacted());
+        self.same(
+            Invariant::EqualByRevision,
+            &"revision and compaction",
+            &revisions,
+            &(state.revision, state.compacted),
+        )?;
+        let auth = keyspace.auth().status();
+        let expected = (state.rights.is_on, state.rights.revision());
+        self.same(
+            Invariant::Permissions,
+            &"authentication",
+            &(auth.switch == AuthSwitch::On, auth.revision),
+            &expected,
+        )?;
+        let leases = keyspace
+            .leases()
+            .map(|(id, lease)| (id, (lease.ttl_secs, lease.epoch)));
+        self.same(Invariant::KeyLeases, &"leases", &leases.collect(), &state.leases)?;
+        self.same(
+            Invariant::KeyLeases,
+            &"deadlines",
+            &self.leases.count(),
+            &state.leases.len(),
+        )?;
+        if std::mem::take(&mut self.is_restored) {
+            self.check_keys(model, Projection::KeysOnly)?;
+        }
+        Ok(())
+    }
+
+    /// Compares all keys at the newest and the oldest revision, and the keys of each lease.
+    pub(super) fn check_keys(&self, model: &Model, projection: Projection) -> Result<(), Violation> {
+        let state = model.at(self.index);
+        for at in [None, Some(state.compacted.max(Revision::FIRST))] {
+            let range = Range {
+                at,
+                projection,
+                ..Range::new(KeyRange::all())
+            };
+            let expected = Ok(model.range(&range, state.revision));
+            self.same(
+                Invariant::EqualByRevision,
+                &range,
+                &self.keyspace.range(&range),
+                &expected,
+            )?;
+        }
+        self.keyspace.leases().try_for_each(|(id, lease)| {
+            let expected = model.attached(id, state.revision).map(|kv| kv.key.clone());
+            self.same(Invariant::KeyLeases, &id, &lease.keys, &expected.collect())
+        })
+    }
+
+    pub(super) fn check_answer<T: Debug + PartialEq>(
+        &self,
+        request: &dyn Debug,
+        found: &Result<T, Error>,
+        expected: &Result<T, Error>,
+    ) -> Result<(), Violation> {
+        let is_refusal = |result: &Result<T, Error>| {
+            matches!(
+                result,
+                Err(Error::PermissionDenied | Error::UserEmpty | Error::AuthOldRevision)
+            )
+        };
+        match found {
+            Err(error @ (Error::Unreadable(_) | Error::ResponseLost(_))) if expected.is_ok() => {
+                self.check_unreadable(error)
+            }
+            _ if is_refusal(found) || is_refusal(expected) => {
+                self.same(Invariant::Permissions, request, found, expected)
+            }
+            _ => self.same(Invariant::EqualByRevision, request, found, expected),
+        }
+    }
+
+    pub(super) fn check_unreadable(&self, error: &Error) -> Result<(), Violation> {
+        require(self.peers.has_missed(), Invariant::RecordsReadable, || {
+            format!(
+                "{} fails to read, and has asked no member in vain: {error}",
+                self.node
+            )
+        })
+    }
+
+    pub(crate) fn same<T: Debug + PartialEq>(
+        &self,
+        invariant: Invariant,
+        what: &dyn Debug,
+        found: &T,
+        expected: &T,
+    ) -> Result<(), Violation> {
+        require(found == expected, invariant, || {
+            self.difference(what, found, expected)
+        })
+    }
+
+    /// Shows two values around their first difference, since they can be long.
+    fn difference(&self, what: &dyn Debug, found: &dyn Debug, expected: &dyn Debug) -> String {
+        let [what, found, expected] = [what, found, expected].map(|value| format!("{value:?}"));
+        let equal = found
+            .chars()
+            .zip(expected.chars())
+            .take_while(|(a, b)| a == b)
+            .count();
+        let [found, expected] =
+            [found, expected].map(|text| text.chars().skip(equal.saturating_sub(80)).collect::<String>());
+        format!(
+            "{} after {}, for {what:.200}: has {found:.300} instead of {expected:.300}",
+            self.node, self.index
+        )
+    }
+}
+
+impl Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}

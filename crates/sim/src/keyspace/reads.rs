@@ -1,0 +1,126 @@
+//! Reads that leave the apply thread. The seed decides when each is carried out: its reader may have outlived
+//! compactions, rewritten segments and a received snapshot by then.
+
+use quorate_kv::{
+    Access, Action, CatchUp, Compacted, Error, HashKv, HistoryLimits, KeyRange, Projection, Range, Reader,
+    Revision,
+};
+use quorate_raft::Index;
+
+use super::{Member, Model, Workload};
+use crate::invariant::{Invariant, Violation};
+use crate::marks::{Mark, Marks};
+
+pub(super) enum Read {
+    Range(Reader, Index, Range),
+    History(Reader, CatchUp, HistoryLimits),
+}
+
+impl Member {
+    /// Checks the rights for a range, and answers it at once or later.
+    pub(crate) fn begin_range(&mut self, model: &Model, workload: &mut Workload) -> Result<(), Violation> {
+        let state = model.at(self.index);
+        let (caller, range) = (workload.caller(state), workload.range(state));
+        let permitted = self.keyspace.permit(&caller, Action::Read(&range.keys));
+        let expected = state
+            .rights
+            .permit(&caller, &[(Access::Read, range.keys.clone())]);
+        self.check_answer(&(caller, &range), &permitted, &expected)?;
+        let Some(response) = self.keyspace.range_at_once(&range) else {
+            self.reads
+                .push(Read::Range(self.keyspace.reader(), self.index, range));
+            return Ok(());
+        };
+        let expected = state
+            .check_readable(range.at)
+            .map(|()| model.range(&range, state.revision));
+        self.check_answer(&range, &Ok(response), &expected)
+    }
+
+    /// Begins to read history, if watchers need any.
+    pub(crate) fn begin_catch_up(&mut self, limit: usize) {
+        self.hub.tick(self.now);
+        if let Some(request) = self.hub.next_catch_up() {
+            let limits = HistoryLimits {
+                revisions: limit,
+                bytes: limit * 500,
+                scanned: limit * 3,
+            };
+            self.reads
+                .push(Read::History(self.keyspace.reader(), request, limits));
+        }
+    }
+
+    /// Carries out the waiting reads that `is_due` chooses.
+    pub(crate) fn finish_reads(
+        &mut self,
+        model: &Model,
+        marks: &mut Marks,
+        is_due: &mut dyn FnMut() -> bool,
+    ) -> Result<(), Violation> {
+        for read in std::mem::take(&mut self.reads) {
+            match read {
+                _ if !is_due() => self.reads.push(read),
+                Read::Range(reader, index, range) => {
+                    let state = model.at(index);
+                    if state.revision < self.keyspace.compacted() {
+                        marks.reach(Mark::ReaderOutlivedCompaction);
+                    }
+                    let expected = state
+                        .check_readable(range.at)
+                        .map(|()| model.range(&range, state.revision));
+                    self.check_answer(&range, &reader.range(&range), &expected)?;
+                }
+                Read::History(reader, request, limits) => {
+                    match reader.history(request.keys(), request.from(), &limits) {
+                        Ok(batch) => self.hub.catch_up(request, Ok(batch)),
+                        Err(Error::Compacted { compacted }) => {
+                            self.hub.catch_up(request, Err(Compacted { compacted }))
+                        }
+                        Err(error) => {
+                            self.check_unreadable(&error)?;
+                            self.hub.retry_catch_up(request);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes all that is compacted, and checks that exactly the versions are left that can still be read.
+    pub(crate) fn check_swept(&mut self, model: &Model) -> Result<(), Violation> {
+        while self.keyspace.compact_step(usize::MAX) {}
+        let state = model.at(self.index);
+        let mut older = model.alive(&KeyRange::all(), state.compacted);
+        older.retain(|kv| kv.mod_revision < state.compacted);
+        let expected = older.len() + model.events(state.compacted, state.revision).len();
+        self.same(
+            Invariant::Reclaimed,
+            &"versions",
+            &self.keyspace.size().versions,
+            &expected,
+        )
+    }
+
+    /// Compares every stored version with the model. Returns the hash by which members compare their states.
+    pub(crate) fn audit(&self, model: &Model) -> Result<HashKv, Violation> {
+        self.check_keys(model, Projection::KeysAndValues)?;
+        let state = model.at(self.index);
+        let from = state.compacted.max(Revision::FIRST);
+        let limits = HistoryLimits {
+            revisions: usize::MAX,
+            bytes: usize::MAX,
+            scanned: usize::MAX,
+        };
+        let history =
+            self.keyspace
+                .reader()
+                .history(&[KeyRange::all()].iter().collect(), from.next(), &limits);
+        let events =
+            history.and_then(|batch| batch.changes.iter().map(|change| change.read_event()).collect());
+        let expected = Ok(model.events(from.next(), state.revision).to_vec());
+        self.same(Invariant::EqualByRevision, &"history", &events, &expected)?;
+        Ok(self.keyspace.state_hash())
+    }
+}

@@ -1,0 +1,216 @@
+//! Faults that aim at the storage engine: steps that break in their middle, and files that rot.
+//!
+//! Only one node of a run has a disk that rots, so the others always have what it loses. Those must never find damage:
+//! a repair would hide that a crash has cost them data.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_node::apply::ApplyFailure;
+use quorate_node::storage::{SEGMENTS_DIR, SNAPSHOTS_DIR};
+use quorate_raft::NodeId;
+use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
+
+use super::{ScheduledEvent, World};
+use crate::invariant::{Invariant, Violation, require};
+use crate::marks::Mark;
+use crate::rng::Rng;
+use crate::server::{Death, DirectoryState, DiskFailure};
+
+/// The damage that was done, and that is still to come.
+#[derive(Debug, Default)]
+pub(super) struct DamageState {
+    rotting: Option<NodeId>,
+    has_rotten_snapshot: bool,
+    /// The kinds of step of which the next one breaks, on whichever node.
+    breaking: BTreeMap<Step, (Duration, Rng)>,
+}
+
+/// Work that makes several calls to the disk in one event. A crash between events never interrupts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    Background,
+    FinishSnapshot,
+    Receive,
+    Start,
+}
+
+impl World {
+    pub(super) fn break_a_step(&mut self, lasts: Duration, rng: &mut Rng) {
+        let step = *rng.pick(&[Step::Background, Step::FinishSnapshot, Step::Receive, Step::Start]);
+        self.damage.breaking.insert(step, (lasts, rng.clone()));
+    }
+
+    /// Begins a step. If it is to break, the disk fails or fills up at one of the next calls.
+    pub(super) fn enter(&mut self, node: NodeId, step: Step) {
+        let Some((lasts, mut rng)) = self
+            .damage
+            .breaking
+            .remove(&step)
+            .filter(|_| !self.are_faults_over())
+        else {
+            return;
+        };
+        if rng.below(3) == 0 {
+            let room = rng.log_between(1, 8_000);
+            self.note(|| format!("{node} has {room} bytes left for {step:?}"));
+            self.server(node).leave_room(room);
+            self.schedule.after(lasts, ScheduledEvent::Room(node));
+        } else {
+            let (op, nth) = (*rng.pick(&BREAKING), rng.between(1, 3));
+            self.note(|| format!("{node} will fail at call {nth} of {op:?}, from {step:?} on"));
+            // A failed sync loses data that can still be read. Only a power failure ends that state.
+            let death = if op != DiskOp::Sync && rng.coin() {
+                Death::Killed
+            } else {
+                Death::PowerLost
+            };
+            self.server(node).fail_nth(op, nth, death);
+        }
+    }
+
+    /// Damages a segment or a snapshot.
+    pub(super) fn rot(&mut self, struck: NodeId, lasts: Duration, rng: &mut Rng) {
+        let node = self.damage.rotting.unwrap_or(struck);
+        let disk = self.servers[&node].disk.clone();
+        let is_snapshot = rng.below(8) == 0;
+        let Some((path, length)) =
+            any_file(&disk, if is_snapshot { SNAPSHOTS_DIR } else { SEGMENTS_DIR }, rng)
+        else {
+            return;
+        };
+        self.damage.rotting = Some(node);
+        self.damage.has_rotten_snapshot |= is_snapshot;
+        // Lists, tables and dictionaries are at the ends of their files.
+        let reach = if rng.below(3) == 0 {
+            length.min(400)
+        } else {
+            length
+        };
+        let offset = length - 1 - rng.below(reach);
+        let shown = path.display();
+        if is_snapshot || rng.below(4) > 0 {
+            self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
+            disk.flip(&path, offset, 1 << rng.below(8))
+                .expect("the file has that byte");
+            return;
+        }
+        self.die(node, Death::Killed);
+        self.schedule.after(lasts, ScheduledEvent::Restart(node));
+        let other = self.servers[&struck]
+            .disk
+            .contents(&path)
+            .ok()
+            .filter(|_| struck != node);
+        let (what, done) = match (rng.below(3), other) {
+            (0, _) => ("removed", disk.remove(&path)),
+            (1, Some(other)) => (
+                "replaced by another member's",
+                replace_end(&disk, &path, 0, &other),
+            ),
+            _ => ("cut", replace_end(&disk, &path, offset, &[])),
+        };
+        // A full disk may refuse the new content, which leaves the file cut.
+        self.note(|| format!("{node}: {shown} is {what}: {done:?}"));
+    }
+
+    pub(super) fn has_rotted(&self, node: NodeId) -> bool {
+        self.damage.rotting == Some(node)
+    }
+
+    pub(super) fn has_rotten_snapshot(&self, node: NodeId) -> bool {
+        self.has_rotted(node) && self.damage.has_rotten_snapshot
+    }
+
+    /// Checks that a node whose disk does not rot has found no damage.
+    pub(super) fn check_undamaged(&mut self, node: NodeId) -> Result<(), Violation> {
+        let Some(records) = self.records_of(node).filter(|_| !self.has_rotted(node)) else {
+            return Ok(());
+        };
+        let has_asked = self
+            .keyspace_of(node)
+            .is_some_and(|(member, ..)| member.peers.has_asked());
+        let is_sound = !has_asked && records.segments().usage().damaged_records == 0;
+        require(is_sound, Invariant::RecordsReadable, || {
+            let (damages, notices) = (records.segments().damages(), records.store().notices());
+            format!(
+                "{node} finds damage, and its disk does not rot: {:?} {notices:?}",
+                damages.first()
+            )
+        })
+    }
+
+    /// Stops a node that cannot apply, and checks that it has reason to.
+    pub(super) fn apply_failed(&mut self, node: NodeId, error: &ApplyFailure) -> Result<(), Violation> {
+        let detail = format!("{node} cannot apply: {error}");
+        let has_missed = self
+            .keyspace_of(node)
+            .is_some_and(|(member, ..)| member.peers.has_missed());
+        let is_armed = self.keyspace.is_some() && self.servers[&node].failure() == DiskFailure::Armed;
+        let has_asked_all = self
+            .servers
+            .keys()
+            .all(|peer| *peer == node || self.can_ask(node, *peer));
+        match error {
+            ApplyFailure::Apply(_) if has_missed && self.has_rotted(node) => {
+                if has_asked_all && self.are_faults_over() {
+                    // The command needs a value that all others have compacted away.
+                    self.give_up(node, Mark::RecordLost, &detail);
+                } else {
+                    self.note(|| detail);
+                    self.die(node, Death::Killed);
+                    self.schedule
+                        .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
+                }
+            }
+            _ if self.has_rotten_snapshot(node) && error.damage().is_some() => {
+                self.give_up(node, Mark::SnapshotLost, &detail)
+            }
+            _ if is_armed && !matches!(error, ApplyFailure::Panicked(_)) => {
+                return self.stop_failed(node, error);
+            }
+            _ => {
+                return Err(Violation {
+                    invariant: Invariant::Assertion,
+                    detail,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up a member whose damage cannot be repaired, as its error tells the operator to.
+    pub(super) fn give_up(&mut self, node: NodeId, mark: Mark, why: &str) {
+        self.note(|| format!("an operator gives up {node}: {why}"));
+        self.marks.reach(mark);
+        self.kill(node);
+        self.server(node).presence = DirectoryState::Lost;
+        self.clients.know(self.everyone());
+    }
+}
+
+/// A file that is not empty, and its length.
+fn any_file(disk: &MemDisk, dir: &str, rng: &mut Rng) -> Option<(PathBuf, u64)> {
+    let names = disk.list(Path::new(dir)).ok().filter(|names| !names.is_empty())?;
+    let path = Path::new(dir).join(rng.pick(&names));
+    let length = disk.contents(&path).ok()?.len() as u64;
+    (length > 0).then_some((path, length))
+}
+
+fn replace_end(disk: &MemDisk, path: &Path, offset: u64, end: &[u8]) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::ReadWrite)?;
+    file.set_len(offset)?;
+    file.write_at(offset, end)?;
+    file.sync_data()
+}
+
+const BREAKING: [DiskOp; 6] = [
+    DiskOp::Create,
+    DiskOp::Write,
+    DiskOp::Sync,
+    DiskOp::Rename,
+    DiskOp::Remove,
+    DiskOp::SyncDir,
+];
