@@ -11,7 +11,7 @@ use quorate_kv::{Caller, Command, DeleteRange, KeyRange, Keyspace, Proposal, Put
 
 fuzz_target!(|data: &[u8]| {
     let [form, rest @ ..] = data else { return };
-    let stream = match form % 3 {
+    let stream = match form % 4 {
         0 => rest.to_vec(),
         format => framed(format, rest),
     };
@@ -73,9 +73,9 @@ fn framed(format: u8, mut steps: &[u8]) -> Vec<u8> {
         let count = usize::from(u16::from_le_bytes([*low, *high])).min(tail.len());
         let (payload, tail) = tail.split_at(count);
         steps = tail;
-        put_frame(kind % 10, payload, &mut stream);
+        put_frame(kind % 11, payload, &mut stream);
         frames += 1;
-        if kind % 10 == RECORDS {
+        if kind % 11 == RECORDS {
             records += records_in(payload);
         }
     }

@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::reader::IN_MEMORY;
 use crate::record::{Position, Record};
 use crate::{
-    Alarm, AuthStatus, KeyValue, Keyspace, LeaseId, PasswordHash, Permission, Revision, RoleName, UserName,
+    Alarm, AuthStatus, Error, KeyValue, Keyspace, LeaseId, PasswordHash, Permission, Reader, Revision,
+    RoleName, UserName,
 };
 
-/// A state that is being written to a backup. While it exists, compactions free no memory.
+/// A state that is being written to a backup. While it exists, compactions remove nothing.
 #[derive(Clone, Debug)]
 pub struct Backup {
     /// A handle shared with the keyspace that the backup is of. The keyspace counts the handles to know whether
@@ -103,7 +105,7 @@ impl Keyspace {
         Backup {
             open: Arc::clone(&self.snapshots),
             head: Arc::new(head),
-            next: Position::start_of(Revision(0)),
+            next: Position::FIRST,
         }
     }
 
@@ -112,20 +114,35 @@ impl Keyspace {
     ///
     /// Returns `None` if the backup was begun on another keyspace, for example on one that a snapshot has replaced
     /// since.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Reader::backup_batch`] returns an error instead.
     #[must_use]
     pub fn backup_batch(&self, backup: &mut Backup, limits: BackupLimits) -> Option<BackupBatch> {
-        if !Arc::ptr_eq(&self.snapshots, &backup.open) {
-            return None;
+        self.reader().backup_batch(backup, limits).expect(IN_MEMORY)
+    }
+}
+
+impl Reader {
+    /// As [`Keyspace::backup_batch`], for a backup that was begun before the reader.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`]. The backup has lost versions then, and must be rewound or dropped.
+    pub fn backup_batch(
+        &self,
+        backup: &mut Backup,
+        limits: BackupLimits,
+    ) -> Result<Option<BackupBatch>, Error> {
+        if !self.is_of(&backup.open) {
+            return Ok(None);
         }
         let (mut bytes, mut scanned) = (0, 0);
         let mut versions = Vec::new();
-        for record in self.store.log.from(backup.next) {
-            if record.revision() > backup.head.revision {
-                break;
-            }
+        for record in self.store.log.between(backup.next, backup.head.revision)? {
+            let record = &record?;
             if bytes >= limits.bytes || scanned >= limits.scanned {
                 let is_last = false;
-                return Some(BackupBatch { versions, is_last });
+                return Ok(Some(BackupBatch { versions, is_last }));
             }
             scanned += 1;
             backup.next = record.position().next();
@@ -135,7 +152,7 @@ impl Keyspace {
             }
         }
         let is_last = true;
-        Some(BackupBatch { versions, is_last })
+        Ok(Some(BackupBatch { versions, is_last }))
     }
 
     /// True if a read or a watch can see the version when `compacted` is the oldest readable revision.
@@ -143,17 +160,20 @@ impl Keyspace {
         if record.revision() > compacted {
             return true;
         }
-        let history = self.store.index.get(record.key());
-        match history.and_then(|history| history.version_at(compacted)) {
+        match self
+            .store
+            .index
+            .version_by(record.key(), Position::end_of(compacted))
+        {
             // A watch may begin at this revision, so all of its changes are in view, even deletions.
             Some(seen) if seen.revision() == compacted => record.revision() == compacted,
-            Some(seen) => seen.is_put() && seen.position() == record.position(),
+            Some(seen) => seen.is_put() && seen.position == record.position(),
             None => false,
         }
     }
 }
 
-/// The limits of one batch. Reading holds up the commands that wait to be applied.
+/// The limits of one batch.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupLimits {
     /// The bytes after which a batch ends.
@@ -180,7 +200,7 @@ impl Backup {
 
     /// Makes the next batch begin with the first version again.
     pub fn rewind(&mut self) {
-        self.next = Position::start_of(Revision(0));
+        self.next = Position::FIRST;
     }
 }
 

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use crate::{LeaseId, Revision};
 
-/// The reason why a request was refused. A refused request has changed nothing.
+/// The reason why a request was refused. A refused request has changed nothing, unless its variant says so.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -105,6 +105,28 @@ pub enum Error {
     /// The time to live is above [`crate::MAX_TTL_SECS`].
     #[error("too large lease TTL")]
     LeaseTtlTooLarge,
+    /// A stored record is damaged, and no other member has supplied it.
+    #[error("a stored value cannot be read: {0}")]
+    Unreadable(String),
+    /// The response is over [`crate::Storage::response_bytes`].
+    #[error("the response would take more than the {limit} bytes that this member has memory for")]
+    ResponseTooLarge {
+        /// The bound in bytes.
+        limit: usize,
+    },
+    /// The command **has taken effect**, but this member cannot read the values for its response.
+    #[error("the request was carried out, but {0}")]
+    ResponseLost(Box<Error>),
+    /// This member cannot apply the command as the others do. The keyspace may be half changed: drop it.
+    #[error("the keyspace cannot go on: {0}")]
+    StorageFailed(String),
+}
+
+impl Error {
+    /// Turns the failure of a read into that of a command whose effect depends on it.
+    pub(crate) fn while_applying(self) -> Self {
+        Self::StorageFailed(self.to_string())
+    }
 }
 
 /// The history that was asked for has been compacted.
@@ -162,6 +184,9 @@ pub enum RestoreError {
         /// The newest format known here.
         known: u8,
     },
+    /// The records of the snapshot cannot be stored.
+    #[error(transparent)]
+    Storage(Error),
     /// A checksum is wrong.
     #[error("the snapshot is damaged at byte {offset}: wrong checksum")]
     Checksum {

@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use prost::Message;
 
-use crate::index::KeyHistory;
-use crate::record::{Position, Record};
+use crate::index::{Bookmark, Entry};
+use crate::reader::IN_MEMORY;
+use crate::record::Position;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::alarm_to_wire;
-use crate::{Error, Keyspace, Revision};
+use crate::{Error, Keyspace, Reader, Revision};
 
 /// A checksum of the keyspace.
 ///
@@ -29,7 +30,7 @@ pub struct HashKv {
     pub compacted: Revision,
 }
 
-/// A checksum that is being computed. While it exists, compactions free no memory.
+/// A checksum that is being computed. While it exists, compactions remove nothing.
 #[derive(Clone, Debug)]
 pub struct HashProgress {
     /// A handle shared with the keyspace that the checksum is of. The keyspace counts the handles to know whether
@@ -38,7 +39,7 @@ pub struct HashProgress {
     scope: Scope,
     hash: HashKv,
     /// The last version that was examined.
-    last: Option<Record>,
+    last: Bookmark,
 }
 
 /// The versions that a checksum covers.
@@ -68,14 +69,18 @@ impl Keyspace {
     /// # Errors
     /// [`Error::Compacted`] and [`Error::FutureRevision`] when the revision is not readable.
     pub fn hash_kv(&self, at: Option<Revision>) -> Result<HashKv, Error> {
-        self.begin_hash_kv(at).map(|hashing| self.finish_hash(hashing))
+        self.begin_hash_kv(at)
+            .and_then(|hashing| self.finish_hash(hashing))
     }
 
     /// Computes the checksum of the whole state. It reads every version in one go: see [`Self::begin_state_hash`]
     /// for steps.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Reader::hash_step`] returns an error instead.
     #[must_use]
     pub fn state_hash(&self) -> HashKv {
-        self.finish_hash(self.begin_state_hash())
+        self.finish_hash(self.begin_state_hash()).expect(IN_MEMORY)
     }
 
     /// Begins the checksum at a revision, or at the newest.
@@ -117,37 +122,11 @@ impl Keyspace {
     }
 
     /// Continues a checksum, by about `max_bytes` bytes of versions.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Reader::hash_step`] returns an error instead.
     pub fn hash_step(&self, hashing: &mut HashProgress, max_bytes: usize) -> HashStep {
-        if !Arc::ptr_eq(&self.snapshots, &hashing.open) {
-            return HashStep::Replaced;
-        }
-        let mut left = max_bytes.max(1);
-        let last = hashing.last.take();
-        let from = last.as_ref().map_or(&b""[..], Record::key);
-        for history in self.store.index.from(from) {
-            let seen = last.as_ref().filter(|last| last.key() == history.key());
-            for record in hashing
-                .scope
-                .versions(history, hashing.hash, seen.map(Record::position))
-            {
-                if left == 0 {
-                    return HashStep::Left;
-                }
-                hashing.hash.hash = crc32c::crc32c_append(hashing.hash.hash, record.block());
-                hashing.last = Some(record.clone());
-                left = left.saturating_sub(record.size());
-            }
-            // Passing over a key takes time even if no version of it is hashed, so the first visit has a price.
-            // Otherwise one step could walk through the whole index.
-            let cost = if seen.is_some() { 0 } else { KEY_COST };
-            left = left.saturating_sub(cost);
-            if left == 0 {
-                // After its latest version, the next step finds nothing more of this key.
-                hashing.last = Some(history.latest().clone());
-                return HashStep::Left;
-            }
-        }
-        HashStep::Done(hashing.hash)
+        self.reader().hash_step(hashing, max_bytes).expect(IN_MEMORY)
     }
 
     fn begin_hash(&self, scope: Scope, revision: Revision, hash: u32) -> HashProgress {
@@ -160,41 +139,73 @@ impl Keyspace {
                 revision,
                 compacted,
             },
-            last: None,
+            last: Bookmark::START,
         }
     }
 
-    fn finish_hash(&self, mut hashing: HashProgress) -> HashKv {
+    fn finish_hash(&self, mut hashing: HashProgress) -> Result<HashKv, Error> {
         // This ends, because only the hash of another keyspace is `Replaced`.
         loop {
-            if let HashStep::Done(hash) = self.hash_step(&mut hashing, usize::MAX) {
-                return hash;
+            if let HashStep::Done(hash) = self.reader().hash_step(&mut hashing, STEP_BYTES)? {
+                return Ok(hash);
             }
         }
     }
 }
 
-impl Scope {
-    /// The versions of a key that the scope covers, those up to `after` left out.
-    fn versions(
-        self,
-        history: &KeyHistory,
-        of: HashKv,
-        after: Option<Position>,
-    ) -> impl Iterator<Item = &Record> {
-        let (alive, visible) = match self {
-            Scope::Keys => (history.alive_at(of.revision), None),
-            Scope::History => (None, Some(history.visible_from(of.compacted, after))),
-        };
-        let is_behind = move |record: &&Record| after.is_none_or(|after| record.position() > after);
-        let visible = visible.into_iter().flatten();
-        let until = move |record: &&Record| record.revision() <= of.revision;
-        alive
-            .into_iter()
-            .filter(is_behind)
-            .chain(visible.take_while(until))
+impl Reader {
+    /// Continues a checksum that was begun before the reader, by about `max_bytes` bytes of versions.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`]. The checksum is as it was before the step.
+    pub fn hash_step(&self, hashing: &mut HashProgress, max_bytes: usize) -> Result<HashStep, Error> {
+        if !self.is_of(&hashing.open) {
+            return Ok(HashStep::Replaced);
+        }
+        let mut cursor = self.store.index.after(hashing.last.clone());
+        let (mut left, mut covered) = (max_bytes.max(1), Vec::new());
+        while left > 0
+            && let Some(entry) = cursor.advance()
+        {
+            // Passing over a version has a price too. Otherwise one step could walk through the whole index.
+            left = left.saturating_sub(VISIT_COST);
+            if hashing.covers(&entry, cursor.successor()) {
+                left = left.saturating_sub(entry.size(cursor.key()));
+                covered.push(entry.position);
+            }
+        }
+        let mut hash = hashing.hash.hash;
+        for found in self.store.log.prefetch(covered.into_iter())? {
+            hash = crc32c::crc32c_append(hash, found.read()?.block());
+        }
+        (hashing.hash.hash, hashing.last) = (hash, cursor.bookmark());
+        // The rest of this key is too new. Without the jump, a key that is written between all steps would never end.
+        if hashing.last.position.main > hashing.hash.revision {
+            hashing.last.position = Position::end_of(Revision::NEWEST);
+        }
+        Ok(if left == 0 {
+            HashStep::Left
+        } else {
+            HashStep::Done(hashing.hash)
+        })
     }
 }
 
-/// The cost of visiting a key, in bytes of versions.
-const KEY_COST: usize = 64;
+impl HashProgress {
+    /// True if the checksum covers a version. `next` is the next one of its key.
+    fn covers(&self, entry: &Entry, next: Option<Entry>) -> bool {
+        let HashKv {
+            revision, compacted, ..
+        } = self.hash;
+        let is_in_scope = match self.scope {
+            Scope::Keys => entry.is_put() && next.is_none_or(|next| next.revision() > revision),
+            Scope::History => !entry.is_superseded(next, compacted),
+        };
+        is_in_scope && entry.revision() <= revision
+    }
+}
+
+/// The cost of visiting a version, in bytes of versions.
+const VISIT_COST: usize = 64;
+/// The bytes of one step, for a checksum that is computed in one go.
+const STEP_BYTES: usize = 4 << 20;

@@ -3,14 +3,18 @@
 //! - The backup may come from another program. Contents that contradict each other are refused; oddities that etcd
 //!   tolerates are accepted.
 //! - Members are left out, because a restored backup starts a new cluster.
+//! - A backup that is larger than memory is read twice: [`Import::add_key`] for each version, [`Import::finish_on`],
+//!   and then [`Imported::add_value`] for each version.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use thiserror::Error;
 
 use crate::auth::User;
+use crate::index::{Bookmark, Entry, KeyIndex};
 use crate::lease::Leases;
+use crate::log::{RevisionLog, Storage};
+use crate::reader::IN_MEMORY;
 use crate::record::{NewVersion, Position, Record};
 use crate::store::Store;
 use crate::{
@@ -24,6 +28,9 @@ pub struct Import {
     revision: Revision,
     compacted: Revision,
     records: Vec<Record>,
+    index: KeyIndex,
+    /// True if two versions have the same position.
+    has_double: bool,
     leases: BTreeMap<LeaseId, i64>,
     alarms: BTreeSet<Alarm>,
     switch: AuthSwitch,
@@ -62,6 +69,8 @@ impl Default for Import {
             revision: Revision::FIRST,
             compacted: Revision::NOTHING_COMPACTED,
             records: Vec::new(),
+            index: KeyIndex::default(),
+            has_double: false,
             leases: BTreeMap::new(),
             alarms: BTreeSet::new(),
             switch: AuthSwitch::Off,
@@ -78,40 +87,26 @@ impl Import {
     /// # Errors
     /// If its revisions or its version number are impossible, or its key is empty.
     pub fn add_version(&mut self, version: &Version) -> Result<(), ImportError> {
+        self.index_version(version)
+            .map(|record| self.records.push(record))
+    }
+
+    /// As [`Self::add_version`], but the value is not kept. Such an import ends with [`Self::finish_on`].
+    ///
+    /// # Errors
+    /// As [`Self::add_version`].
+    pub fn add_key(&mut self, version: &Version) -> Result<(), ImportError> {
+        self.index_version(version).map(drop)
+    }
+
+    fn index_version(&mut self, version: &Version) -> Result<Record, ImportError> {
         self.reach(version.revision)?;
-        if version.revision <= Revision::FIRST {
-            return Err(ImportError("no key can be written at this revision"));
+        let record = record_of(version)?;
+        match indexed(&self.index, &record) {
+            Some(_) => self.has_double = true,
+            None => self.index.insert(record.key(), Entry::of(&record)),
         }
-        let position = Position {
-            main: version.revision,
-            sub: version.sub,
-        };
-        let record = match &version.content {
-            VersionContent::Deleted(key) if !key.is_empty() => Record::tombstone(position, key),
-            VersionContent::Put(kv) if !kv.key.is_empty() => {
-                if kv.mod_revision != version.revision {
-                    return Err(ImportError(
-                        "its revision differs from the one in its database key",
-                    ));
-                }
-                if kv.create_revision > kv.mod_revision || kv.create_revision.0 < 1 || kv.version < 1 {
-                    return Err(ImportError("its create revision or version is out of range"));
-                }
-                Record::put(&NewVersion {
-                    position,
-                    key: &kv.key,
-                    value: &kv.value,
-                    create: kv.create_revision,
-                    version: kv.version,
-                    lease: kv.lease,
-                })
-            }
-            VersionContent::Deleted(_) | VersionContent::Put(_) => {
-                return Err(ImportError("its key is empty"));
-            }
-        };
-        self.records.push(record);
-        Ok(())
+        Ok(record)
     }
 
     /// Raises the newest revision to at least this one, even if no version was written at it.
@@ -185,12 +180,30 @@ impl Import {
     /// # Errors
     /// If its parts contradict each other.
     pub fn finish(mut self, bump: RevisionBump) -> Result<Imported, ImportError> {
-        self.records.sort_unstable_by(|a, b| a.order().cmp(&b.order()));
-        if self
-            .records
-            .windows(2)
-            .any(|pair| pair[0].order() == pair[1].order())
-        {
+        let mut records = std::mem::take(&mut self.records);
+        records.sort_by_cached_key(Record::position);
+        self.has_double |= !records.is_sorted_by(|a, b| a.position() < b.position());
+        let imported = self.finish_into(RevisionLog::in_memory(), bump)?;
+        if records.len() != imported.keyspace.size().versions {
+            return Err(ImportError("versions were added without their values"));
+        }
+        records
+            .iter()
+            .try_for_each(|record| imported.store(record))
+            .expect(IN_MEMORY);
+        Ok(imported)
+    }
+
+    /// Builds the keyspace on empty storage. It is complete once [`Imported::add_value`] has been given every version.
+    ///
+    /// # Errors
+    /// If its parts contradict each other.
+    pub fn finish_on(self, storage: Storage, bump: RevisionBump) -> Result<Imported, ImportError> {
+        self.finish_into(RevisionLog::on(storage), bump)
+    }
+
+    fn finish_into(mut self, log: RevisionLog, bump: RevisionBump) -> Result<Imported, ImportError> {
+        if self.has_double {
             return Err(ImportError(
                 "two versions of a key have the same place in history",
             ));
@@ -203,49 +216,32 @@ impl Import {
         }
         let orphans = self.detach_missing_leases();
         let auth = self.auth();
-        // A backup may still have versions that were compacted. So the store is built with all of them, and
-        // then compacted like any other.
-        let mut store = Store::restored(self.revision, Revision::NOTHING_COMPACTED, self.records);
-        if self.compacted > Revision::NOTHING_COMPACTED {
-            let compacted = store.compact(self.compacted);
-            compacted.map_err(|_| ImportError("its compaction is impossible"))?;
-        }
-        let leases = numbered(self.leases, &store);
-        Ok(Imported {
-            keyspace: Keyspace {
-                store,
-                leases,
-                members: BTreeMap::new(),
-                features: BTreeMap::new(),
-                alarms: self.alarms,
-                shortages: BTreeMap::new(),
-                auth,
-                snapshots: Arc::new(()),
-            },
-            orphans,
-        })
+        let mut leases = numbered(self.leases);
+        let attach = |key: &[u8], entry: &Entry| leases.reattach(key, None, entry.lease);
+        let store =
+            Store::restored((self.revision, self.compacted), self.index, log, attach).map_err(ImportError)?;
+        let keyspace = Keyspace {
+            leases,
+            alarms: self.alarms,
+            auth,
+            ..Keyspace::around(store)
+        };
+        Ok(Imported { keyspace, orphans })
     }
 
     /// Detaches keys from leases that do not exist. In etcd a key can outlive its lease; here every lease that a
     /// key's newest version names must exist.
     fn detach_missing_leases(&mut self) -> usize {
         let mut orphans = 0;
-        for at in 0..self.records.len() {
-            let record = &self.records[at];
-            let next = self.records.get(at + 1);
-            let is_latest = next.is_none_or(|next| next.key() != record.key());
-            let is_orphan = record
-                .lease()
-                .is_some_and(|lease| !self.leases.contains_key(&lease));
-            if is_latest && is_orphan {
-                self.records[at] = Record::put(&NewVersion {
-                    position: record.position(),
-                    key: record.key(),
-                    value: record.value(),
-                    create: record.create(),
-                    version: record.version(),
-                    lease: None,
-                });
+        let (before, all) = (self.index.clone(), KeyRange::all());
+        let mut keys = before.keys(&all, Revision::NEWEST);
+        while let Some(entry) = keys.next_alive() {
+            if entry.lease.is_some_and(|lease| !self.leases.contains_key(&lease)) {
+                self.index.remove(&[Bookmark {
+                    key: keys.key().to_vec(),
+                    position: entry.position,
+                }]);
+                self.index.insert(keys.key(), Entry { lease: None, ..entry });
                 orphans += 1;
             }
         }
@@ -269,17 +265,86 @@ impl Import {
     }
 }
 
-/// Gives each lease an epoch of its own, and attaches the keys that name it.
-fn numbered(leases: BTreeMap<LeaseId, i64>, store: &Store) -> Leases {
+impl Imported {
+    /// Stores the value of a version that [`Import::add_key`] was given. Versions must come in order of revision.
+    ///
+    /// # Errors
+    /// If the version is not one of those, is out of order, or cannot be stored.
+    pub fn add_value(&mut self, version: &Version) -> Result<(), crate::Error> {
+        self.store(&record_of(version).map_err(|error| crate::Error::StorageFailed(error.to_string()))?)
+    }
+
+    fn store(&self, record: &Record) -> Result<(), crate::Error> {
+        let store = &self.keyspace.store;
+        let Some(entry) = indexed(&store.index, record) else {
+            return Err(crate::Error::StorageFailed(
+                "the backup has changed while it was read".to_owned(),
+            ));
+        };
+        if entry.lease == record.lease() {
+            return store.log.push(record);
+        }
+        store.log.push(&Record::put(&NewVersion {
+            position: entry.position,
+            key: record.key(),
+            value: record.value(),
+            create: entry.create,
+            version: entry.version,
+            lease: entry.lease,
+        }))
+    }
+}
+
+/// The entry that the index has for this very version.
+fn indexed(index: &KeyIndex, record: &Record) -> Option<Entry> {
+    index
+        .version_by(record.key(), record.position())
+        .filter(|entry| entry.position == record.position())
+}
+
+/// Checks a version of a backup.
+fn record_of(version: &Version) -> Result<Record, ImportError> {
+    if version.revision <= Revision::FIRST {
+        return Err(ImportError("no key can be written at this revision"));
+    }
+    let position = Position {
+        main: version.revision,
+        sub: version.sub,
+    };
+    let record = match &version.content {
+        VersionContent::Deleted(key) if !key.is_empty() => Record::tombstone(position, key),
+        VersionContent::Put(kv) if !kv.key.is_empty() => {
+            if kv.mod_revision != version.revision {
+                return Err(ImportError(
+                    "its revision differs from the one in its database key",
+                ));
+            }
+            if kv.create_revision > kv.mod_revision || kv.create_revision.0 < 1 || kv.version < 1 {
+                return Err(ImportError("its create revision or version is out of range"));
+            }
+            Record::put(&NewVersion {
+                position,
+                key: &kv.key,
+                value: &kv.value,
+                create: kv.create_revision,
+                version: kv.version,
+                lease: kv.lease,
+            })
+        }
+        VersionContent::Deleted(_) | VersionContent::Put(_) => {
+            return Err(ImportError("its key is empty"));
+        }
+    };
+    Ok(record)
+}
+
+/// Gives each lease an epoch of its own.
+fn numbered(leases: BTreeMap<LeaseId, i64>) -> Leases {
     let last = LeaseEpoch(leases.len() as u64);
     // In order of id, so that all members that restore the same backup agree on the epochs.
     let numbered = leases.into_iter().zip(1..);
     let numbered = numbered.map(|((id, ttl_secs), epoch)| (id, ttl_secs, LeaseEpoch(epoch)));
-    let mut leases = Leases::restored(numbered, last);
-    for record in store.range(&KeyRange::all(), None) {
-        leases.reattach(record.key(), None, record.lease());
-    }
-    leases
+    Leases::restored(numbered, last)
 }
 
 /// The highest revision accepted from a backup. The other half of the range is left for later revisions.

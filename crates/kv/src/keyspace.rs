@@ -3,25 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::lease::Leases;
-use crate::record::Record;
-use crate::store::{Store, Write};
+use crate::log::{RevisionLog, Storage};
+use crate::reader::IN_MEMORY;
+use crate::store::Store;
+use crate::sweep::Sweep;
+use crate::writer::Writer;
 use crate::{
     Action, Alarm, AlarmAction, AlarmKind, Announcement, Applied, Assign, AuthStore, Change, Command,
-    Compacted, DeleteRange, DeleteRangeResponse, Error, Features, HistoryBatch, HistoryLimits, KeyRanges,
-    Lease, LeaseEvent, LeaseId, Member, MemberId, Proposal, Put, PutResponse, Range, RangeResponse, Renewal,
-    Resource, Response, Revision, RevokeCause, StoreSize, TokenEvent, Txn, check,
+    Compacted, DeleteRange, Error, Features, HistoryBatch, HistoryLimits, KeyRanges, Lease, LeaseEvent,
+    LeaseId, Member, MemberId, Proposal, Put, Range, RangeResponse, Renewal, Resource, Response, Revision,
+    RevokeCause, StoreSize, TokenEvent, Txn, check,
 };
 
 /// The replicated state: keys with their history, leases, members, alarms, users and roles.
 ///
 /// - Only [`Keyspace::apply`] changes what can be observed.
-/// - [`Keyspace::compact_step`] only frees memory. Members may call it at different times.
+/// - [`Keyspace::compact_step`] only frees room. Members may call it at different times.
 #[derive(Debug)]
 pub struct Keyspace {
     pub(crate) store: Store,
+    pub(crate) sweep: Sweep,
     pub(crate) leases: Leases,
     pub(crate) members: BTreeMap<MemberId, Member>,
     /// The features of the members that have announced any.
@@ -43,11 +45,23 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// Creates an empty keyspace, at [`Revision::FIRST`].
+    /// Creates an empty keyspace in memory, at [`Revision::FIRST`].
     #[must_use]
     pub fn new() -> Self {
+        Self::around(Store::new(RevisionLog::in_memory()))
+    }
+
+    /// Creates an empty keyspace that keeps its values and history in `storage`, which must be empty.
+    #[must_use]
+    pub fn on(storage: Storage) -> Self {
+        Self::around(Store::new(RevisionLog::on(storage)))
+    }
+
+    /// Creates a keyspace that has nothing but keys. Some of their versions may be compacted and not yet removed.
+    pub(crate) fn around(store: Store) -> Self {
         Self {
-            store: Store::new(),
+            store,
+            sweep: Sweep::done_to(Revision::NOTHING_COMPACTED),
             leases: Leases::default(),
             members: BTreeMap::new(),
             features: BTreeMap::new(),
@@ -80,10 +94,23 @@ impl Keyspace {
     ///
     /// # Errors
     /// [`Error::EmptyKey`]; [`Error::FutureRevision`] and [`Error::Compacted`] if the requested revision cannot be
-    /// read.
+    /// read. On [`Storage`], also [`Error::Unreadable`] and [`Error::ResponseTooLarge`].
     pub fn range(&self, range: &Range) -> Result<RangeResponse, Error> {
-        range.check(&self.store)?;
-        Ok(range.read(&self.store, self.store.revision()))
+        self.reader().range(range)
+    }
+
+    /// As [`Self::range`], if that succeeds without a disk and without a long walk. Otherwise ask a
+    /// [`crate::Reader`].
+    #[must_use]
+    pub fn range_at_once(&self, range: &Range) -> Option<RangeResponse> {
+        range.check(&self.store).ok()?;
+        range.read_at_once(&self.store, &mut self.store.response_budget())
+    }
+
+    /// True if the history from this revision on can be read without a disk.
+    #[must_use]
+    pub fn is_recent(&self, from: Revision) -> bool {
+        from > self.revision() || self.store.log.is_recent(from)
     }
 
     /// Returns the changes of `keys` from the revision `from` on, in order. A revision is never cut in two. If a
@@ -91,13 +118,19 @@ impl Keyspace {
     ///
     /// # Errors
     /// If `from` is before the compacted revision.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`crate::Reader::history`] returns an error instead.
     pub fn history(
         &self,
         keys: &KeyRanges,
         from: Revision,
         limits: &HistoryLimits,
     ) -> Result<HistoryBatch, Compacted> {
-        self.store.history(keys, from, limits)
+        match self.store.history(keys, from, limits) {
+            Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
+            batch => Ok(batch.expect(IN_MEMORY)),
+        }
     }
 
     /// The newest revision.
@@ -122,6 +155,13 @@ impl Keyspace {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.size().total_bytes + self.leases.bytes()
+    }
+
+    /// The memory that grows with the keyspace even on [`Storage`], in bytes: its index, the engine's tables, and
+    /// leases.
+    #[must_use]
+    pub fn index_bytes(&self) -> usize {
+        self.store.index.memory() + self.size().versions * TABLE_BYTES + self.leases.bytes()
     }
 
     /// The lease with this id, if it exists.
@@ -168,15 +208,15 @@ impl Keyspace {
     /// True if a compaction has left versions to remove.
     #[must_use]
     pub fn needs_compact_step(&self) -> bool {
-        self.store.needs_sweep()
+        self.sweep.is_needed(&self.store)
     }
 
     /// Removes up to about `budget` versions that compactions have made unreadable. Returns true if there are more
-    /// to remove. While a snapshot is open, nothing is removed and the result is false.
+    /// to remove. While a snapshot or an earlier reader needs them, nothing is removed and the result is false.
     pub fn compact_step(&mut self, budget: usize) -> bool {
         // Other threads can only drop their handles meanwhile, which delays the removal at worst.
         let snapshot_open = Arc::strong_count(&self.snapshots) > 1;
-        !snapshot_open && self.store.sweep(budget.max(1))
+        !snapshot_open && self.sweep.step(&mut self.store, budget.max(1))
     }
 
     fn execute(&mut self, command: Command, effects: &mut Effects) -> Result<Response, Error> {
@@ -185,7 +225,10 @@ impl Keyspace {
             Command::Put(put) => self.put(&put, effects),
             Command::DeleteRange(delete) => self.delete_range(&delete, effects),
             Command::Txn(txn) => self.txn(&txn, effects),
-            Command::Compact { revision } => self.store.compact(revision).map(|()| Response::Compact),
+            Command::Compact { revision } => self
+                .sweep
+                .compact(&mut self.store, revision)
+                .map(|()| Response::Compact),
             Command::LeaseGrant { id, ttl_secs } => self.lease_grant(id, ttl_secs, effects),
             Command::LeaseRevoke { id, cause } => self.lease_revoke(id, cause, effects),
             Command::LeaseRenew { ids } => Ok(self.lease_renew(&ids, effects)),
@@ -245,25 +288,21 @@ impl Keyspace {
     fn put(&mut self, put: &Put, effects: &mut Effects) -> Result<Response, Error> {
         check::put(put)?;
         self.check_put(put)?;
-        let mut writer = self.writer();
-        let response = writer.put(put);
-        effects.changes = writer.finish();
-        Ok(Response::Put(response))
+        let mut writer = self.writer(&mut effects.changes);
+        let response = writer.put(put)?;
+        writer.finish(Response::Put(response))
     }
 
     fn delete_range(&mut self, delete: &DeleteRange, effects: &mut Effects) -> Result<Response, Error> {
         check::keys(&delete.keys)?;
-        let mut writer = self.writer();
-        let response = writer.delete_range(delete);
-        effects.changes = writer.finish();
-        Ok(Response::DeleteRange(response))
+        let mut writer = self.writer(&mut effects.changes);
+        let response = writer.delete_range(delete)?;
+        writer.finish(Response::DeleteRange(response))
     }
 
     fn txn(&mut self, txn: &Txn, effects: &mut Effects) -> Result<Response, Error> {
         check::check_committed(txn)?;
-        let (response, writer) = self.run_txn(txn)?;
-        effects.changes = writer.finish();
-        Ok(Response::Txn(response))
+        self.run_txn(txn, &mut effects.changes).map(Response::Txn)
     }
 
     fn lease_grant(&mut self, id: LeaseId, ttl_secs: i64, effects: &mut Effects) -> Result<Response, Error> {
@@ -280,14 +319,13 @@ impl Keyspace {
         effects: &mut Effects,
     ) -> Result<Response, Error> {
         let lease = self.leases.revoke(id, cause)?;
-        let mut writer = self.writer();
+        let mut writer = self.writer(&mut effects.changes);
         // `revoke` has taken the lease out with all its keys, so deleting them does not change any lease.
         for key in &lease.keys {
-            writer.delete(key);
+            writer.delete(key)?;
         }
-        effects.changes = writer.finish();
         effects.leases.push(LeaseEvent::Ended { id });
-        Ok(Response::LeaseRevoke)
+        writer.finish(Response::LeaseRevoke)
     }
 
     fn lease_renew(&mut self, ids: &[LeaseId], effects: &mut Effects) -> Response {
@@ -349,11 +387,8 @@ impl Keyspace {
         }
     }
 
-    pub(crate) fn writer(&mut self) -> Writer<'_> {
-        Writer {
-            write: self.store.write(),
-            leases: &mut self.leases,
-        }
+    pub(crate) fn writer<'a>(&'a mut self, changes: &'a mut Vec<Change>) -> Writer<'a> {
+        Writer::new(&mut self.store, &mut self.leases, changes)
     }
 }
 
@@ -365,83 +400,5 @@ struct Effects {
     sessions: Vec<TokenEvent>,
 }
 
-/// A revision that is being written. It keeps the keys of each lease in step with the versions that name the
-/// lease.
-pub(crate) struct Writer<'a> {
-    write: Write<'a>,
-    leases: &'a mut Leases,
-}
-
-impl Writer<'_> {
-    pub(crate) fn visible_revision(&self) -> Revision {
-        self.write.visible_revision()
-    }
-
-    pub(crate) fn range(&self, range: &Range) -> RangeResponse {
-        range.read(self.write.store(), self.visible_revision())
-    }
-
-    /// Puts a key. [`Keyspace::check_put`] must have allowed it.
-    pub(crate) fn put(&mut self, put: &Put) -> PutResponse {
-        let kept = self.kept(put);
-        let value = match &put.value {
-            Assign::Set(value) => value.clone(),
-            // An earlier deletion in the same transaction can have removed the key, if its range has no end:
-            // see `check`.
-            Assign::Keep => kept
-                .as_ref()
-                .map_or(Bytes::new(), |record| record.to_key_value().value),
-        };
-        let lease = match put.lease {
-            Assign::Set(lease) => lease,
-            Assign::Keep => kept.as_ref().and_then(Record::lease),
-        };
-        let previous = self.write.put(&put.key, &value, lease);
-        self.leases
-            .reattach(&put.key, previous.as_ref().and_then(Record::lease), lease);
-        let prev = previous
-            .filter(|_| put.prev_kv)
-            .map(|record| record.to_key_value());
-        PutResponse {
-            revision: self.write.revision(),
-            prev,
-        }
-    }
-
-    pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> DeleteRangeResponse {
-        // Collected first, because deleting changes the index. These are handles, not copies.
-        let found = self
-            .write
-            .store()
-            .range(&delete.keys, None)
-            .cloned()
-            .collect::<Vec<_>>();
-        for record in &found {
-            self.delete(record.key());
-        }
-        let deleted = found.len();
-        let returned = if delete.prev_kv { found } else { Vec::new() };
-        let prev = returned.iter().map(Record::to_key_value).collect();
-        DeleteRangeResponse {
-            revision: self.visible_revision(),
-            deleted,
-            prev,
-        }
-    }
-
-    pub(crate) fn delete(&mut self, key: &[u8]) {
-        if let Some(record) = self.write.delete(key) {
-            self.leases.reattach(key, record.lease(), None);
-        }
-    }
-
-    pub(crate) fn finish(self) -> Vec<Change> {
-        self.write.finish()
-    }
-
-    /// The version whose value or lease the put keeps, if it keeps any.
-    fn kept(&self, put: &Put) -> Option<Record> {
-        let keeps = put.value == Assign::Keep || put.lease == Assign::Keep;
-        self.write.store().latest(&put.key).filter(|_| keeps).cloned()
-    }
-}
+/// The memory in which the storage engine notes the place of one record.
+const TABLE_BYTES: usize = 4;

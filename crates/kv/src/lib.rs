@@ -8,19 +8,24 @@
 //!   order of a hash map.
 //! - A command that fails changes nothing. No command can cause a panic, whoever made it.
 //! - A revision is visible as a whole or not at all, to reads, to watchers and in snapshots.
-//! - Commands alone decide what is readable. The moment at which a compaction frees memory cannot be observed.
+//! - Commands alone decide what is readable. The moment at which a compaction frees room cannot be observed.
 //!
-//! This crate knows nothing of Raft, of etcd's wire messages or of disks: `quorate-server` translates between
-//! etcd's protobuf messages and the types here. Hashing passwords and making tokens is left to the server too.
+//! The index of keys is in memory. Values and history are in memory too ([`Keyspace::new`]), or in the files of
+//! `quorate-segments` ([`Keyspace::on`]). A [`Reader`] reads them on another thread. Files can fail: see
+//! [`Error::ResponseLost`] and [`Error::StorageFailed`], the two errors after which something has changed.
 //!
-//! Reading order: [`Command`] and [`Response`], then `keyspace.rs` and `txn.rs`; below them `store.rs` with
-//! `index.rs` and `log.rs`; beside them `watch/`, `lease_clock.rs` and `auth/`.
+//! This crate knows nothing of Raft or of etcd's wire messages: `quorate-server` translates between etcd's protobuf
+//! messages and the types here. Hashing passwords and making tokens is left to the server too.
+//!
+//! Reading order: [`Command`] and [`Response`], then `keyspace.rs`, `txn.rs` and `writer.rs`; below them `store.rs`
+//! with `index/` and `log.rs`; beside them `watch/`, `lease_clock.rs` and `auth/`.
 
 #![forbid(unsafe_code)]
 
 mod announcement;
 mod auth;
 mod backup;
+mod cache;
 mod check;
 mod command;
 mod error;
@@ -35,6 +40,7 @@ mod log;
 mod pages;
 mod proposal;
 mod range;
+mod reader;
 mod record;
 mod renamed;
 mod request;
@@ -48,6 +54,7 @@ mod txn;
 mod types;
 mod watch;
 mod wire;
+mod writer;
 
 pub use announcement::{Announcement, CheckReason, Feature, Features, StateCheck, StateHash};
 pub use auth::{
@@ -65,8 +72,10 @@ pub use key_range::{KeyRange, KeyRanges};
 pub use keyspace::Keyspace;
 pub use lease::Lease;
 pub use lease_clock::LeaseClock;
+pub use log::Storage;
 pub use pages::{Page, PageRequest};
 pub use proposal::Proposal;
+pub use reader::Reader;
 #[allow(deprecated)]
 pub use renamed::*;
 pub use request::{
@@ -83,6 +92,6 @@ pub use types::{
     Alarm, AlarmKind, Event, KeyValue, LeaseEpoch, LeaseId, Member, MemberId, Resource, Revision,
 };
 pub use watch::{
-    CancelCause, CatchUp, StreamId, Waker, WatchConfig, WatchHub, WatchId, WatchOutput, WatchRefusal,
-    WatchSpec, WatchStart, WatchStats,
+    CancelCause, CatchUp, StreamId, Waker, WatchConfig, WatchHub, WatchId, WatchOutput, WatchOutputs,
+    WatchRefusal, WatchSpec, WatchStart, WatchStats,
 };

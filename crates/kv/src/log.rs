@@ -1,215 +1,229 @@
 //! Every version of every key, in order of revision. This is the log of the keyspace's history, not the Raft log.
 //!
-//! - Records are in strictly ascending order of position.
-//! - A segment holds 1 to [`SEGMENT`] records. Neighbours that compactions have thinned out are merged, so that
-//!   memory follows the number of records.
+//! - Records are pushed in strictly ascending order of position.
+//! - Clones share the records, so other threads can read while commands are applied.
+//! - A record that cannot be read is an error. Nothing else is ever returned in its place.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
+use quorate_segments::{Place, ReadError, Segments};
+
+use crate::cache::Cache;
 use crate::record::{Position, Record};
+use crate::{Error, Revision};
 
-/// The most records in a segment. It bounds how many records move when one is removed.
-const SEGMENT: usize = 512;
-
-/// The records of all revisions, without those that compactions have removed.
-#[derive(Debug, Default)]
-pub(crate) struct RevisionLog {
-    segments: VecDeque<Segment>,
-    len: usize,
+/// The files in which a keyspace keeps its values and history, and the memory that reading them may take.
+#[derive(Clone)]
+pub struct Storage {
+    /// The storage engine. Its owner drives its background work, and lists it in each snapshot.
+    pub segments: Segments,
+    /// The most bytes of records that are kept in memory because clients have read them.
+    pub cache_bytes: usize,
+    /// The most bytes of keys and values in one response. A larger one is refused.
+    pub response_bytes: usize,
 }
 
-#[derive(Debug)]
-struct Segment {
-    /// A lower bound of the segment's positions. All earlier segments lie before it.
-    first: Position,
-    records: Vec<Record>,
+impl Storage {
+    /// Storage without a cache, and without a bound on responses.
+    #[must_use]
+    pub fn new(segments: Segments) -> Self {
+        Self {
+            segments,
+            cache_bytes: 0,
+            response_bytes: usize::MAX,
+        }
+    }
+}
+
+/// The records of all revisions, without those that compactions have removed.
+#[derive(Clone)]
+pub(crate) struct RevisionLog(Arc<Backend>);
+
+enum Backend {
+    Memory(Mutex<BTreeMap<Position, Record>>),
+    Files(Storage, Mutex<Cache>),
+}
+
+/// A record that was looked up. It stays readable whatever happens to the log.
+#[derive(Clone)]
+pub(crate) enum Found {
+    Memory(Record),
+    File(Place),
 }
 
 impl RevisionLog {
-    /// Builds a log from records in any order.
-    pub(crate) fn from_unordered(records: &[Record]) -> Self {
-        let mut places: Vec<(Position, usize)> = records
-            .iter()
-            .enumerate()
-            .map(|(at, record)| (record.position(), at))
-            .collect();
-        places.sort_unstable();
-        let mut log = Self::default();
-        places
-            .into_iter()
-            .for_each(|(_, at)| log.push(records[at].clone()));
-        log
+    pub(crate) fn in_memory() -> Self {
+        Self(Arc::new(Backend::Memory(Mutex::default())))
     }
 
-    /// The number of records.
-    pub(crate) fn len(&self) -> usize {
-        self.len
+    pub(crate) fn on(storage: Storage) -> Self {
+        let cache = Mutex::new(Cache::new(storage.cache_bytes));
+        Self(Arc::new(Backend::Files(storage, cache)))
+    }
+
+    pub(crate) fn storage(&self) -> Option<&Storage> {
+        match &*self.0 {
+            Backend::Memory(_) => None,
+            Backend::Files(storage, _) => Some(storage),
+        }
     }
 
     /// Adds a record after all others.
-    pub(crate) fn push(&mut self, record: Record) {
-        self.len += 1;
-        match self.segments.back_mut() {
-            Some(last) if last.records.len() < SEGMENT => last.records.push(record),
-            Some(_) | None => {
-                let first = record.position();
-                let mut records = Vec::with_capacity(SEGMENT);
-                records.push(record);
-                self.segments.push_back(Segment { first, records });
+    pub(crate) fn push(&self, record: &Record) -> Result<(), Error> {
+        match &*self.0 {
+            Backend::Memory(records) => drop(lock(records).insert(record.position(), record.clone())),
+            Backend::Files(storage, _) => {
+                let appended = storage
+                    .segments
+                    .append(stored(record.position()), record.block().clone());
+                appended.map_err(|error| Error::StorageFailed(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the record at a position.
+    pub(crate) fn remove(&self, position: Position) {
+        match &*self.0 {
+            Backend::Memory(records) => drop(lock(records).remove(&position)),
+            // This fails only if the engine has stopped. It makes no list then, and its owner ends the node.
+            Backend::Files(storage, _) => drop(storage.segments.remove(stored(position))),
+        }
+    }
+
+    /// Looks up a record that the index names. No file is read.
+    pub(crate) fn find(&self, position: Position) -> Result<Found, Error> {
+        let missing = || Error::Unreadable(format!("a record of revision {} is missing", position.main));
+        let (storage, cache) = match &*self.0 {
+            Backend::Memory(records) => {
+                return lock(records)
+                    .get(&position)
+                    .cloned()
+                    .map(Found::Memory)
+                    .ok_or_else(missing);
+            }
+            Backend::Files(storage, cache) => (storage, cache),
+        };
+        if let Some(record) = lock(cache).get(position) {
+            return Ok(Found::Memory(record));
+        }
+        let place = storage
+            .segments
+            .place(stored(position))
+            .map_err(unreadable)?
+            .ok_or_else(missing)?;
+        match place.in_memory() {
+            Some(_) => parse(place.position(), place.read()).map(Found::Memory),
+            None => Ok(Found::File(place)),
+        }
+    }
+
+    /// Reads a record for a client, who may soon want it again.
+    pub(crate) fn read(&self, found: Found) -> Result<Record, Error> {
+        let record = found.read()?;
+        if let (Found::File(_), Backend::Files(_, cache)) = (&found, &*self.0) {
+            lock(cache).insert(record.clone());
+        }
+        Ok(record)
+    }
+
+    /// Looks up records, and tells the disk of all of them, so that it can fetch them at the same time.
+    pub(crate) fn prefetch(&self, positions: impl Iterator<Item = Position>) -> Result<Vec<Found>, Error> {
+        let all: Vec<Found> = positions
+            .map(|position| self.find(position))
+            .collect::<Result<_, _>>()?;
+        // The first is read at once anyway.
+        for found in all.iter().skip(1) {
+            if let Found::File(place) = found {
+                place.will_need();
+            }
+        }
+        Ok(all)
+    }
+
+    /// True if the records from this revision on are among the newest, which are in memory.
+    pub(crate) fn is_recent(&self, revision: Revision) -> bool {
+        self.storage().is_none_or(|storage| {
+            let place = storage.segments.place(stored(Position::start_of(revision)));
+            matches!(place, Ok(Some(place)) if place.in_memory().is_some())
+        })
+    }
+
+    /// The records from a position on, up to and including the revision `through`.
+    pub(crate) fn between(&self, from: Position, through: Revision) -> Result<Records<'_>, Error> {
+        match &*self.0 {
+            Backend::Memory(records) => {
+                let first = |from| Some(lock(records).range((from, Bound::Unbounded)).next()?.1.clone());
+                let next = move |last: &Record| first(Bound::Excluded(last.position()));
+                let all = std::iter::successors(first(Bound::Included(from)), next);
+                Ok(Box::new(
+                    all.take_while(move |record| record.revision() <= through).map(Ok),
+                ))
+            }
+            Backend::Files(storage, _) => {
+                let end = stored(Position::end_of(through));
+                let all = storage.segments.from(stored(from)).map_err(unreadable)?;
+                let wanted = all.take_while(move |(position, _)| *position <= end);
+                Ok(Box::new(wanted.map(|(position, block)| parse(position, block))))
             }
         }
     }
+}
 
-    /// The records from a position on.
-    pub(crate) fn from(&self, position: Position) -> impl Iterator<Item = &Record> {
-        let at = self.segment_of(position);
-        let skip = self
-            .segments
-            .get(at)
-            .map_or(0, |segment| segment.place_of(position));
-        self.segments
-            .range(at..)
-            .flat_map(|segment| &segment.records)
-            .skip(skip)
-    }
+/// Records in order of position.
+pub(crate) type Records<'a> = Box<dyn Iterator<Item = Result<Record, Error>> + 'a>;
 
-    /// Removes the record at a position, if it is there.
-    pub(crate) fn remove(&mut self, position: Position) {
-        let at = self.segment_of(position);
-        let Some(segment) = self.segments.get_mut(at) else {
-            return;
-        };
-        let place = segment.place_of(position);
-        if segment
-            .records
-            .get(place)
-            .is_some_and(|record| record.position() == position)
-        {
-            segment.records.remove(place);
-            self.len -= 1;
-            self.tidy(at);
+impl Found {
+    pub(crate) fn in_memory(&self) -> Option<&Record> {
+        match self {
+            Self::Memory(record) => Some(record),
+            Self::File(_) => None,
         }
     }
 
-    /// The index of the only segment that can hold the position.
-    fn segment_of(&self, position: Position) -> usize {
-        self.segments
-            .partition_point(|segment| segment.first <= position)
-            .saturating_sub(1)
-    }
-
-    /// Removes a segment that has become empty, or merges it with a neighbour if both are small.
-    fn tidy(&mut self, at: usize) {
-        if self.segments[at].records.is_empty() {
-            self.segments.remove(at);
-        } else {
-            // In this order, because joining with the segment before would take this one away.
-            self.join(at, at + 1);
-            at.checked_sub(1)
-                .into_iter()
-                .for_each(|before| self.join(before, at));
-        }
-    }
-
-    fn join(&mut self, left: usize, right: usize) {
-        // A neighbour that does not exist counts as full, so nothing is joined with it.
-        let length = |at: usize| {
-            self.segments
-                .get(at)
-                .map_or(SEGMENT, |segment| segment.records.len())
-        };
-        if length(left) + length(right) <= SEGMENT / 2 {
-            let moved = self
-                .segments
-                .remove(right)
-                .map_or(Vec::new(), |segment| segment.records);
-            self.segments[left].records.extend(moved);
-            self.segments[left].records.shrink_to(SEGMENT / 2);
+    /// Reads the record. This may wait for a disk, and for another member if the record is damaged.
+    pub(crate) fn read(&self) -> Result<Record, Error> {
+        match self {
+            Self::Memory(record) => Ok(record.clone()),
+            Self::File(place) => parse(place.position(), place.read()),
         }
     }
 }
 
-impl Segment {
-    /// The index of the first record at or after the position.
-    ///
-    /// If every revision has one change and none is missing, the index is the distance from the first revision. If
-    /// some are missing, the record lies a little before that, and doubling steps backwards find it.
-    fn place_of(&self, position: Position) -> usize {
-        let distance = position.main.0.saturating_sub(self.first.main.0);
-        let mut low = usize::try_from(distance).unwrap_or(0).min(self.records.len());
-        let mut high = self.records.len();
-        let mut step = 1;
-        while low > 0 && self.is_after(low, position) {
-            high = low;
-            low = low.saturating_sub(step);
-            step *= 2;
-        }
-        if self
-            .records
-            .get(low)
-            .is_some_and(|record| record.position() == position)
-        {
-            return low;
-        }
-        low + self.records[low..high].partition_point(|record| record.position() < position)
-    }
+fn parse(position: quorate_segments::Position, block: Result<Bytes, ReadError>) -> Result<Record, Error> {
+    let record = Record::parse(block.map_err(unreadable)?);
+    let record = record.filter(|record| stored(record.position()) == position);
+    record.ok_or_else(|| Error::Unreadable(format!("the record at {position} is not a version of a key")))
+}
 
-    fn is_after(&self, place: usize, position: Position) -> bool {
-        self.records
-            .get(place)
-            .is_none_or(|record| record.position() > position)
+/// The position as the engine counts it. No record has a negative revision.
+fn stored(position: Position) -> quorate_segments::Position {
+    quorate_segments::Position::new(position.main.0.max(0).cast_unsigned(), position.sub)
+}
+
+fn unreadable(error: impl fmt::Display) -> Error {
+    Error::Unreadable(error.to_string())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl fmt::Debug for RevisionLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RevisionLog").finish_non_exhaustive()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::Revision;
-
-    fn position(revision: i64) -> Position {
-        Position::start_of(Revision(revision))
-    }
-
-    fn full(count: i64) -> RevisionLog {
-        let mut log = RevisionLog::default();
-        (1..=count).for_each(|revision| log.push(Record::tombstone(position(revision), b"k")));
-        log
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
-
-        /// Compares the log with a plain set of numbers.
-        #[test]
-        fn removal_leaves_the_others_in_order(
-            removed in proptest::collection::btree_set(1i64..2000, 0..1900),
-            from in 0i64..2001,
-        ) {
-            let mut log = full(2000);
-            removed.iter().for_each(|&revision| log.remove(position(revision)));
-            removed.iter().for_each(|&revision| log.remove(position(revision)));
-            let twin: BTreeSet<i64> = (1..=2000).filter(|revision| !removed.contains(revision)).collect();
-            let seen: Vec<i64> = log.from(position(from)).map(|record| record.revision().0).collect();
-            prop_assert_eq!(seen, twin.range(from..).copied().collect::<Vec<_>>());
-            prop_assert_eq!(log.len(), twin.len());
+impl fmt::Debug for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Memory(record) => record.fmt(f),
+            Self::File(place) => write!(f, "the stored record at {}", place.position()),
         }
-    }
-
-    #[test]
-    fn thinned_segments_are_merged() {
-        let mut log = full(10_000);
-        (1..=10_000)
-            .filter(|revision| revision % 100 != 0)
-            .for_each(|revision| log.remove(position(revision)));
-        assert_eq!(log.len(), 100);
-        assert!(
-            log.segments.len() <= 4,
-            "{} segments for 100 records",
-            log.segments.len()
-        );
     }
 }

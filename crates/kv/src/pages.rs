@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Error, KeyRange, KeyValue, Keyspace, Projection, Revision};
+use crate::{Error, KeyRange, KeyValue, Keyspace, Projection, Reader, Revision};
 
 /// The request for one page of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,29 +37,45 @@ impl Keyspace {
     /// [`Error::EmptyKey`]; [`Error::FutureRevision`] and [`Error::Compacted`] if the requested revision cannot be
     /// read.
     pub fn page(&self, request: &PageRequest) -> Result<Page, Error> {
+        self.reader().page(request)
+    }
+}
+
+impl Reader {
+    /// Reads one page of a range.
+    ///
+    /// # Errors
+    /// As [`Keyspace::range`].
+    pub fn page(&self, request: &PageRequest) -> Result<Page, Error> {
         crate::check::keys(&request.keys)?;
         if let Some(at) = request.at {
             self.store.check_readable(at)?;
         }
-        let mut page = Page {
-            revision: self.store.revision(),
-            kvs: Vec::new(),
-            rest: None,
-        };
-        let mut bytes = 0;
-        for record in self.store.range(&request.keys, request.at) {
-            let is_full = page.kvs.len() >= request.max_keys || bytes >= request.max_bytes;
-            if is_full && !page.kvs.is_empty() {
-                page.rest = Some(request.keys.starting_at(Bytes::copy_from_slice(record.key())));
+        let (mut chosen, mut bytes, mut rest) = (Vec::new(), 0, None);
+        let mut keys = self
+            .store
+            .index
+            .keys(&request.keys, request.at.unwrap_or(Revision::NEWEST));
+        while let Some(entry) = keys.next_alive() {
+            let key = Bytes::copy_from_slice(keys.key());
+            let is_full = chosen.len() >= request.max_keys || bytes >= request.max_bytes;
+            if is_full && !chosen.is_empty() {
+                rest = Some(request.keys.starting_at(key));
                 break;
             }
-            let kv = match request.projection {
-                Projection::KeysAndValues => record.to_key_value(),
-                Projection::KeysOnly | Projection::CountOnly => record.to_key_only(),
+            bytes += match request.projection {
+                Projection::KeysAndValues => key.len() + entry.value_bytes,
+                Projection::KeysOnly | Projection::CountOnly => key.len(),
             };
-            bytes += kv.key.len() + kv.value.len();
-            page.kvs.push(kv);
+            chosen.push((key, entry));
         }
-        Ok(page)
+        let kvs = self
+            .store
+            .load(&chosen, request.projection, &mut self.store.response_budget())?;
+        Ok(Page {
+            revision: self.revision(),
+            kvs,
+            rest,
+        })
     }
 }

@@ -1,13 +1,52 @@
 //! Reading keys: finding those in a range at a revision, then filtering, sorting, limiting and trimming them.
+//!
+//! The index alone chooses the keys, unless they are sorted by value. Only the values of the chosen ones are read.
 
 use std::cmp::Ordering;
 use std::num::NonZeroUsize;
 
-use crate::record::Record;
+use bytes::Bytes;
+
+use crate::index::Entry;
 use crate::store::Store;
 use crate::{
-    Error, KeyValue, Projection, Range, RangeResponse, Revision, RevisionFilter, SortOrder, SortTarget,
+    Error, KeyRange, KeyValue, Projection, Range, RangeResponse, Revision, RevisionFilter, SortOrder,
+    SortTarget,
 };
+
+/// A key with the numbers of one of its versions.
+pub(crate) type Chosen = (Bytes, Entry);
+
+/// The memory that a response may still take. The keyspace can be far larger than memory, and a response cannot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ResponseBudget {
+    limit: usize,
+    spent: usize,
+}
+
+impl ResponseBudget {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { limit, spent: 0 }
+    }
+
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
+        self.spent = self.spent.saturating_add(bytes);
+        match self.spent <= self.limit {
+            true => Ok(()),
+            false => Err(Error::ResponseTooLarge { limit: self.limit }),
+        }
+    }
+}
+
+/// The keys that a range has chosen.
+#[derive(Default)]
+struct Selection {
+    chosen: Vec<Chosen>,
+    /// The number of keys in the range.
+    count: usize,
+    /// The number of those that were looked at and passed the filter.
+    passed: usize,
+}
 
 impl Range {
     /// Refuses a range that cannot be read in this state.
@@ -17,84 +56,190 @@ impl Range {
     }
 
     /// Reads the range from a store. `revision` is the newest one, for the response.
-    pub(crate) fn read(&self, store: &Store, revision: Revision) -> RangeResponse {
+    pub(crate) fn read(
+        &self,
+        store: &Store,
+        revision: Revision,
+        budget: &mut ResponseBudget,
+    ) -> Result<RangeResponse, Error> {
+        let selection = self
+            .select(store, usize::MAX, *budget)?
+            .expect("every key may be visited");
+        let kvs = store.load(&selection.chosen, self.needed(), budget)?;
+        Ok(self.respond(revision, &selection, kvs))
+    }
+
+    /// As [`Self::read`], if the range is short, its values are in memory, and nothing goes wrong.
+    pub(crate) fn read_at_once(&self, store: &Store, budget: &mut ResponseBudget) -> Option<RangeResponse> {
+        let selection = self.select(store, SHORT_RANGE, *budget).ok()??;
+        let load = |(key, entry): &Chosen| match self.needed() {
+            Projection::KeysAndValues => {
+                budget.spend(entry.size(key)).ok()?;
+                Some(store.log.find(entry.position).ok()?.in_memory()?.to_key_value())
+            }
+            Projection::KeysOnly | Projection::CountOnly => Some(entry.to_key_only(key.clone())),
+        };
+        let kvs = selection.chosen.iter().map(load).collect::<Option<_>>()?;
+        Some(self.respond(store.revision(), &selection, kvs))
+    }
+
+    /// Chooses the keys. Returns `None` if the index has `max_visits` keys in the range, or more.
+    fn select(
+        &self,
+        store: &Store,
+        max_visits: usize,
+        budget: ResponseBudget,
+    ) -> Result<Option<Selection>, Error> {
         // No revision is below 1. A request with such a number that passes the check asks for the newest.
-        let at = self.at.filter(|at| *at > Revision(0));
-        let mut found = store.range(&self.keys, at);
-        if self.projection == Projection::CountOnly {
-            return RangeResponse {
-                revision,
-                kvs: Vec::new(),
-                more: false,
-                count: found.count(),
-            };
+        let at = self.at.filter(|at| *at > Revision(0)).unwrap_or(Revision::NEWEST);
+        let (mut selection, mut left) = (Selection::default(), budget);
+        if let KeyRange::Single(key) = &self.keys {
+            let entry = store
+                .index
+                .alive_at(key, at)
+                .filter(|entry| self.admits(&mut selection, entry));
+            selection.chosen.extend(entry.map(|entry| (key.clone(), entry)));
+            return Ok(Some(selection));
         }
-        let wanted = self.wanted_in_key_order();
-        let mut records: Vec<&Record> = found.by_ref().take(wanted).collect();
-        let count = records.len() + found.count();
-        records.retain(|record| self.filter.passes(record));
-        self.sort(&mut records);
-        let limit = self.limit.map_or(usize::MAX, NonZeroUsize::get);
-        let more = records.len() > limit;
-        records.truncate(limit);
-        let kvs = records.into_iter().map(|record| self.project(record)).collect();
+        let mut keys = store.index.keys(&self.keys, at);
+        for _ in 0..max_visits {
+            let Some(entry) = keys.next_key() else {
+                self.keep_first(&mut selection.chosen);
+                return Ok(Some(selection));
+            };
+            let Some(entry) = entry.filter(|entry| self.admits(&mut selection, entry)) else {
+                continue;
+            };
+            left.spend(keys.key().len() + KEY_OVERHEAD)?;
+            selection.chosen.push((Bytes::copy_from_slice(keys.key()), entry));
+            // So the few first of millions of keys take little memory, in any order.
+            if self.target != SortTarget::Value && selection.chosen.len() / 2 > self.most().max(SHORT_RANGE) {
+                self.keep_first(&mut selection.chosen);
+                left = budget;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts a key of the range. Returns true if it may be in the response.
+    fn admits(&self, selection: &mut Selection, entry: &Entry) -> bool {
+        selection.count += 1;
+        let admits = selection.passed < self.wanted_in_key_order() && self.filter.passes(entry);
+        selection.passed += usize::from(admits);
+        admits
+    }
+
+    /// The number of keys to take before sorting: one more than the limit, if the order leaves the first keys the
+    /// same. The extra key shows if there are more.
+    ///
+    /// As in etcd, an unordered request without filters and with a target other than the key sorts what is left
+    /// after the limit.
+    fn wanted_in_key_order(&self) -> usize {
+        let is_unordered = self.order == SortOrder::Unsorted && self.filter == RevisionFilter::default();
+        let is_by_key = self.target == SortTarget::Key && self.order != SortOrder::Descend;
+        match self.projection {
+            Projection::CountOnly => 0,
+            _ if is_unordered || is_by_key => self.most().saturating_add(1),
+            Projection::KeysAndValues | Projection::KeysOnly => usize::MAX,
+        }
+    }
+
+    /// Sorts the keys and applies the limit, unless that needs their values.
+    fn keep_first(&self, chosen: &mut Vec<Chosen>) {
+        let ascending: fn(&Chosen, &Chosen) -> Ordering = match self.target {
+            SortTarget::Key => |a, b| a.0.cmp(&b.0),
+            SortTarget::Version => |a, b| a.1.version.cmp(&b.1.version),
+            SortTarget::Create => |a, b| a.1.create.cmp(&b.1.create),
+            SortTarget::Mod => |a, b| a.1.revision().cmp(&b.1.revision()),
+            SortTarget::Value => return,
+        };
+        chosen.sort_by(|a, b| self.directed(ascending(a, b)));
+        chosen.truncate(self.most());
+    }
+
+    fn respond(&self, revision: Revision, selection: &Selection, mut kvs: Vec<KeyValue>) -> RangeResponse {
+        if self.target == SortTarget::Value {
+            kvs.sort_by(|a, b| self.directed(a.value.cmp(&b.value)));
+            kvs.truncate(self.most());
+        }
+        if self.projection != self.needed() {
+            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
         RangeResponse {
             revision,
             kvs,
-            more,
-            count,
+            more: selection.passed > self.most(),
+            count: selection.count,
         }
     }
 
-    /// The number of keys to take before filtering and sorting: one more than the limit, if filters and order
-    /// leave the first keys the same. The extra key shows if there are more.
-    ///
-    /// Like etcd, this looks at the order only. An unordered request with a target other than the key sorts what
-    /// is left after the limit.
-    fn wanted_in_key_order(&self) -> usize {
-        let cut_early = self.order == SortOrder::Unsorted && self.filter == RevisionFilter::default();
-        let limit = self.limit.filter(|_| cut_early);
-        limit.map_or(usize::MAX, |limit| limit.get().saturating_add(1))
-    }
-
-    fn sort(&self, records: &mut [&Record]) {
-        match (self.order, self.target) {
-            // The index returns records in key order.
-            (SortOrder::Unsorted | SortOrder::Ascend, SortTarget::Key) => {}
-            (SortOrder::Descend, SortTarget::Key) => records.reverse(),
-            (SortOrder::Unsorted | SortOrder::Ascend, target) => {
-                records.sort_by(|a, b| target.compare(a, b));
-            }
-            (SortOrder::Descend, target) => records.sort_by(|a, b| target.compare(b, a)),
+    /// The part of each chosen key that has to be read.
+    fn needed(&self) -> Projection {
+        if self.target == SortTarget::Value {
+            Projection::KeysAndValues
+        } else {
+            self.projection
         }
     }
 
-    fn project(&self, record: &Record) -> KeyValue {
-        match self.projection {
-            Projection::KeysAndValues => record.to_key_value(),
-            Projection::KeysOnly | Projection::CountOnly => record.to_key_only(),
+    fn directed(&self, ascending: Ordering) -> Ordering {
+        match self.order {
+            SortOrder::Unsorted | SortOrder::Ascend => ascending,
+            SortOrder::Descend => ascending.reverse(),
         }
+    }
+
+    fn most(&self) -> usize {
+        self.limit.map_or(usize::MAX, NonZeroUsize::get)
     }
 }
 
-impl SortTarget {
-    fn compare(self, a: &Record, b: &Record) -> Ordering {
-        match self {
-            Self::Key => a.key().cmp(b.key()),
-            Self::Version => a.version().cmp(&b.version()),
-            Self::Create => a.create().cmp(&b.create()),
-            Self::Mod => a.revision().cmp(&b.revision()),
-            Self::Value => a.value().cmp(b.value()),
+impl Store {
+    /// The budget with which a response begins.
+    pub(crate) fn response_budget(&self) -> ResponseBudget {
+        ResponseBudget::new(
+            self.log
+                .storage()
+                .map_or(usize::MAX, |storage| storage.response_bytes),
+        )
+    }
+
+    /// Returns versions as clients see them. The budget is checked before anything is read.
+    pub(crate) fn load(
+        &self,
+        chosen: &[Chosen],
+        projection: Projection,
+        budget: &mut ResponseBudget,
+    ) -> Result<Vec<KeyValue>, Error> {
+        budget.spend(chosen.iter().map(|(key, _)| key.len() + KEY_OVERHEAD).sum())?;
+        if projection != Projection::KeysAndValues {
+            return Ok(chosen
+                .iter()
+                .map(|(key, entry)| entry.to_key_only(key.clone()))
+                .collect());
         }
+        budget.spend(chosen.iter().map(|(_, entry)| entry.value_bytes).sum())?;
+        let mut kvs = Vec::with_capacity(chosen.len());
+        for part in chosen.chunks(SHORT_RANGE) {
+            for found in self.log.prefetch(part.iter().map(|(_, entry)| entry.position))? {
+                kvs.push(self.log.read(found)?.to_key_value());
+            }
+        }
+        Ok(kvs)
     }
 }
 
 impl RevisionFilter {
-    fn passes(&self, record: &Record) -> bool {
+    fn passes(&self, entry: &Entry) -> bool {
         let within = |revision: Revision, min: Option<Revision>, max: Option<Revision>| {
             min.is_none_or(|min| min <= revision) && max.is_none_or(|max| revision <= max)
         };
-        within(record.revision(), self.min_mod, self.max_mod)
-            && within(record.create(), self.min_create, self.max_create)
+        within(entry.revision(), self.min_mod, self.max_mod)
+            && within(entry.create, self.min_create, self.max_create)
     }
 }
+
+/// The number of keys that are visited in some 0.1 ms.
+const SHORT_RANGE: usize = 512;
+/// The memory that a key takes on its way into a response, besides its bytes and its value.
+const KEY_OVERHEAD: usize = size_of::<Chosen>() + size_of::<KeyValue>();

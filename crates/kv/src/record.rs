@@ -1,5 +1,4 @@
-//! One version of one key, in an immutable block of bytes that the index, the log of revisions and responses
-//! share.
+//! One version of one key, in an immutable block of bytes that the log of revisions and responses share.
 //!
 //! The block is a header of [`HEADER`] bytes, then the key, then the value:
 //!
@@ -12,13 +11,12 @@
 //! | 24..32 | version | puts since then, from 1; 0 in a tombstone |
 //! | 32..40 | lease | 0 for none |
 //!
-//! Numbers are little-endian. The same block is in the index, in the log of revisions, in watch events and in
+//! Numbers are little-endian. The same block is in the log of revisions, in watch events and in
 //! snapshots, and the checksums are computed over it. So a version costs one allocation and is never copied.
 //!
 //! - Every block in memory is well formed: [`Record::parse`] refuses any other.
 
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -27,8 +25,7 @@ use crate::{KeyValue, LeaseId, Revision};
 /// The number of bytes of a block before its key.
 pub(crate) const HEADER: usize = 40;
 
-/// The memory that a version takes besides its block, in bytes: two handles, the counters of its block, and its
-/// node in the tree.
+/// The bytes that a version counts for besides its block. They stand for its places in the index and the log.
 const OVERHEAD: usize = 72;
 
 /// A position in the history of the keyspace: a revision, and a change within it.
@@ -39,6 +36,17 @@ pub(crate) struct Position {
 }
 
 impl Position {
+    /// The position before every version.
+    pub(crate) const FIRST: Self = Self {
+        main: Revision(0),
+        sub: 0,
+    };
+
+    /// The last position that a change of a revision can have.
+    pub(crate) fn end_of(main: Revision) -> Self {
+        Self { main, sub: u32::MAX }
+    }
+
     /// The position of the first change of a revision.
     pub(crate) fn start_of(main: Revision) -> Self {
         Self { main, sub: 0 }
@@ -70,9 +78,9 @@ pub(crate) struct NewVersion<'a> {
     pub(crate) lease: Option<LeaseId>,
 }
 
-/// A handle to a version. It has 16 bytes and is cheap to clone.
+/// A handle to a version. It is cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Record(Arc<[u8]>);
+pub(crate) struct Record(Bytes);
 
 impl Record {
     /// Creates a version with a value.
@@ -87,9 +95,10 @@ impl Record {
         Self(build(position, [0; 3], key, &[]))
     }
 
-    /// Parses a block from a snapshot. Returns `None` if it is not well formed.
-    pub(crate) fn parse(block: &[u8]) -> Option<Self> {
-        let record = (block.len() > HEADER).then(|| Self(block.into()))?;
+    /// Parses a block from a file. Returns `None` if it is not well formed.
+    pub(crate) fn parse(block: Bytes) -> Option<Self> {
+        let record = (block.len() > HEADER).then_some(Self(block))?;
+        let block = &record.0;
         let key_len = usize::try_from(record.u32_at(12)).ok()?;
         let whole = key_len > 0 && key_len <= block.len() - HEADER;
         let put = record.create().0 > 0 && record.create() <= record.revision() && record.version() > 0;
@@ -146,18 +155,18 @@ impl Record {
     }
 
     /// The whole block.
-    pub(crate) fn block(&self) -> &[u8] {
+    pub(crate) fn block(&self) -> &Bytes {
         &self.0
     }
 
-    /// The memory that the version takes, in bytes, with its places in the index and the log.
+    /// The bytes that the version counts for. All members count alike, however they have packed it.
     pub(crate) fn size(&self) -> usize {
         OVERHEAD + self.0.len()
     }
 
     /// Returns the version as clients see it. Key and value share the memory of the block.
     pub(crate) fn to_key_value(&self) -> KeyValue {
-        let block = Bytes::from_owner(Arc::clone(&self.0));
+        let block = &self.0;
         let key_end = self.value_start();
         KeyValue {
             key: block.slice(HEADER..key_end),
@@ -166,14 +175,6 @@ impl Record {
             mod_revision: self.revision(),
             version: self.version(),
             lease: self.lease(),
-        }
-    }
-
-    /// Returns the version without its value.
-    pub(crate) fn to_key_only(&self) -> KeyValue {
-        KeyValue {
-            value: Bytes::new(),
-            ..self.to_key_value()
         }
     }
 
@@ -197,7 +198,12 @@ impl fmt::Debug for Record {
     }
 }
 
-fn build(position: Position, [create, version, lease]: [i64; 3], key: &[u8], value: &[u8]) -> Arc<[u8]> {
+/// The [`Record::size`] of a version with this many bytes of key and value.
+pub(crate) fn size_of(content: usize) -> usize {
+    OVERHEAD + HEADER + content
+}
+
+fn build(position: Position, [create, version, lease]: [i64; 3], key: &[u8], value: &[u8]) -> Bytes {
     let key_len = u32::try_from(key.len()).expect("requests are far smaller than 4 GiB");
     let mut block = Vec::with_capacity(HEADER + key.len() + value.len());
     block.extend_from_slice(&position.main.0.to_le_bytes());
@@ -214,6 +220,10 @@ fn build(position: Position, [create, version, lease]: [i64; 3], key: &[u8], val
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(block: &[u8]) -> Option<Record> {
+        Record::parse(Bytes::copy_from_slice(block))
+    }
 
     fn position() -> Position {
         Position {
@@ -247,7 +257,7 @@ mod tests {
     #[test]
     fn blocks_survive_a_round_trip() {
         for record in [put(), Record::tombstone(position(), b"key")] {
-            assert_eq!(Record::parse(record.block()), Some(record));
+            assert_eq!(parse(record.block()), Some(record));
         }
     }
 
@@ -257,9 +267,9 @@ mod tests {
         let broken = |at: usize, byte: u8| {
             let mut block = good.clone();
             block[at] = byte;
-            Record::parse(&block)
+            parse(&block)
         };
-        assert_eq!(Record::parse(&good[..HEADER]), None, "no key");
+        assert_eq!(parse(&good[..HEADER]), None, "no key");
         assert_eq!(broken(12, 9), None, "a key longer than the block");
         assert_eq!(broken(12, 0), None, "an empty key");
         assert_eq!(broken(16, 8), None, "created after it was changed");

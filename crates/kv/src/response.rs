@@ -1,5 +1,7 @@
 //! The results of applying a command, for the client that sent it, for watchers, and for the lease clock.
 
+use crate::log::Found;
+use crate::reader::IN_MEMORY;
 use crate::{Alarm, Error, Event, KeyValue, LeaseEpoch, LeaseId, Revision, TokenEvent, record::Record};
 
 /// Everything that came of applying one command.
@@ -7,7 +9,7 @@ use crate::{Alarm, Error, Event, KeyValue, LeaseEpoch, LeaseId, Revision, TokenE
 pub struct Applied {
     /// The revision of the keyspace after the command, for the header of the response.
     pub revision: Revision,
-    /// The response. An error means that nothing was changed.
+    /// The response. An error means that nothing was changed, unless its variant says otherwise.
     pub result: Result<Response, Error>,
     /// The changes in order, all of one revision, to be passed to [`crate::WatchHub::publish`].
     pub changes: Vec<Change>,
@@ -138,7 +140,14 @@ pub enum LeaseEvent {
 #[derive(Clone, Debug)]
 pub struct Change {
     pub(crate) record: Record,
-    pub(crate) previous: Option<Record>,
+    pub(crate) previous: Option<Previous>,
+}
+
+/// The version that a change has replaced. It is read only if a watcher asks for it.
+#[derive(Clone, Debug)]
+pub(crate) struct Previous {
+    pub(crate) record: Found,
+    pub(crate) value_bytes: usize,
 }
 
 impl Change {
@@ -154,10 +163,32 @@ impl Change {
         self.record.key()
     }
 
+    /// The new value, or `None` if the key was deleted.
+    #[must_use]
+    pub fn value(&self) -> Option<&[u8]> {
+        self.record.is_put().then(|| self.record.value())
+    }
+
     /// Returns the change as watchers see it.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Self::read_event`] returns an error instead.
     #[must_use]
     pub fn to_event(&self) -> Event {
-        let prev = self.previous.as_ref().map(Record::to_key_value);
+        self.read_event().expect(IN_MEMORY)
+    }
+
+    /// Returns the change as watchers see it. This may read the previous value from a file.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`].
+    pub fn read_event(&self) -> Result<Event, Error> {
+        let previous = self.previous.as_ref().map(|previous| previous.record.read());
+        Ok(self.event_with(previous.transpose()?.as_ref()))
+    }
+
+    pub(crate) fn event_with(&self, previous: Option<&Record>) -> Event {
+        let prev = previous.map(Record::to_key_value);
         match self.record.kind() {
             crate::record::Kind::Put => Event::Put {
                 kv: self.record.to_key_value(),
@@ -175,6 +206,7 @@ impl Change {
 
     /// The size of the event in memory, in bytes, which is close to its size on the wire.
     pub(crate) fn size(&self) -> usize {
-        self.record.size() + self.previous.as_ref().map_or(0, Record::size)
+        let size = |previous: &Previous| crate::record::size_of(self.key().len() + previous.value_bytes);
+        self.record.size() + self.previous.as_ref().map_or(0, size)
     }
 }

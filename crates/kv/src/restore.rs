@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 
+use crate::index::{Block, Entry, KeyIndex};
 use crate::lease::Leases;
+use crate::log::{RevisionLog, Storage};
 use crate::record::Record;
 use crate::snapshot::{
-    AlarmMessage, EndMessage, FORMAT, FORMAT_WITHOUT_AUTH, FRAME_HEADER, FrameKind, HeadMessage,
-    LeasesMessage, MAGIC, frame_crc,
+    AlarmMessage, EndMessage, FORMAT, FORMAT_OF_INDEX, FORMAT_WITHOUT_AUTH, FRAME_HEADER, FrameKind,
+    HeadMessage, LeasesMessage, MAGIC, frame_crc,
 };
 use crate::snapshot_auth::AuthBuilding;
 use crate::store::Store;
+use crate::sweep::Sweep;
 use crate::wire::{MemberMessage, alarm_from_wire, resource_from_wire};
 use crate::{
     Alarm, Features, Keyspace, LeaseEpoch, LeaseId, Member, MemberId, Resource, RestoreError, Revision,
@@ -24,12 +26,25 @@ use crate::{
 type Chunks<'a> = dyn Iterator<Item = io::Result<Bytes>> + 'a;
 
 impl Keyspace {
-    /// Rebuilds the state from its snapshot.
+    /// Rebuilds the state in memory, from a whole snapshot.
     ///
     /// # Errors
     /// If a chunk cannot be read, if the bytes are not a whole snapshot of a known format, or if the content
     /// contradicts itself.
     pub fn restore(chunks: &mut Chunks<'_>) -> Result<Self, RestoreError> {
+        Self::restore_into(RevisionLog::in_memory(), chunks)
+    }
+
+    /// Rebuilds the state on `storage`. For a snapshot of the index, that must be freshly opened from the list of the
+    /// same moment, and no value is read. For a whole snapshot it must be empty, and all values pass through memory.
+    ///
+    /// # Errors
+    /// As [`Self::restore`], and if the segments do not belong to the snapshot.
+    pub fn restore_on(storage: Storage, chunks: &mut Chunks<'_>) -> Result<Self, RestoreError> {
+        Self::restore_into(RevisionLog::on(storage), chunks)
+    }
+
+    fn restore_into(log: RevisionLog, chunks: &mut Chunks<'_>) -> Result<Self, RestoreError> {
         let mut input = Input {
             chunks,
             buffer: BytesMut::new(),
@@ -42,7 +57,7 @@ impl Keyspace {
             if frame.kind == FrameKind::End as u8 {
                 building.check_end(&frame)?;
                 input.expect_nothing()?;
-                return building.finish(&frame);
+                return building.finish(&frame, log);
             }
             building.add(frame)?;
         }
@@ -62,6 +77,20 @@ impl Frame {
             offset: self.offset,
             what,
         }
+    }
+
+    /// Visits the parts of a payload, each of which follows its length.
+    fn each_block(
+        &self,
+        mut take: impl FnMut(&[u8]) -> Result<(), &'static str>,
+    ) -> Result<(), RestoreError> {
+        let mut left = &self.payload[..];
+        while !left.is_empty() {
+            let (block, rest) = split_block(left).ok_or_else(|| self.wrong(MALFORMED))?;
+            take(block).map_err(|what| self.wrong(what))?;
+            left = rest;
+        }
+        Ok(())
     }
 
     fn message<M: Message + Default>(&self) -> Result<M, RestoreError> {
@@ -84,10 +113,13 @@ impl Input<'_, '_> {
             return Err(RestoreError::NotASnapshot);
         }
         let found = start[MAGIC.len()];
-        if found == FORMAT || found == FORMAT_WITHOUT_AUTH {
+        if (FORMAT_WITHOUT_AUTH..=FORMAT_OF_INDEX).contains(&found) {
             Ok(found)
         } else {
-            Err(RestoreError::UnknownFormat { found, known: FORMAT })
+            Err(RestoreError::UnknownFormat {
+                found,
+                known: FORMAT_OF_INDEX,
+            })
         }
     }
 
@@ -148,6 +180,7 @@ struct Building {
     auth: AuthBuilding,
     frames: u64,
     records: Vec<Record>,
+    index: KeyIndex,
 }
 
 impl Building {
@@ -178,6 +211,7 @@ impl Building {
             auth: AuthBuilding::default(),
             frames: 1,
             records: Vec::new(),
+            index: KeyIndex::default(),
         })
     }
 
@@ -187,7 +221,12 @@ impl Building {
             kind if kind == FrameKind::Leases as u8 => self.add_leases(&frame),
             kind if kind == FrameKind::Member as u8 => self.add_member(&frame),
             kind if kind == FrameKind::Alarm as u8 => self.add_alarm(&frame),
-            kind if kind == FrameKind::Records as u8 => self.add_records(&frame),
+            kind if kind == FrameKind::Records as u8 && self.is_whole() => {
+                frame.each_block(|block| self.add_record(block))
+            }
+            kind if kind == FrameKind::Index as u8 && !self.is_whole() => {
+                frame.each_block(|block| self.add_index(block))
+            }
             kind if self.format >= FORMAT => self.add_auth(kind, &frame),
             _ => Err(frame.wrong("the kind of a frame is unknown")),
         }
@@ -243,18 +282,18 @@ impl Building {
         added.map_err(|what| frame.wrong(what))
     }
 
-    fn add_records(&mut self, frame: &Frame) -> Result<(), RestoreError> {
-        let mut left = &frame.payload[..];
-        while !left.is_empty() {
-            let (record, rest) =
-                split_record(left).ok_or_else(|| frame.wrong("a version of a key is malformed"))?;
-            self.add_record(record).map_err(|what| frame.wrong(what))?;
-            left = rest;
-        }
-        Ok(())
+    fn is_whole(&self) -> bool {
+        self.format != FORMAT_OF_INDEX
     }
 
-    fn add_record(&mut self, record: Record) -> Result<(), &'static str> {
+    fn add_index(&mut self, block: &[u8]) -> Result<(), &'static str> {
+        let is_in_order = self.index.append(Block::parse(block).ok_or(MALFORMED)?);
+        is_in_order.then_some(()).ok_or("versions are out of order")
+    }
+
+    fn add_record(&mut self, block: &[u8]) -> Result<(), &'static str> {
+        // A copy, because one record would keep its whole frame in memory.
+        let record = Record::parse(Bytes::copy_from_slice(block)).ok_or(MALFORMED)?;
         if self
             .records
             .last()
@@ -265,6 +304,7 @@ impl Building {
         if record.revision() > self.revision || record.revision() <= Revision::FIRST {
             return Err("a version has an impossible revision");
         }
+        self.index.insert(record.key(), Entry::of(&record));
         self.records.push(record);
         Ok(())
     }
@@ -278,38 +318,63 @@ impl Building {
         }
     }
 
-    fn finish(self, end: &Frame) -> Result<Keyspace, RestoreError> {
-        let store = Store::restored(self.revision, self.compacted, self.records);
+    fn finish(mut self, end: &Frame, log: RevisionLog) -> Result<Keyspace, RestoreError> {
+        let (is_whole, stored) = (self.is_whole(), self.fill(&log, end)?);
         let mut leases = Leases::restored(self.leases.into_iter(), self.last_lease_epoch);
-        for record in store.range(&crate::KeyRange::all(), None) {
-            let Some(lease) = record.lease() else { continue };
-            if leases.get(lease).is_none() {
-                return Err(end.wrong("a key has a lease that does not exist"));
-            }
-            leases.reattach(record.key(), None, Some(lease));
+        let mut has_orphan = false;
+        let store = Store::restored((self.revision, self.compacted), self.index, log, |key, entry| {
+            has_orphan |= entry.lease.is_some_and(|lease| leases.get(lease).is_none());
+            leases.reattach(key, None, entry.lease);
+        });
+        let store = store.map_err(|what| end.wrong(what))?;
+        if has_orphan {
+            return Err(end.wrong("a key has a lease that does not exist"));
         }
-        let auth = self.auth.finish().map_err(|what| end.wrong(what))?;
-        let (members, alarms) = (self.members, self.alarms);
+        if stored != store.size().versions {
+            return Err(end.wrong("its index and its segments have different numbers of records"));
+        }
         Ok(Keyspace {
-            store,
+            // An index is written as it is, with compacted versions that were not removed yet.
+            sweep: Sweep::done_to(if is_whole {
+                self.compacted
+            } else {
+                Revision::NOTHING_COMPACTED
+            }),
             leases,
-            members,
+            members: self.members,
             features: self.features,
-            alarms,
+            alarms: self.alarms,
             shortages: self.shortages,
-            auth,
-            snapshots: Arc::new(()),
+            auth: self.auth.finish().map_err(|what| end.wrong(what))?,
+            ..Keyspace::around(store)
         })
+    }
+
+    /// Moves the records of a whole snapshot into the log. Returns the number of records that the log has then.
+    fn fill(&mut self, log: &RevisionLog, end: &Frame) -> Result<usize, RestoreError> {
+        let before = log
+            .storage()
+            .map_or(0, |storage| storage.segments.usage().live_records);
+        let count = before + self.records.len();
+        self.records.sort_by_cached_key(Record::position);
+        if !self.records.is_sorted_by(|a, b| a.position() < b.position()) {
+            return Err(end.wrong("two versions have the same place in history"));
+        }
+        self.records
+            .drain(..)
+            .try_for_each(|record| log.push(&record))
+            .map_err(RestoreError::Storage)?;
+        Ok(count)
     }
 }
 
-/// Splits the first record off a payload. Returns `None` if it is malformed.
-fn split_record(payload: &[u8]) -> Option<(Record, &[u8])> {
+/// Splits the first block off a payload. Returns `None` if it is cut.
+fn split_block(payload: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = payload.split_first_chunk()?;
-    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-    let (block, rest) = rest.split_at_checked(length)?;
-    Some((Record::parse(block)?, rest))
+    rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
+
+const MALFORMED: &str = "a version of a key is malformed";
 
 /// The highest epoch accepted from a snapshot. Each grant or renewal adds only 1, so no real cluster comes near
 /// it.

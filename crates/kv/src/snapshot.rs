@@ -12,24 +12,27 @@
 //!
 //! The first frame is the head, and the last one is the end. The borders of chunks have no meaning.
 //!
-//! - A snapshot shows the state at the moment it was begun. Later writes add versions, which it skips, and
-//!   compactions remove none while it is open.
-//! - Equal states make equal streams. Versions that no read or watch can see are left out, even if they still are
-//!   in memory.
+//! - A snapshot shows the state at the moment it was begun.
+//! - A *whole* snapshot (formats 1 and 2) has every record, and compactions remove none while it is open. Equal
+//!   states make equal streams: versions that no read or watch can see are left out, even if they are still stored.
+//! - A snapshot *of the index* (format 3) has no records. It belongs to the list of segments of the same moment.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::record::Record;
+use crate::index::{Bookmark, KeyIndex};
+use crate::reader::IN_MEMORY;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::{MemberMessage, alarm_to_wire, resource_to_wire};
-use crate::{Keyspace, Lease, LeaseId, Revision};
+use crate::{Error, Keyspace, Lease, LeaseId, Revision};
 
 pub(crate) const MAGIC: &[u8; 7] = b"QUORKVS";
 
-/// The newest format.
+/// The newest format: the index in the place of the records.
+pub(crate) const FORMAT_OF_INDEX: u8 = 3;
+/// The format of a whole snapshot.
 pub(crate) const FORMAT: u8 = 2;
 
 /// The format of a state whose users and roles were never changed. Older programs can read it.
@@ -66,6 +69,8 @@ pub(crate) enum FrameKind {
     User = 8,
     /// A [`RoleMessage`].
     Role = 9,
+    /// Blocks of the index in order, each preceded by its length in 4 bytes. Only format 3 has this kind.
+    Index = 10,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -115,16 +120,14 @@ pub(crate) struct EndMessage {
     pub(crate) records: u64,
 }
 
-/// A snapshot that is being read. While it exists, compactions free no memory.
+/// A snapshot that is being read. While a whole one exists, compactions remove nothing.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// A handle shared with the keyspace that the snapshot is of. The keyspace counts the handles to know whether
-    /// history must be kept.
-    open: Arc<()>,
+    /// Tells the keyspace that the snapshot is of from all others.
+    keyspace: Weak<()>,
     revision: Revision,
     compacted: Revision,
-    /// The last record that was encoded.
-    last: Option<Record>,
+    keys: Keys,
     frames: u64,
     records: u64,
     ended: bool,
@@ -132,24 +135,61 @@ pub struct Snapshot {
     pending: BytesMut,
 }
 
+/// The form in which a snapshot has the keys, and the part of them that is encoded.
+#[derive(Debug)]
+enum Keys {
+    Records {
+        /// The keyspace counts these handles to know whether history must be kept.
+        _open: Arc<()>,
+        last: Bookmark,
+    },
+    Index {
+        index: KeyIndex,
+        branches: usize,
+    },
+}
+
 impl Keyspace {
-    /// Begins a snapshot of the current state.
+    /// Begins a whole snapshot of the current state.
     pub fn begin_snapshot(&mut self) -> Snapshot {
+        let format = if self.auth.is_unchanged() {
+            FORMAT_WITHOUT_AUTH
+        } else {
+            FORMAT
+        };
+        self.begin(
+            format,
+            Keys::Records {
+                _open: Arc::clone(&self.snapshots),
+                last: Bookmark::START,
+            },
+        )
+    }
+
+    /// Begins a snapshot without values. [`Self::restore_on`] needs it together with the segments as they are now.
+    pub fn begin_index_snapshot(&mut self) -> Snapshot {
+        self.begin(
+            FORMAT_OF_INDEX,
+            Keys::Index {
+                index: self.store.index.clone(),
+                branches: 0,
+            },
+        )
+    }
+
+    fn begin(&self, format: u8, keys: Keys) -> Snapshot {
         let mut snapshot = Snapshot {
-            open: Arc::clone(&self.snapshots),
+            keyspace: Arc::downgrade(&self.snapshots),
             revision: self.revision(),
             compacted: self.compacted(),
-            last: None,
+            keys,
             frames: 0,
             records: 0,
             ended: false,
             pending: BytesMut::new(),
         };
         snapshot.pending.put_slice(MAGIC);
-        snapshot.pending.put_u8(match self.auth.is_unchanged() {
-            true => FORMAT_WITHOUT_AUTH,
-            false => FORMAT,
-        });
+        snapshot.pending.put_u8(format);
         // Only keys have a history to read later, so all the rest is encoded before the next command.
         self.write_all_but_keys(&mut snapshot);
         snapshot
@@ -158,20 +198,36 @@ impl Keyspace {
     /// Returns the next chunk, of at most `max_bytes`, or `None` at the end of the snapshot.
     ///
     /// # Panics
-    /// If the snapshot was begun on another keyspace: the result would mix two states.
+    /// If the snapshot was begun on another keyspace: the result would mix two states. Also where
+    /// [`Self::try_snapshot_chunk`] returns an error.
     pub fn snapshot_chunk(&self, snapshot: &mut Snapshot, max_bytes: usize) -> Option<Bytes> {
+        self.try_snapshot_chunk(snapshot, max_bytes).expect(IN_MEMORY)
+    }
+
+    /// As [`Self::snapshot_chunk`], for a keyspace on [`crate::Storage`].
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`], for a whole snapshot only. It must be dropped then.
+    ///
+    /// # Panics
+    /// If the snapshot was begun on another keyspace.
+    pub fn try_snapshot_chunk(
+        &self,
+        snapshot: &mut Snapshot,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, Error> {
         assert!(
-            Arc::ptr_eq(&self.snapshots, &snapshot.open),
+            Arc::as_ptr(&self.snapshots) == snapshot.keyspace.as_ptr(),
             "a snapshot at revision {} is read from another keyspace than it was begun on",
             snapshot.revision
         );
         // With 0 there would be no chunk, which means that the snapshot has ended.
         let max_bytes = max_bytes.max(1);
         while snapshot.pending.len() < max_bytes && !snapshot.ended {
-            self.write_records(snapshot);
+            self.write_keys(snapshot)?;
         }
         let length = snapshot.pending.len().min(max_bytes);
-        (length > 0).then(|| snapshot.pending.split_to(length).freeze())
+        Ok((length > 0).then(|| snapshot.pending.split_to(length).freeze()))
     }
 
     /// Ends a snapshot, whether it was read to its end or not. Dropping it has the same effect.
@@ -223,33 +279,37 @@ impl Keyspace {
         }
     }
 
-    /// Encodes one frame of records. After the last record, it encodes the end.
-    fn write_records(&self, snapshot: &mut Snapshot) {
+    /// Encodes one frame of keys. After the last, it encodes the end.
+    fn write_keys(&self, snapshot: &mut Snapshot) -> Result<(), Error> {
         let mut payload = BytesMut::new();
-        let last = snapshot.last.take();
-        let after = last.as_ref().map_or(&b""[..], Record::key);
-        for history in self.store.index.from(after) {
-            let done = last
-                .as_ref()
-                .filter(|last| last.key() == history.key())
-                .map(Record::position);
-            for record in history.visible_from(snapshot.compacted, done) {
-                if record.revision() > snapshot.revision {
-                    break;
+        let kind = match &mut snapshot.keys {
+            Keys::Records { last, .. } => {
+                let mut cursor = self.store.index.after(last.clone());
+                while payload.len() < FRAME_BYTES
+                    && let Some(entry) = cursor.advance()
+                {
+                    let is_superseded = entry.is_superseded(cursor.successor(), snapshot.compacted);
+                    if entry.revision() <= snapshot.revision && !is_superseded {
+                        put_block(&mut payload, self.store.log.find(entry.position)?.read()?.block());
+                        snapshot.records += 1;
+                    }
                 }
-                if payload.len() >= FRAME_BYTES {
-                    snapshot.write_frame(FrameKind::Records, &payload);
-                    return;
-                }
-                put_record(&mut payload, record);
-                snapshot.records += 1;
-                snapshot.last = Some(record.clone());
+                *last = cursor.bookmark();
+                FrameKind::Records
             }
+            Keys::Index { index, branches } => {
+                for block in index.branch(*branches).unwrap_or_default() {
+                    put_block(&mut payload, block.bytes());
+                }
+                *branches += 1;
+                FrameKind::Index
+            }
+        };
+        match payload.is_empty() {
+            true => snapshot.write_end(),
+            false => snapshot.write_frame(kind, &payload),
         }
-        if !payload.is_empty() {
-            snapshot.write_frame(FrameKind::Records, &payload);
-        }
-        snapshot.write_end();
+        Ok(())
     }
 }
 
@@ -274,7 +334,8 @@ impl Snapshot {
     }
 
     fn write_frame(&mut self, kind: FrameKind, payload: &[u8]) {
-        let length = u32::try_from(payload.len()).expect("a frame holds little more than one record");
+        let length =
+            u32::try_from(payload.len()).expect("a frame holds a few records, or one branch of the index");
         self.pending.reserve(FRAME_HEADER + payload.len());
         self.pending.put_u32_le(length);
         self.pending.put_u32_le(frame_crc(kind as u8, payload));
@@ -289,8 +350,7 @@ pub(crate) fn frame_crc(kind: u8, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload)
 }
 
-fn put_record(payload: &mut BytesMut, record: &Record) {
-    let block = record.block();
+fn put_block(payload: &mut BytesMut, block: &[u8]) {
     payload.put_u32_le(u32::try_from(block.len()).expect("requests are far smaller than 4 GiB"));
     payload.put_slice(block);
 }

@@ -4,31 +4,36 @@
 //! - The current revision is that of the last write that changed something.
 //! - The result of a read depends on the compacted revision, never on how many versions were already removed.
 
-use crate::index::{KeyHistory, KeyIndex};
-use crate::log::RevisionLog;
-use crate::record::{NewVersion, Position, Record};
-use crate::sweep::Sweep;
-use crate::{Change, Compacted, Error, KeyRange, KeyRanges, LeaseId, Revision};
+use std::sync::{Arc, Weak};
 
-/// The keys and their history.
-#[derive(Debug)]
+use bytes::Bytes;
+
+use crate::index::{Bookmark, Entry, KeyIndex};
+use crate::log::RevisionLog;
+use crate::record::{Position, Record};
+use crate::response::Previous;
+use crate::{Change, Error, KeyRanges, Revision};
+
+/// The keys and their history. A clone is for reading: it keeps its index, and shares the log.
+#[derive(Clone, Debug)]
 pub(crate) struct Store {
     pub(crate) index: KeyIndex,
     pub(crate) log: RevisionLog,
-    pub(crate) sweep: Sweep,
+    /// A handle that all clones with this compacted revision share.
+    readers: Arc<()>,
     revision: Revision,
     compacted: Revision,
     size: StoreSize,
 }
 
-/// The number of keys and versions in a keyspace, and the memory they take.
+/// The number of keys and versions in a keyspace, and their bytes before they are packed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreSize {
     /// The number of existing keys.
     pub keys: usize,
-    /// The number of versions in memory, those of deleted keys included.
+    /// The number of stored versions, those of deleted keys included.
     pub versions: usize,
-    /// The bytes of all versions in memory. Compacted ones count until they are removed.
+    /// The bytes of all stored versions. Compacted ones count until they are removed.
     pub total_bytes: usize,
     /// The bytes of the newest versions of existing keys, which no compaction can free.
     pub live_bytes: usize,
@@ -72,30 +77,43 @@ pub struct HistoryBatch {
 }
 
 impl Store {
-    pub(crate) fn new() -> Self {
-        Self::restored(Revision::FIRST, Revision::NOTHING_COMPACTED, Vec::new())
+    pub(crate) fn new(log: RevisionLog) -> Self {
+        Self {
+            index: KeyIndex::default(),
+            log,
+            readers: Arc::default(),
+            revision: Revision::FIRST,
+            compacted: Revision::NOTHING_COMPACTED,
+            size: StoreSize::default(),
+        }
     }
 
-    /// Builds a store from versions in order of key, then of position. They must be exactly the versions that can
-    /// be seen from `compacted` on.
-    pub(crate) fn restored(revision: Revision, compacted: Revision, records: Vec<Record>) -> Self {
-        let mut size = StoreSize::default();
-        for key in records.chunk_by(|a, b| a.key() == b.key()) {
-            key.iter().for_each(|record| size.add(record));
-            let ended = key.split_last().map_or(&[][..], |(_, older)| older);
-            ended
-                .iter()
-                .filter(|record| record.is_put())
-                .for_each(|record| size.end(record));
+    /// Builds a store from its parts, and shows `existing` the newest version of each key that exists.
+    pub(crate) fn restored(
+        (revision, compacted): (Revision, Revision),
+        index: KeyIndex,
+        log: RevisionLog,
+        mut existing: impl FnMut(&[u8], &Entry),
+    ) -> Result<Self, &'static str> {
+        let (mut size, mut cursor) = (StoreSize::default(), index.after(Bookmark::START));
+        while let Some(entry) = cursor.advance() {
+            if entry.revision() > revision || entry.revision() <= Revision::FIRST {
+                return Err("a version has an impossible revision");
+            }
+            size.add(cursor.key(), &entry);
+            match cursor.successor() {
+                _ if !entry.is_put() => {}
+                Some(_) => size.end(cursor.key(), &entry),
+                None => existing(cursor.key(), &entry),
+            }
         }
-        Self {
-            log: RevisionLog::from_unordered(&records),
-            index: KeyIndex::from_ordered(records.into_iter()),
-            sweep: Sweep::done_to(compacted),
+        Ok(Self {
+            index,
             revision,
             compacted,
             size,
-        }
+            ..Self::new(log)
+        })
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -107,27 +125,21 @@ impl Store {
     }
 
     pub(crate) fn size(&self) -> StoreSize {
-        StoreSize {
-            versions: self.log.len(),
-            ..self.size
-        }
+        self.size
     }
 
     /// The newest version of a key, or `None` if the key does not exist.
-    pub(crate) fn latest(&self, key: &[u8]) -> Option<&Record> {
-        self.index.get(key)?.alive()
+    pub(crate) fn latest(&self, key: &[u8]) -> Option<Entry> {
+        self.index.alive_at(key, Revision::NEWEST)
     }
 
-    /// The keys of a range that exist at a revision, or now, in key order.
-    pub(crate) fn range<'a>(
-        &'a self,
-        keys: &'a KeyRange,
-        at: Option<Revision>,
-    ) -> impl Iterator<Item = &'a Record> {
-        self.index.range(keys).filter_map(move |history| match at {
-            None => history.alive(),
-            Some(revision) => history.alive_at(revision),
-        })
+    /// Reads the value of a version.
+    pub(crate) fn value(&self, entry: &Entry) -> Result<Bytes, Error> {
+        Ok(self
+            .log
+            .read(self.log.find(entry.position)?)?
+            .to_key_value()
+            .value)
     }
 
     /// Refuses a revision that is compacted or does not exist yet.
@@ -145,18 +157,13 @@ impl Store {
         }
     }
 
-    /// Begins the next revision. It exists only once something is written to it.
-    pub(crate) fn write(&mut self) -> Write<'_> {
-        let position = Position::start_of(self.revision.next());
-        Write {
-            store: self,
-            position,
-            changes: Vec::new(),
-        }
+    /// Makes a revision current, after all its versions were added.
+    pub(crate) fn advance_to(&mut self, revision: Revision) {
+        self.revision = revision;
     }
 
-    /// Makes everything before a revision unreadable.
-    pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), Error> {
+    /// Makes everything before a revision unreadable. Returns a handle that lives as long as a clone from before.
+    pub(crate) fn compact(&mut self, revision: Revision) -> Result<Weak<()>, Error> {
         if revision <= self.compacted {
             return Err(Error::Compacted {
                 compacted: self.compacted,
@@ -167,10 +174,8 @@ impl Store {
                 current: self.revision,
             });
         }
-        // Tombstones at the previous compacted revision were kept for watches that begin there. They can go now.
-        self.sweep.revisit(self.compacted);
         self.compacted = revision;
-        Ok(())
+        Ok(Arc::downgrade(&std::mem::take(&mut self.readers)))
     }
 
     /// Returns the changes of `keys` from a revision on: as many whole revisions as the limits allow.
@@ -179,9 +184,9 @@ impl Store {
         keys: &KeyRanges,
         from: Revision,
         limits: &HistoryLimits,
-    ) -> Result<HistoryBatch, Compacted> {
+    ) -> Result<HistoryBatch, Error> {
         if from < self.compacted {
-            return Err(Compacted {
+            return Err(Error::Compacted {
                 compacted: self.compacted,
             });
         }
@@ -192,7 +197,8 @@ impl Store {
         };
         let mut budget = *limits;
         let mut counted = from.prev();
-        for record in self.log.from(Position::start_of(from)) {
+        for record in self.log.between(Position::start_of(from), self.revision)? {
+            let record = record?;
             let revision = record.revision();
             // A revision counts from its first wanted change. Before that, the batch can still end in front
             // of it.
@@ -204,7 +210,10 @@ impl Store {
             }
             budget.scanned = budget.scanned.saturating_sub(1);
             if keys.contains(record.key()) {
-                let change = self.change(record);
+                // The version before is left out if it is compacted.
+                let before = Some(revision.prev()).filter(|before| *before >= self.compacted);
+                let previous = before.and_then(|before| self.index.alive_at(record.key(), before));
+                let change = self.change(record, previous)?;
                 budget.bytes = budget.bytes.saturating_sub(change.size());
                 budget.revisions = budget.revisions.saturating_sub(usize::from(begins));
                 counted = revision;
@@ -214,124 +223,69 @@ impl Store {
         Ok(batch)
     }
 
-    /// Removes a version from the log, after the index has removed it.
-    pub(crate) fn forget(&mut self, record: &Record) {
-        self.size.total_bytes -= record.size();
-        self.log.remove(record.position());
+    /// Returns a change with the version before it, which is looked up but not read.
+    pub(crate) fn change(&self, record: Record, previous: Option<Entry>) -> Result<Change, Error> {
+        let find = |Entry {
+                        position,
+                        value_bytes,
+                        ..
+                    }| {
+            self.log
+                .find(position)
+                .map(|record| Previous { record, value_bytes })
+        };
+        Ok(Change {
+            record,
+            previous: previous.map(find).transpose()?,
+        })
     }
 
-    /// Returns a past change with the version before it, unless that one is compacted.
-    fn change(&self, record: &Record) -> Change {
-        let before = record.revision().prev();
-        let history = self.index.get(record.key()).filter(|_| before >= self.compacted);
-        let previous = history.and_then(|history| history.alive_at(before)).cloned();
-        Change {
-            record: record.clone(),
-            previous,
+    /// Adds the newest version of a key, which `make` builds from the put that it replaces. Returns both.
+    pub(crate) fn add(
+        &mut self,
+        key: &[u8],
+        position: Position,
+        make: impl FnOnce(Option<Entry>) -> Record,
+    ) -> Result<(Record, Option<Entry>), Error> {
+        let mut added = None;
+        self.index.insert_with(key, position, |last| {
+            let replaced = last.filter(Entry::is_put);
+            Entry::of(&added.insert((make(replaced), replaced)).0)
+        });
+        let (record, replaced) = added.expect("the index has asked for the version");
+        self.size.add(key, &Entry::of(&record));
+        if let Some(replaced) = &replaced {
+            self.size.end(key, replaced);
         }
+        self.log.push(&record)?;
+        Ok((record, replaced))
     }
 
-    /// Adds a version of a key whose history was taken out of the index.
-    fn add(&mut self, history: Option<KeyHistory>, record: Record) {
-        self.size.add(&record);
-        if let Some(replaced) = history.as_ref().and_then(KeyHistory::alive) {
-            self.size.end(replaced);
-        }
-        self.index.insert(history, record.clone());
-        self.log.push(record);
+    /// Removes superseded versions, which are in the order of the index and have this many bytes together.
+    pub(crate) fn remove(&mut self, versions: &[Bookmark], bytes: usize) {
+        self.index.remove(versions);
+        versions
+            .iter()
+            .for_each(|version| self.log.remove(version.position));
+        self.size.versions -= versions.len();
+        self.size.total_bytes -= bytes;
     }
 }
 
 impl StoreSize {
     /// Counts a new version, which is the latest of its key.
-    fn add(&mut self, record: &Record) {
-        self.total_bytes += record.size();
-        if record.is_put() {
+    fn add(&mut self, key: &[u8], entry: &Entry) {
+        self.versions += 1;
+        self.total_bytes += entry.size(key);
+        if entry.is_put() {
             self.keys += 1;
-            self.live_bytes += record.size();
+            self.live_bytes += entry.size(key);
         }
     }
 
     /// Subtracts a put that is no longer the latest version of its key.
-    fn end(&mut self, record: &Record) {
+    fn end(&mut self, key: &[u8], entry: &Entry) {
         self.keys -= 1;
-        self.live_bytes -= record.size();
-    }
-}
-
-/// A revision that is being written.
-#[derive(Debug)]
-pub(crate) struct Write<'a> {
-    store: &'a mut Store,
-    position: Position,
-    changes: Vec<Change>,
-}
-
-impl Write<'_> {
-    /// The revision that is being written.
-    pub(crate) fn revision(&self) -> Revision {
-        self.position.main
-    }
-
-    /// The newest revision that a read in this transaction reports: the one being written, once it has a change.
-    pub(crate) fn visible_revision(&self) -> Revision {
-        if self.changes.is_empty() {
-            self.store.revision
-        } else {
-            self.position.main
-        }
-    }
-
-    pub(crate) fn store(&self) -> &Store {
-        self.store
-    }
-
-    /// Creates or overwrites a key. Returns its previous version, if it existed.
-    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: Option<LeaseId>) -> Option<Record> {
-        let position = self.position;
-        self.add(key, |replaced| {
-            let (create, version) = replaced.map_or((position.main, 1), |replaced| {
-                (replaced.create(), replaced.version().saturating_add(1))
-            });
-            Record::put(&NewVersion {
-                position,
-                key,
-                value,
-                create,
-                version,
-                lease,
-            })
-        })
-    }
-
-    /// Deletes a key and returns its previous version. Without such a key, nothing happens.
-    pub(crate) fn delete(&mut self, key: &[u8]) -> Option<Record> {
-        self.store.latest(key)?;
-        let position = self.position;
-        self.add(key, |_| Record::tombstone(position, key))
-    }
-
-    /// Makes the revision current, if it has changes, and returns them.
-    pub(crate) fn finish(self) -> Vec<Change> {
-        self.store.revision = self.visible_revision();
-        self.changes
-    }
-
-    /// Adds a version that `make` builds from the one it replaces, and returns the replaced one.
-    fn add(&mut self, key: &[u8], make: impl FnOnce(Option<&Record>) -> Record) -> Option<Record> {
-        let history = self.store.index.take(key);
-        let replaced = history.as_ref().and_then(KeyHistory::alive).cloned();
-        let before = self.store.revision;
-        let previous = match (&replaced, &history) {
-            // The replaced version is of this same revision. Watchers see whole revisions, so they get the version
-            // from before it.
-            (Some(last), Some(history)) if last.revision() > before => history.alive_at(before).cloned(),
-            _ => replaced.clone(),
-        };
-        let record = make(replaced.as_ref());
-        self.store.add(history, record.clone());
-        self.changes.push(Change { record, previous });
-        self.position = self.position.next();
-        replaced
+        self.live_bytes -= entry.size(key);
     }
 }

@@ -1,171 +1,172 @@
 //! The slow part of a compaction: removing, in small steps, versions that no read or watch can see any more.
 //!
-//! A version becomes superfluous when the next one of its key is written. So after a compaction from one revision
-//! to another, the changes between the two lead to everything that must go, and live keys need no visit.
+//! A pass walks through the whole index, which is in memory. It reads no record.
 //!
 //! - No client can observe how far the removal has come.
+//! - A pass keeps the revision with which it began. With a later one, it could remove a tombstone after it has kept
+//!   the put before it, and the key would be back.
+//! - Nothing is removed that a [`crate::Reader`] from before a compaction can see.
 
-use crate::Revision;
-use crate::record::{Position, Record};
+use std::sync::Weak;
+
+use crate::index::Bookmark;
 use crate::store::Store;
+use crate::{Error, Revision};
 
 /// The progress of removing versions.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    /// The next change to examine.
-    cursor: Position,
+    /// The revision of the pass that is under way, and the last version that it has examined.
+    pass: Option<(Revision, Bookmark)>,
     /// Everything that was superseded at this revision has been removed.
     done_to: Revision,
+    /// Earlier compacted revisions in order, each with a handle that lives as long as it has a reader.
+    readers: Vec<(Revision, Weak<()>)>,
 }
 
 impl Sweep {
     pub(crate) fn done_to(compacted: Revision) -> Self {
         Self {
-            cursor: Position::start_of(compacted),
+            pass: None,
             done_to: compacted,
+            readers: Vec::new(),
         }
     }
 
-    /// Moves back to the previous compacted revision: its tombstones were kept, and may be removable now.
-    pub(crate) fn revisit(&mut self, compacted: Revision) {
-        self.cursor = self.cursor.min(Position::start_of(compacted));
+    /// Compacts the store, and notes the readers that still see its older history.
+    pub(crate) fn compact(&mut self, store: &mut Store, revision: Revision) -> Result<(), Error> {
+        self.readers.push((store.compacted(), store.compact(revision)?));
+        self.readers.retain(|(_, readers)| readers.strong_count() > 0);
+        Ok(())
     }
-}
 
-impl Store {
     /// True if a compaction has left versions to remove.
-    pub(crate) fn needs_sweep(&self) -> bool {
-        self.sweep.done_to < self.compacted()
+    pub(crate) fn is_needed(&self, store: &Store) -> bool {
+        self.done_to < store.compacted()
     }
 
-    /// Examines or removes up to about `budget` versions. Returns true if there are more.
-    pub(crate) fn sweep(&mut self, budget: usize) -> bool {
-        let compacted = self.compacted();
-        // Handles instead of references, because the log changes while they are visited.
-        let next = self.log.from(self.sweep.cursor).take(budget);
-        let next: Vec<Record> = next
-            .take_while(|record| record.revision() <= compacted)
-            .cloned()
-            .collect();
-        let mut left = budget;
-        for record in &next {
-            if left == 0 {
-                return true;
+    /// Examines up to `budget` versions, and removes the superseded ones. Returns true if it can go on at once.
+    pub(crate) fn step(&mut self, store: &mut Store, budget: usize) -> bool {
+        let next_pass = self.next_pass(store).map(|revision| (revision, Bookmark::START));
+        let Some((compacted, last)) = self.pass.take().or(next_pass) else {
+            return false;
+        };
+        let mut cursor = store.index.after(last);
+        let (mut superseded, mut bytes) = (Vec::new(), 0);
+        for _ in 0..budget {
+            let Some(entry) = cursor.advance() else {
+                self.done_to = compacted;
+                break;
+            };
+            if entry.is_superseded(cursor.successor(), compacted) {
+                bytes += entry.size(cursor.key());
+                superseded.push(cursor.bookmark());
             }
-            left = left.saturating_sub(self.sweep_key(record, left));
         }
-        // Each change costs at least 1, so something is left only if the end was reached.
-        if left > 0 {
-            self.sweep = Sweep::done_to(compacted);
-        }
-        self.needs_sweep()
+        self.pass = (self.done_to < compacted).then(|| (compacted, cursor.bookmark()));
+        store.remove(&superseded, bytes);
+        self.next_pass(store).is_some()
     }
 
-    /// Removes the versions that a change has superseded. Returns the cost in versions.
-    fn sweep_key(&mut self, record: &Record, budget: usize) -> usize {
-        // The first version of a key supersedes nothing. If the key existed earlier, its tombstone leads to the
-        // older versions.
-        let first = record.is_put() && record.version() == 1;
-        let history = if first { None } else { self.index.get(record.key()) };
-        let superseded = history.map_or(0, |history| history.superseded(self.compacted()));
-        // Otherwise the key may have more to remove, and is visited again.
-        if superseded < budget {
-            self.sweep.cursor = record.position().next();
-        }
-        let removed = self.index.remove_oldest(record.key(), superseded.min(budget));
-        removed.iter().for_each(|record| self.forget(record));
-        removed.len() + 1
+    /// The oldest revision that anybody can still read, if a pass for it may find something.
+    fn next_pass(&self, store: &Store) -> Option<Revision> {
+        let oldest = self
+            .readers
+            .iter()
+            .find(|(_, readers)| readers.strong_count() > 0);
+        let compacted = oldest.map_or(store.compacted(), |(compacted, _)| *compacted);
+        (compacted > self.done_to).then_some(compacted)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::record::Position;
+    use crate::{Command, DeleteRange, KeyRange, Keyspace, Put, Range, Revision};
 
-    fn put(store: &mut Store, key: &str) {
-        let mut write = store.write();
-        write.put(key.as_bytes(), b"value", None);
-        write.finish();
+    /// Puts each key in a revision of its own, from 2 on. `-a` deletes `a`.
+    fn written(keys: &[&'static str]) -> Keyspace {
+        let mut keyspace = Keyspace::new();
+        for key in keys {
+            keyspace.apply(match key.strip_prefix('-') {
+                Some(key) => Command::DeleteRange(DeleteRange {
+                    keys: KeyRange::Single(key.into()),
+                    prev_kv: false,
+                }),
+                None => Command::Put(Put::new(*key, "value")),
+            });
+        }
+        keyspace
     }
 
-    fn delete(store: &mut Store, key: &str) {
-        let mut write = store.write();
-        write.delete(key.as_bytes());
-        write.finish();
+    fn compact(keyspace: &mut Keyspace, revision: i64) {
+        let revision = Revision(revision);
+        keyspace.apply(Command::Compact { revision }).result.unwrap();
     }
 
-    fn sweep_all(store: &mut Store, budget: usize) {
-        while store.sweep(budget) {}
+    /// Removes all that can be removed, and returns the revisions that are left.
+    fn swept(keyspace: &mut Keyspace) -> Vec<i64> {
+        while keyspace.compact_step(1) {}
+        let left = keyspace
+            .store
+            .log
+            .between(Position::FIRST, Revision::NEWEST)
+            .unwrap();
+        let left: Vec<i64> = left.map(|record| record.unwrap().revision().0).collect();
+        assert_eq!(left.len(), keyspace.size().versions);
+        left
     }
 
     #[test]
     fn superseded_versions_go_and_visible_ones_stay() {
-        let mut store = Store::new();
-        put(&mut store, "a"); // 2
-        put(&mut store, "b"); // 3
-        put(&mut store, "a"); // 4
-        put(&mut store, "a"); // 5
-        store.compact(Revision(4)).unwrap();
-        sweep_all(&mut store, 1);
-        let left: Vec<i64> = store
-            .log
-            .from(Position::start_of(Revision(0)))
-            .map(|record| record.revision().0)
-            .collect();
-        assert_eq!(left, [3, 4, 5]);
+        let mut keyspace = written(&["a", "b", "a", "a"]);
+        compact(&mut keyspace, 4);
+        assert_eq!(swept(&mut keyspace), [3, 4, 5]);
     }
 
     #[test]
     fn a_tombstone_goes_only_after_the_revision_it_is_at() {
-        let mut store = Store::new();
-        put(&mut store, "a"); // 2
-        delete(&mut store, "a"); // 3
-        put(&mut store, "b"); // 4
-        store.compact(Revision(3)).unwrap();
-        sweep_all(&mut store, 10);
-        assert_eq!(store.size().versions, 2);
-        store.compact(Revision(4)).unwrap();
-        sweep_all(&mut store, 10);
-        assert_eq!(store.size().versions, 1);
-        assert!(store.index.get(b"a").is_none());
+        let mut keyspace = written(&["a", "-a", "b"]);
+        compact(&mut keyspace, 3);
+        assert_eq!(swept(&mut keyspace), [3, 4]);
+        compact(&mut keyspace, 4);
+        assert_eq!(swept(&mut keyspace), [4]);
     }
 
     #[test]
-    fn a_tombstone_goes_even_if_the_next_compaction_comes_early() {
-        let mut store = Store::new();
-        put(&mut store, "a"); // 2
-        delete(&mut store, "a"); // 3
-        put(&mut store, "b"); // 4
-        store.compact(Revision(3)).unwrap();
-        assert!(store.sweep(2), "all was looked at, but the end was not reached");
-        store.compact(Revision(4)).unwrap();
-        sweep_all(&mut store, 10);
-        assert_eq!(store.size().versions, 1);
+    fn a_compaction_in_the_middle_of_a_pass_brings_no_key_back() {
+        for (first, budget) in [(2, 1), (2, 2), (3, 1), (3, 2), (3, 3)] {
+            let mut keyspace = written(&["a", "-a", "b"]);
+            compact(&mut keyspace, first);
+            assert!(keyspace.compact_step(budget));
+            compact(&mut keyspace, 4);
+            assert_eq!(swept(&mut keyspace), [4]);
+        }
     }
 
     #[test]
     fn a_long_history_goes_in_steps() {
-        let mut store = Store::new();
-        (0..1000).for_each(|_| put(&mut store, "a"));
-        store.compact(store.revision()).unwrap();
-        let before = store.size().versions;
-        assert!(store.sweep(100));
-        let removed = before - store.size().versions;
-        assert!((90..=110).contains(&removed), "removed {removed}");
-        sweep_all(&mut store, 100);
-        assert_eq!(store.size().versions, 1);
+        let mut keyspace = written(&["a"; 100]);
+        compact(&mut keyspace, 101);
+        assert!(keyspace.compact_step(10));
+        assert_eq!(keyspace.size().versions, 90);
+        assert_eq!(swept(&mut keyspace), [101]);
     }
 
     #[test]
-    fn sizes_return_to_what_is_alive() {
-        let mut store = Store::new();
-        (0..100).for_each(|i| put(&mut store, &format!("{}", i % 10)));
-        (0..5).for_each(|i| delete(&mut store, &format!("{i}")));
-        put(&mut store, "end");
-        store.compact(store.revision()).unwrap();
-        sweep_all(&mut store, 7);
-        let size = store.size();
-        assert_eq!((size.keys, size.versions), (6, 6));
-        assert_eq!(size.total_bytes, size.live_bytes);
+    fn a_reader_keeps_what_it_can_see_and_no_more() {
+        let mut keyspace = written(&["a"; 3]);
+        compact(&mut keyspace, 3);
+        let earlier = keyspace.reader();
+        compact(&mut keyspace, 4);
+        let _later = keyspace.reader();
+        assert_eq!(swept(&mut keyspace), [3, 4]);
+        let range = Range {
+            at: Some(Revision(3)),
+            ..Range::new(KeyRange::all())
+        };
+        assert_eq!(earlier.range(&range).unwrap().kvs[0].version, 2);
+        drop(earlier);
+        assert_eq!(swept(&mut keyspace), [4]);
     }
 }

@@ -5,11 +5,12 @@
 //!   effect as a whole or not at all.
 //! - All writes share one revision. A read sees the writes before it in the transaction.
 
-use crate::keyspace::{Keyspace, Writer};
-use crate::record::Record;
+use crate::index::Entry;
 use crate::store::Store;
+use crate::writer::Writer;
 use crate::{
-    Compare, Error, LeaseId, Op, OpResponse, Operand, ReadTxn, Relation, Revision, Txn, TxnResponse,
+    Change, Compare, Error, KeyRange, Keyspace, LeaseId, Op, OpResponse, Operand, Range, RangeResponse,
+    ReadTxn, Reader, Relation, Revision, Txn, TxnResponse,
 };
 
 /// A transaction whose conditions have been evaluated: only the operations that will run are left.
@@ -25,17 +26,20 @@ enum Step<'a> {
 
 impl Txn {
     /// Evaluates the conditions, and those of the nested transactions that will run.
-    fn evaluate<'a>(&'a self, store: &Store) -> EvaluatedTxn<'a> {
-        let succeeded = self.compares.iter().all(|compare| compare.holds(store));
+    fn evaluate<'a>(&'a self, store: &Store) -> Result<EvaluatedTxn<'a>, Error> {
+        let mut succeeded = true;
+        for compare in &self.compares {
+            succeeded = succeeded && compare.holds(store)?;
+        }
         let ops = if succeeded { &self.success } else { &self.failure };
         let step = |op: &'a Op| match op {
-            Op::Txn(nested) => Step::Nested(nested.evaluate(store)),
-            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Step::Plain(op),
+            Op::Txn(nested) => nested.evaluate(store).map(Step::Nested),
+            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(Step::Plain(op)),
         };
-        EvaluatedTxn {
+        Ok(EvaluatedTxn {
             succeeded,
-            steps: ops.iter().map(step).collect(),
-        }
+            steps: ops.iter().map(step).collect::<Result<_, _>>()?,
+        })
     }
 
     /// True if the transaction could put a key, whatever its conditions say.
@@ -54,7 +58,7 @@ impl EvaluatedTxn<'_> {
     /// etcd, so that the client gets the same error.
     fn check(&self, keyspace: &Keyspace) -> Result<(), Error> {
         self.check_puts(keyspace)?;
-        self.check_ranges(keyspace)
+        self.check_ranges(&keyspace.store)
     }
 
     fn check_puts(&self, keyspace: &Keyspace) -> Result<(), Error> {
@@ -65,31 +69,71 @@ impl EvaluatedTxn<'_> {
         })
     }
 
-    fn check_ranges(&self, keyspace: &Keyspace) -> Result<(), Error> {
+    fn check_ranges(&self, store: &Store) -> Result<(), Error> {
         self.steps.iter().try_for_each(|step| match step {
-            Step::Plain(Op::Range(range)) => range.check(&keyspace.store),
+            Step::Plain(Op::Range(range)) => range.check(store),
             Step::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
-            Step::Nested(nested) => nested.check_ranges(keyspace),
+            Step::Nested(nested) => nested.check_ranges(store),
         })
     }
 
-    fn run(self, writer: &mut Writer<'_>) -> TxnResponse {
-        let run = |step| match step {
-            Step::Nested(nested) => Some(OpResponse::Txn(nested.run(writer))),
-            Step::Plain(Op::Range(range)) => Some(OpResponse::Range(writer.range(range))),
-            Step::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put))),
-            Step::Plain(Op::DeleteRange(delete)) => {
-                Some(OpResponse::DeleteRange(writer.delete_range(delete)))
-            }
-            // `evaluate` has made each of these `Nested`.
-            Step::Plain(Op::Txn(_)) => None,
-        };
-        let responses = self.steps.into_iter().filter_map(run).collect();
-        TxnResponse {
+    fn run(self, writer: &mut Writer<'_>) -> Result<TxnResponse, Error> {
+        let mut responses = Vec::with_capacity(self.steps.len());
+        for step in self.steps {
+            responses.extend(match step {
+                Step::Nested(nested) => Some(OpResponse::Txn(nested.run(writer)?)),
+                Step::Plain(Op::Range(range)) => writer.range(range).map(OpResponse::Range),
+                Step::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put)?)),
+                Step::Plain(Op::DeleteRange(delete)) => {
+                    Some(OpResponse::DeleteRange(writer.delete_range(delete)?))
+                }
+                // `evaluate` has made each of these `Nested`.
+                Step::Plain(Op::Txn(_)) => None,
+            });
+        }
+        Ok(TxnResponse {
             revision: writer.visible_revision(),
             succeeded: self.succeeded,
             responses,
-        }
+        })
+    }
+
+    /// Answers a transaction that has only ranges.
+    fn read<E>(
+        &self,
+        revision: Revision,
+        mut read: impl FnMut(&Range) -> Result<RangeResponse, E>,
+    ) -> Result<TxnResponse, E> {
+        let ranges = self.steps.iter().filter_map(|step| match step {
+            Step::Plain(Op::Range(range)) => Some(read(range).map(OpResponse::Range)),
+            Step::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) | Step::Nested(_) => None,
+        });
+        Ok(TxnResponse {
+            revision,
+            succeeded: self.succeeded,
+            responses: ranges.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl ReadTxn {
+    /// Evaluates the conditions, and checks the ranges that they choose.
+    fn evaluate(&self, store: &Store) -> Result<EvaluatedTxn<'_>, Error> {
+        crate::check::check_committed(&self.txn)?;
+        let decided = self.txn.evaluate(store)?;
+        decided.check_ranges(store).map(|()| decided)
+    }
+}
+
+impl Reader {
+    /// Runs a transaction that only reads.
+    ///
+    /// # Errors
+    /// The errors of [`Keyspace::range`], for any of its ranges.
+    pub fn read_txn(&self, read: &ReadTxn) -> Result<TxnResponse, Error> {
+        let (store, revision, mut budget) = (&self.store, self.revision(), self.store.response_budget());
+        read.evaluate(store)?
+            .read(revision, |range| range.read(store, revision, &mut budget))
     }
 }
 
@@ -99,41 +143,56 @@ impl Keyspace {
     /// # Errors
     /// The errors of [`Keyspace::range`], for any of its ranges.
     pub fn read_txn(&self, read: &ReadTxn) -> Result<TxnResponse, Error> {
-        crate::check::check_committed(&read.txn)?;
-        let decided = read.txn.evaluate(&self.store);
-        decided.check(self)?;
-        let revision = self.store.revision();
-        let ranges = decided.steps.iter().filter_map(|step| match step {
-            Step::Plain(Op::Range(range)) => Some(range.read(&self.store, revision)),
-            Step::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) | Step::Nested(_) => None,
-        });
-        let responses = ranges.map(OpResponse::Range).collect();
-        Ok(TxnResponse {
-            revision,
-            succeeded: decided.succeeded,
-            responses,
-        })
+        self.reader().read_txn(read)
+    }
+
+    /// As [`Self::read_txn`], if that succeeds without a disk and without a long walk. Otherwise ask a [`Reader`].
+    #[must_use]
+    pub fn read_txn_at_once(&self, read: &ReadTxn) -> Option<TxnResponse> {
+        if !read.txn.compares.iter().all(Compare::is_one_lookup) {
+            return None;
+        }
+        let mut budget = self.store.response_budget();
+        let at_once = |range: &Range| range.read_at_once(&self.store, &mut budget).ok_or(());
+        read.evaluate(&self.store)
+            .ok()?
+            .read(self.revision(), at_once)
+            .ok()
     }
 
     /// Runs a transaction that [`crate::check::check_committed`] has accepted.
-    pub(crate) fn run_txn<'a>(&'a mut self, txn: &Txn) -> Result<(TxnResponse, Writer<'a>), Error> {
-        let decided = txn.evaluate(&self.store);
+    pub(crate) fn run_txn(&mut self, txn: &Txn, changes: &mut Vec<Change>) -> Result<TxnResponse, Error> {
+        let decided = txn.evaluate(&self.store).map_err(Error::while_applying)?;
         decided.check(self)?;
-        // Everything that can fail has been checked, so a transaction is never left half written.
-        let mut writer = self.writer();
-        let response = decided.run(&mut writer);
-        Ok((response, writer))
+        // Everything that a request can get wrong has been checked, so a transaction is never left half written.
+        let mut writer = self.writer(changes);
+        let response = decided.run(&mut writer)?;
+        writer.finish(response)
     }
 }
 
 impl Compare {
     /// True if the condition holds for every key of the range.
-    fn holds(&self, store: &Store) -> bool {
-        let mut found = store.range(&self.keys, None).peekable();
-        if found.peek().is_none() {
-            return self.holds_without_keys();
+    fn holds(&self, store: &Store) -> Result<bool, Error> {
+        let mut holds = self.holds_without_keys();
+        if let KeyRange::Single(key) = &self.keys {
+            return store
+                .latest(key)
+                .map_or(Ok(holds), |entry| self.holds_for(store, &entry));
         }
-        found.all(|record| self.holds_for(record))
+        let mut keys = store.index.keys(&self.keys, Revision::NEWEST);
+        while let Some(entry) = keys.next_alive() {
+            holds = self.holds_for(store, &entry)?;
+            if !holds {
+                break;
+            }
+        }
+        Ok(holds)
+    }
+
+    /// True if one search of the index decides the condition.
+    fn is_one_lookup(&self) -> bool {
+        matches!(self.keys, KeyRange::Single(_)) && !matches!(self.operand, Operand::Value(_))
     }
 
     /// Evaluates the condition for a range without keys. All numbers of a missing key are 0, and it has no value,
@@ -147,14 +206,14 @@ impl Compare {
         }
     }
 
-    fn holds_for(&self, record: &Record) -> bool {
-        match &self.operand {
-            Operand::Version(operand) => self.relation.holds(&record.version(), operand),
-            Operand::Create(operand) => self.relation.holds(&record.create(), operand),
-            Operand::Mod(operand) => self.relation.holds(&record.revision(), operand),
-            Operand::Value(operand) => self.relation.holds(record.value(), operand),
-            Operand::Lease(operand) => self.relation.holds(&number(record.lease()), &number(*operand)),
-        }
+    fn holds_for(&self, store: &Store, entry: &Entry) -> Result<bool, Error> {
+        Ok(match &self.operand {
+            Operand::Version(operand) => self.relation.holds(&entry.version, operand),
+            Operand::Create(operand) => self.relation.holds(&entry.create, operand),
+            Operand::Mod(operand) => self.relation.holds(&entry.revision(), operand),
+            Operand::Value(operand) => self.relation.holds(&store.value(entry)?, operand),
+            Operand::Lease(operand) => self.relation.holds(&number(entry.lease), &number(*operand)),
+        })
     }
 }
 

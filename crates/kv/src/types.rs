@@ -18,6 +18,9 @@ impl Revision {
     /// The compacted revision of a keyspace that was never compacted. It is below every revision.
     pub const NOTHING_COMPACTED: Self = Self(-1);
 
+    /// A read at this revision sees every version, even those of a revision that is being written.
+    pub(crate) const NEWEST: Self = Self(i64::MAX);
+
     /// The revision after this one.
     #[must_use]
     pub fn next(self) -> Self {

@@ -476,6 +476,21 @@ fn snapshots_are_written_as_ever_and_read() {
     assert_eq!(restored.state_hash(), keyspace.state_hash());
 }
 
+#[test]
+fn snapshots_of_the_index_are_written_as_ever_and_read() {
+    let mut files = files::Files::new();
+    let mut keyspace = files.restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
+    check_golden(
+        "snapshot-v3.txt",
+        &(hex(&files::index_snapshot(&mut keyspace).concat()) + "\n"),
+    );
+    let restored = files
+        .reopened()
+        .restore([unhex(&golden("snapshot-v3.txt"))])
+        .unwrap();
+    assert_eq!(restored.state_hash(), sample().state_hash());
+}
+
 /// The next grant would overflow the counter of epochs.
 #[test]
 fn a_snapshot_with_an_impossible_epoch_of_leases_is_refused() {

@@ -14,7 +14,7 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     ("quorate-raft", &[]),
     ("quorate-wal", &[]),
     ("quorate-segments", &["quorate-wal"]),
-    ("quorate-kv", &[]),
+    ("quorate-kv", &["quorate-segments"]),
     ("quorate-bbolt", &[]),
     ("quorate-etcd-api", &[]),
     ("quorate-tls", &[]),

@@ -17,14 +17,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for command in users() {
         full.apply(command);
     }
+    let mut index = full.begin_index_snapshot();
+    let index = std::iter::from_fn(|| full.snapshot_chunk(&mut index, 4096)).collect();
     [Keyspace::new(), without_users, full]
         .iter_mut()
+        .map(chunks)
+        .chain([index])
         .flat_map(of)
         .collect()
 }
 
-fn of(keyspace: &mut Keyspace) -> [Vec<u8>; 2] {
-    let stream = chunks(keyspace).concat();
+fn of(chunks: Vec<Bytes>) -> [Vec<u8>; 2] {
+    let stream = chunks.concat();
     let format = stream[MAGIC_BYTES];
     let mut rest = &stream[MAGIC_BYTES + 1..];
     let mut steps = Vec::new();

@@ -86,6 +86,11 @@ impl WatchHub {
         self.answer_progress();
     }
 
+    /// Queues the watchers again, because their history could not be read.
+    pub fn retry_catch_up(&mut self, request: CatchUp) {
+        self.cancel_before(&request.watchers, Revision::NOTHING_COMPACTED);
+    }
+
     fn advance(&mut self, watchers: &[WatcherKey], batch: &HistoryBatch) {
         let mut index = WatchIndex::default();
         for serial in watchers {

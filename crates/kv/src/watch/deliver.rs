@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::hub::WatchHub;
 use super::index::WatchIndex;
-use super::stream::{EventResponse, Stream, Watcher, WatcherState, event_size};
+use super::outputs::SharedEvent;
+use super::stream::{EventResponse, Stream, Watcher, WatcherState};
 use super::{WatchConfig, WatcherKey};
 use crate::{Change, Event, Revision};
 
@@ -28,7 +29,7 @@ impl WatchHub {
     pub(super) fn deliver_events(
         &mut self,
         serial: WatcherKey,
-        mut events: Vec<Arc<Event>>,
+        mut events: Vec<SharedEvent>,
         through: Revision,
     ) {
         let Some(watcher) = self.watchers.get_mut(&serial) else {
@@ -37,7 +38,10 @@ impl WatchHub {
         let Some(stream) = self.streams.get_mut(&watcher.stream) else {
             return;
         };
-        events.retain(|event| watcher.wants(event));
+        events.retain(|shared| watcher.wants(&shared.event));
+        if !watcher.spec.prev_kv {
+            events.iter_mut().for_each(|shared| shared.unread = None);
+        }
         if events.is_empty() {
             return;
         }
@@ -81,7 +85,7 @@ pub(super) fn match_watchers(index: &WatchIndex, changes: &[Change]) -> Vec<(Wat
 /// The events of changes. Each is built when the first watcher needs it, and then shared by all.
 pub(super) struct Events<'a> {
     changes: &'a [Change],
-    made: Vec<Option<Arc<Event>>>,
+    made: Vec<Option<SharedEvent>>,
 }
 
 impl<'a> Events<'a> {
@@ -92,9 +96,11 @@ impl<'a> Events<'a> {
         }
     }
 
-    pub(super) fn get(&mut self, place: usize) -> Arc<Event> {
+    pub(super) fn get(&mut self, place: usize) -> SharedEvent {
         let change = &self.changes[place];
-        Arc::clone(self.made[place].get_or_insert_with(|| Arc::new(change.to_event())))
+        self.made[place]
+            .get_or_insert_with(|| SharedEvent::of(change))
+            .clone()
     }
 }
 
@@ -114,9 +120,9 @@ struct Pending {
 
 impl Responses<'_> {
     /// Queues all events that the stream has room for. Returns the first revision that did not fit.
-    fn add_all(&mut self, events: &[Arc<Event>], through: Revision) -> Option<Revision> {
-        for change in events.chunk_by(|a, b| a.revision() == b.revision()) {
-            let revision = change[0].revision();
+    fn add_all(&mut self, events: &[SharedEvent], through: Revision) -> Option<Revision> {
+        for change in events.chunk_by(|a, b| a.event.revision() == b.event.revision()) {
+            let revision = change[0].event.revision();
             // An empty stream accepts a revision of any size. Otherwise a large one could never be delivered.
             if self.stream.queued_bytes() + self.pending.bytes >= self.config.stream_bytes.max(1) {
                 self.flush(revision.prev());
@@ -129,30 +135,38 @@ impl Responses<'_> {
     }
 
     /// Adds the events of one revision.
-    fn add(&mut self, events: &[Arc<Event>], revision: Revision) {
-        let bytes: usize = events.iter().map(|event| event_size(event)).sum();
+    fn add(&mut self, events: &[SharedEvent], revision: Revision) {
+        let bytes: usize = events.iter().map(SharedEvent::size).sum();
         if self.pending.bytes + bytes > self.config.response_bytes {
             self.flush(revision.prev());
         }
         if self.watcher.spec.fragment && bytes >= self.config.response_bytes {
             self.add_in_fragments(events, revision);
         } else {
-            self.pending.events.extend_from_slice(events);
-            self.pending.bytes += bytes;
+            events.iter().for_each(|event| self.add_one(event));
         }
     }
 
-    fn add_in_fragments(&mut self, events: &[Arc<Event>], revision: Revision) {
+    fn add_in_fragments(&mut self, events: &[SharedEvent], revision: Revision) {
         for event in events {
-            let bytes = event_size(event);
+            let bytes = event.size();
             // Before an event that is too large by itself nothing may be pending. `push` sends nothing then.
             if self.pending.bytes + bytes >= self.config.response_bytes {
                 self.push(revision, true);
             }
-            self.pending.events.push(Arc::clone(event));
-            self.pending.bytes += bytes;
+            self.add_one(event);
         }
         self.push(revision, false);
+    }
+
+    fn add_one(&mut self, shared: &SharedEvent) {
+        self.pending.events.push(Arc::clone(&shared.event));
+        self.pending.bytes += shared.size();
+        if let Some(unread) = &shared.unread {
+            self.stream
+                .incomplete
+                .push((Arc::clone(&shared.event), Arc::clone(unread)));
+        }
     }
 
     fn flush(&mut self, revision: Revision) {

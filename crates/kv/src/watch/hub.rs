@@ -7,10 +7,11 @@ use std::time::Duration;
 use super::index::WatchIndex;
 use super::stream::{Stream, Watcher, WatcherState};
 use super::{
-    CancelCause, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchRefusal, WatchSpec, WatchStart,
-    WatchStats, WatcherKey,
+    CancelCause, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchOutputs, WatchRefusal, WatchSpec,
+    WatchStart, WatchStats, WatcherKey,
 };
 use crate::Revision;
+use crate::reader::IN_MEMORY;
 
 /// All watchers of a member. The module's documentation says what they can rely on.
 ///
@@ -133,9 +134,17 @@ impl WatchHub {
     }
 
     /// Returns everything that a stream has to send, in order. The waker is called again when there is more.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Self::take`] returns an error instead.
     pub fn poll(&mut self, stream: StreamId) -> Vec<WatchOutput> {
+        self.take(stream).read(usize::MAX).expect(IN_MEMORY)
+    }
+
+    /// As [`Self::poll`], but previous values that are in files are read afterwards, when the hub is unlocked.
+    pub fn take(&mut self, stream: StreamId) -> WatchOutputs {
         let Some(on) = self.streams.get_mut(&stream) else {
-            return Vec::new();
+            return WatchOutputs::default();
         };
         let outputs = on.take();
         // The stream has room again, so its parked watchers can continue.

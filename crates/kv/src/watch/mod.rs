@@ -23,6 +23,7 @@ mod deliver;
 mod hub;
 mod index;
 mod interval;
+mod outputs;
 mod stream;
 
 use std::fmt;
@@ -35,6 +36,7 @@ use crate::{Event, KeyRange, Revision};
 
 pub use catch_up::CatchUp;
 pub use hub::WatchHub;
+pub use outputs::WatchOutputs;
 
 /// A callback for when there is something to do. It is called while the hub is locked: it may wake a task, but
 /// must not call the hub.

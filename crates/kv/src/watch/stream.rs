@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::outputs::{Unread, WatchOutputs};
 use super::{StreamId, Waker, WatchId, WatchOutput, WatchSpec, WatchStart, WatcherKey};
 use crate::{Event, Revision};
 
@@ -65,6 +66,8 @@ pub(super) struct Stream {
     pub(super) unsynced: usize,
     /// True if the client has asked for the revision at which all its watchers are up to date.
     pub(super) progress_requested: bool,
+    /// The queued events that lack a previous value.
+    pub(super) incomplete: Vec<(Arc<Event>, Arc<Unread>)>,
     waker: Waker,
     woken: bool,
     next_id: WatchId,
@@ -81,6 +84,7 @@ impl Stream {
             parked: BTreeSet::new(),
             unsynced: 0,
             progress_requested: false,
+            incomplete: Vec::new(),
             waker,
             woken: false,
             next_id: WatchId(0),
@@ -141,10 +145,13 @@ impl Stream {
     }
 
     /// Empties the queue and returns its content.
-    pub(super) fn take(&mut self) -> Vec<WatchOutput> {
+    pub(super) fn take(&mut self) -> WatchOutputs {
         self.woken = false;
         self.queued_bytes = 0;
-        std::mem::take(&mut self.queue).into()
+        WatchOutputs {
+            outputs: std::mem::take(&mut self.queue).into(),
+            incomplete: std::mem::take(&mut self.incomplete),
+        }
     }
 
     fn wake(&mut self) {
@@ -167,13 +174,20 @@ pub(super) struct EventResponse {
 
 /// The size of an event in memory, in bytes, which is close to its size on the wire.
 pub(super) fn event_size(event: &Event) -> usize {
-    const FIXED: usize = 64;
     let value = match event {
         Event::Put { kv, .. } => kv.value.len(),
         Event::Delete { .. } => 0,
     };
     let prev = event
         .prev()
-        .map_or(0, |prev| FIXED + prev.key.len() + prev.value.len());
+        .map_or(0, |prev| previous_size(prev.key.len() + prev.value.len()));
     FIXED + event.key().len() + value + prev
 }
+
+/// The part of [`event_size`] for a previous version with this many bytes of key and value.
+pub(super) fn previous_size(content: usize) -> usize {
+    FIXED + content
+}
+
+/// The bytes of a version in an event, besides its key and value.
+const FIXED: usize = 64;

@@ -4,6 +4,7 @@
 mod alarms;
 mod compaction;
 mod leases;
+mod on_files;
 mod ranges;
 mod revisions;
 mod snapshots;

@@ -127,10 +127,10 @@ fn foreign_and_newer_snapshots_are_named() {
         Err(RestoreError::NotASnapshot)
     ));
     let mut newer = whole.clone();
-    newer[7] = 3;
+    newer[7] = 4;
     assert!(matches!(
         restore([newer.into()]),
-        Err(RestoreError::UnknownFormat { found: 3, known: 2 })
+        Err(RestoreError::UnknownFormat { found: 4, known: 3 })
     ));
     let longer = [&whole[..], b"x"].concat();
     assert!(matches!(

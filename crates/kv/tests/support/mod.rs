@@ -7,6 +7,8 @@
     clippy::wildcard_enum_match_arm
 )]
 
+pub mod files;
+
 use std::io;
 
 use bytes::Bytes;
@@ -144,7 +146,7 @@ pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Keyspace, Rest
     Keyspace::restore(&mut chunks.into_iter().map(Ok::<_, io::Error>))
 }
 
-/// Returns every change in a keyspace that was never compacted.
+/// Returns every change that is not compacted.
 pub fn all_events(keyspace: &Keyspace) -> Vec<Event> {
     let keys: KeyRanges = [&KeyRange::all()].into_iter().collect();
     let limits = HistoryLimits {
@@ -152,7 +154,7 @@ pub fn all_events(keyspace: &Keyspace) -> Vec<Event> {
         bytes: usize::MAX,
         scanned: usize::MAX,
     };
-    let history = keyspace.history(&keys, Revision::FIRST, &limits).unwrap();
+    let history = keyspace.history(&keys, keyspace.compacted(), &limits).unwrap();
     history.changes.iter().map(Change::to_event).collect()
 }
 

@@ -1,0 +1,236 @@
+//! A few dozen neighbouring versions of the index, packed into bytes that are the same in memory and in a snapshot.
+//!
+//! Each version is a row:
+//!
+//! | field | |
+//! |---|---|
+//! | varint | the number of bytes that its key shares with the key before; 0 in the first row |
+//! | varint, bytes | the rest of the key |
+//! | 1 byte, bytes | the numbers of its [`Entry`] |
+//!
+//! - A block has at least one row, and never changes.
+//! - Rows are in order of key, then of position, and each shares as many bytes as it can.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use super::entry::{Entry, put_varint, take_varint};
+use crate::record::Position;
+
+/// Packed versions. A clone shares the bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct Block(Arc<[u8]>);
+
+/// The gap between two rows of a block, as [`Block::search`] finds it.
+pub(super) struct Gap {
+    /// The offset of the row after the gap.
+    offset: usize,
+    /// The bytes that the wanted key shares with the row before the gap.
+    shared: usize,
+    /// The row before the gap, if it has the wanted key.
+    pub(super) before: Option<Entry>,
+}
+
+impl Block {
+    /// Parses a block from a snapshot. Returns `None` if it breaks a rule of this module.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let (mut rest, mut key, mut last) = (bytes, Vec::new(), None);
+        while !rest.is_empty() {
+            let row = Row::take(&mut rest)?;
+            let position = Entry::decode(row.numbers)?.position;
+            let is_in_order = match (key.get(row.shared..)?.first(), row.suffix.first()) {
+                (None, None) => last? < position,
+                (before, after) => before < after,
+            };
+            is_in_order.then(|| row.complete(&mut key))?;
+            last = Some(position);
+        }
+        last.map(|_| Self(bytes.into()))
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// True if the first row is not after this version.
+    pub(super) fn begins_by(&self, key: &[u8], position: Position) -> bool {
+        let first = Row::take(&mut self.bytes()).expect("a block has a row");
+        let by_position = || first.entry().position.cmp(&position);
+        first.suffix.cmp(key).then_with(by_position).is_le()
+    }
+
+    /// True if every row is before those of `next`.
+    pub(super) fn precedes(&self, next: &Self) -> bool {
+        let first = Row::take(&mut next.bytes()).expect("a block has a row");
+        let position = first.entry().position;
+        let gap = self.search(first.suffix, position);
+        gap.offset == self.0.len() && gap.before.is_none_or(|last| last.position < position)
+    }
+
+    /// Finds the gap after all rows up to and including this version. No key is put together for that.
+    pub(super) fn search(&self, key: &[u8], position: Position) -> Gap {
+        let mut rest = self.bytes();
+        let mut gap = Gap {
+            offset: 0,
+            shared: 0,
+            before: None,
+        };
+        while let Some(row) = Row::take(&mut rest) {
+            // The row differs from the one before in a byte which that one shares with the key: it is greater.
+            if row.shared < gap.shared {
+                break;
+            }
+            // A row that shares more has the very byte that made the one before less than the key.
+            if row.shared == gap.shared {
+                let wanted = &key[gap.shared..];
+                let common = common_prefix(row.suffix, wanted);
+                match row.suffix.get(common).cmp(&wanted.get(common)) {
+                    Ordering::Greater => break,
+                    Ordering::Equal => match row.entry() {
+                        entry if entry.position > position => break,
+                        entry => gap.before = Some(entry),
+                    },
+                    Ordering::Less => {}
+                }
+                gap.shared += common;
+            }
+            gap.offset = self.0.len() - rest.len();
+        }
+        gap
+    }
+
+    /// Returns the block with one more row, in the gap that was found for it.
+    pub(super) fn with(&self, gap: &Gap, key: &[u8], entry: &Entry) -> Self {
+        let (before, mut after) = self.0.split_at(gap.offset);
+        let mut bytes = Vec::with_capacity(self.0.len() + key.len() + MOST_BESIDE_KEY);
+        bytes.extend_from_slice(before);
+        put_row(&mut bytes, gap.shared, &key[gap.shared..], entry);
+        if let Some(next) = Row::take(&mut after) {
+            // The next row shares at least as much with the new one as with the one before.
+            let more = common_prefix(next.suffix, &key[next.shared..]);
+            put_row(
+                &mut bytes,
+                next.shared + more,
+                &next.suffix[more..],
+                &next.entry(),
+            );
+        }
+        bytes.extend_from_slice(after);
+        Self(bytes.into())
+    }
+
+    /// Returns the two halves of a block that has grown too long.
+    pub(super) fn split(&self) -> Option<(Self, Self)> {
+        let mut rest = self.bytes();
+        // The first row does not count: it has a whole key, of any length, and so would that of each half.
+        Row::take(&mut rest).filter(|_| rest.len() > SPLIT_BYTES)?;
+        let rows = 1 + std::iter::from_fn(|| Row::take(&mut rest)).count();
+        let (mut left, mut right, mut seen) = (Builder::default(), Builder::default(), 0);
+        self.for_each(|key, entry| {
+            let half = if seen < rows / 2 { &mut left } else { &mut right };
+            half.push(key, &entry);
+            seen += 1;
+        });
+        left.finish().zip(right.finish())
+    }
+
+    /// Returns this block and the next as one, if both are short.
+    pub(super) fn join(&self, next: &Self) -> Option<Self> {
+        if self.0.len() + next.0.len() > SPLIT_BYTES * 3 / 4 {
+            return None;
+        }
+        let mut both = Builder::default();
+        self.for_each(|key, entry| both.push(key, &entry));
+        next.for_each(|key, entry| both.push(key, &entry));
+        both.finish()
+    }
+
+    /// Visits the versions in order.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(&[u8], Entry)) {
+        let (mut rest, mut key) = (self.bytes(), Vec::new());
+        while let Some(row) = Row::take(&mut rest) {
+            row.complete(&mut key);
+            visit(&key, row.entry());
+        }
+    }
+
+    /// The rows after a gap. The key that was searched for has all that the first of them shares.
+    pub(super) fn after(&self, gap: &Gap) -> &[u8] {
+        &self.0[gap.offset..]
+    }
+}
+
+/// One version, as it is packed.
+pub(super) struct Row<'a> {
+    shared: usize,
+    suffix: &'a [u8],
+    numbers: &'a [u8],
+}
+
+impl<'a> Row<'a> {
+    /// Takes a row from the front of `bytes`. Returns `None` at their end.
+    #[inline]
+    pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        let shared = usize::try_from(take_varint(bytes)?).ok()?;
+        let length = usize::try_from(take_varint(bytes)?).ok()?;
+        let suffix = bytes.split_off(..length)?;
+        let length = usize::from(*bytes.split_off_first()?);
+        let numbers = bytes.split_off(..length)?;
+        Some(Self {
+            shared,
+            suffix,
+            numbers,
+        })
+    }
+
+    /// Turns the key of the row before into the key of this one.
+    pub(super) fn complete(&self, key: &mut Vec<u8>) {
+        key.truncate(self.shared);
+        key.extend_from_slice(self.suffix);
+    }
+
+    /// True if this row has `key`, which is the key of the row before.
+    pub(super) fn repeats(&self, key: &[u8]) -> bool {
+        key[self.shared..] == *self.suffix
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        Entry::decode(self.numbers).expect("a block was checked or built here")
+    }
+}
+
+/// A block that is being built from versions in order.
+#[derive(Default)]
+pub(super) struct Builder {
+    bytes: Vec<u8>,
+    key: Vec<u8>,
+}
+
+impl Builder {
+    pub(super) fn push(&mut self, key: &[u8], entry: &Entry) {
+        let shared = common_prefix(&self.key, key);
+        put_row(&mut self.bytes, shared, &key[shared..], entry);
+        key.clone_into(&mut self.key);
+    }
+
+    /// Returns `None` if nothing was pushed.
+    pub(super) fn finish(self) -> Option<Block> {
+        (!self.bytes.is_empty()).then(|| Block(self.bytes.into()))
+    }
+}
+
+fn put_row(out: &mut Vec<u8>, shared: usize, suffix: &[u8], entry: &Entry) {
+    put_varint(out, shared as u64);
+    put_varint(out, suffix.len() as u64);
+    out.extend_from_slice(suffix);
+    entry.encode(out);
+}
+
+fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// The length above which a block is split. A search reads half a block, and a put copies one.
+const SPLIT_BYTES: usize = if cfg!(test) { 48 } else { 640 };
+/// More than a row takes besides its key.
+const MOST_BESIDE_KEY: usize = 80;

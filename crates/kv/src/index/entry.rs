@@ -1,0 +1,141 @@
+//! The description of one version in the index: everything but its key and its value.
+//!
+//! Puts, comparisons of numbers, counts and compactions need no more than this, so they read no disk.
+
+use bytes::Bytes;
+
+use crate::record::{self, Position, Record};
+use crate::{KeyValue, LeaseId, Revision};
+
+/// The numbers of one version of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) position: Position,
+    /// The revision that created the key; 0 in a tombstone.
+    pub(crate) create: Revision,
+    /// The puts since then, from 1; 0 in a tombstone.
+    pub(crate) version: i64,
+    pub(crate) lease: Option<LeaseId>,
+    pub(crate) value_bytes: usize,
+}
+
+impl Entry {
+    pub(crate) fn of(record: &Record) -> Self {
+        Self {
+            position: record.position(),
+            create: record.create(),
+            version: record.version(),
+            lease: record.lease(),
+            value_bytes: record.value().len(),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.position.main
+    }
+
+    pub(crate) fn is_put(&self) -> bool {
+        self.version != 0
+    }
+
+    /// The [`Record::size`] of this version of `key`.
+    pub(crate) fn size(&self, key: &[u8]) -> usize {
+        record::size_of(key.len() + self.value_bytes)
+    }
+
+    /// True if no read or watch from `compacted` on can see this version. `next` is the next one of its key.
+    ///
+    /// A version written at `compacted` itself is kept, even a tombstone, because a watch may begin there.
+    pub(crate) fn is_superseded(&self, next: Option<Entry>, compacted: Revision) -> bool {
+        let is_replaced = next.is_some_and(|next| next.revision() <= compacted);
+        self.revision() < compacted && (is_replaced || !self.is_put())
+    }
+
+    /// Returns the version as clients see it, without its value.
+    pub(crate) fn to_key_only(self, key: Bytes) -> KeyValue {
+        KeyValue {
+            key,
+            value: Bytes::new(),
+            create_revision: self.create,
+            mod_revision: self.revision(),
+            version: self.version,
+            lease: self.lease,
+        }
+    }
+
+    /// Appends one byte of length, and the numbers. Those that are mostly 0 come last, and are left out then.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let age = if self.is_put() {
+            self.revision().0 - self.create.0
+        } else {
+            0
+        };
+        let numbers = [
+            self.revision().0.cast_unsigned(),
+            self.version.cast_unsigned(),
+            self.value_bytes as u64,
+            age.cast_unsigned(),
+            u64::from(self.position.sub),
+            self.lease.map_or(0, |lease| lease.0.cast_unsigned()),
+        ];
+        let used = numbers
+            .iter()
+            .rposition(|number| *number != 0)
+            .map_or(0, |last| last + 1);
+        let start = out.len();
+        out.push(0);
+        numbers[..used].iter().for_each(|number| put_varint(out, *number));
+        out[start] = u8::try_from(out.len() - start - 1).expect("six numbers take at most 60 bytes");
+    }
+
+    /// Decodes the numbers, without the byte of length. Returns `None` if no version can have them.
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut next = || {
+            if bytes.is_empty() {
+                Some(0)
+            } else {
+                take_varint(&mut bytes)
+            }
+        };
+        let main = i64::try_from(next()?).ok()?;
+        let version = i64::try_from(next()?).ok()?;
+        let value_bytes = u32::try_from(next()?).ok()? as usize;
+        let create = main - i64::try_from(next()?).ok()?;
+        let sub = u32::try_from(next()?).ok()?;
+        let lease = LeaseId::from_wire(next()?.cast_signed());
+        let is_possible = create > 0 && (version > 0 || (value_bytes == 0 && lease.is_none()));
+        (is_possible && bytes.is_empty()).then_some(Self {
+            position: Position {
+                main: Revision(main),
+                sub,
+            },
+            create: Revision(if version > 0 { create } else { 0 }),
+            version,
+            lease,
+            value_bytes,
+        })
+    }
+}
+
+/// Appends a number, seven bits a byte, the lowest first. The highest bit says that another byte follows.
+pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
+}
+
+/// Takes a number of [`put_varint`] from the front of `bytes`.
+#[inline]
+pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (mut number, mut shift) = (0, 0);
+    loop {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+        if byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+}

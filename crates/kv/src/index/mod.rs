@@ -1,0 +1,208 @@
+//! The keys in order, each with the numbers of all its versions. It takes some 20 bytes a version, and has no values.
+//!
+//! The index is a tree of three levels: a list of branches, each a list of [`Block`]s.
+//!
+//! - Versions are in order of key, then of position. Two versions of a key may have the same revision: a transaction
+//!   may put a key in one nested transaction and delete it in a later one.
+//! - No branch is empty.
+//! - A clone shares everything. A change copies the path to its block, so readers and snapshots keep what they saw.
+
+mod block;
+mod cursor;
+mod entry;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+pub(crate) use block::Block;
+use block::Builder;
+pub(crate) use cursor::{Bookmark, Cursor, Keys};
+pub(crate) use entry::Entry;
+
+use crate::record::Position;
+use crate::{KeyRange, Revision};
+
+/// Every version of every key. A deleted key stays until a compaction removes its last version.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyIndex {
+    branches: Arc<Vec<Arc<Vec<Block>>>>,
+    memory: usize,
+}
+
+/// The place of a block in the tree.
+#[derive(Clone, Copy)]
+struct Address {
+    branch: usize,
+    block: usize,
+}
+
+impl KeyIndex {
+    /// The last version of a key up to and including a position. It is a tombstone if the key was deleted.
+    pub(crate) fn version_by(&self, key: &[u8], position: Position) -> Option<Entry> {
+        self.block(self.locate(key, position))?
+            .search(key, position)
+            .before
+    }
+
+    /// The version that a read at a revision returns, or `None` if the key did not exist then.
+    pub(crate) fn alive_at(&self, key: &[u8], revision: Revision) -> Option<Entry> {
+        self.version_by(key, Position::end_of(revision))
+            .filter(Entry::is_put)
+    }
+
+    /// Begins a walk through the keys of a range.
+    pub(crate) fn keys<'a>(&'a self, keys: &'a KeyRange, at: Revision) -> Keys<'a> {
+        Keys::new(self, keys, at)
+    }
+
+    /// Begins a walk through the versions after a bookmark.
+    pub(crate) fn after(&self, bookmark: Bookmark) -> Cursor<'_> {
+        Cursor::after(self, bookmark)
+    }
+
+    /// The memory that the index takes, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// Adds a version that the index does not have.
+    pub(crate) fn insert(&mut self, key: &[u8], entry: Entry) {
+        self.insert_with(key, entry.position, |_| entry);
+    }
+
+    /// Adds the version at `position`, which `make` builds from the version before it. One search serves both.
+    pub(crate) fn insert_with(
+        &mut self,
+        key: &[u8],
+        position: Position,
+        make: impl FnOnce(Option<Entry>) -> Entry,
+    ) {
+        let address = self.locate(key, position);
+        let Some(block) = self.block(address) else {
+            let mut first = Builder::default();
+            first.push(key, &make(None));
+            return self.push(first.finish().expect("a row was pushed"));
+        };
+        let gap = block.search(key, position);
+        let longer = block.with(&gap, key, &make(gap.before));
+        match longer.split() {
+            Some(halves) => self.replace(address, 1, <[Block; 2]>::from(halves)),
+            None => self.replace(address, 1, [longer]),
+        }
+    }
+
+    /// Removes versions that the index has. They must be in order, so that each block is rebuilt once.
+    pub(crate) fn remove(&mut self, mut versions: &[Bookmark]) {
+        while let Some(first) = versions.first() {
+            let (address, before) = (self.locate(&first.key, first.position), versions.len());
+            let mut kept = Builder::default();
+            let block = self.block(address).expect("the index has the version");
+            block.for_each(|key, entry| match versions {
+                [next, rest @ ..] if next.position == entry.position && next.key == key => versions = rest,
+                _ => kept.push(key, &entry),
+            });
+            assert!(
+                versions.len() < before,
+                "the index lacks the version at {:?}",
+                first.position
+            );
+            self.shorten(address, kept.finish());
+        }
+    }
+
+    /// The blocks of one branch, for a snapshot. Returns `None` after the last branch.
+    pub(crate) fn branch(&self, number: usize) -> Option<&[Block]> {
+        self.branches.get(number).map(|branch| branch.as_slice())
+    }
+
+    /// Adds a block of a snapshot. Returns false, and adds nothing, unless it comes after all others.
+    pub(crate) fn append(&mut self, block: Block) -> bool {
+        let last = self.branches.last().and_then(|branch| branch.last());
+        let is_in_order = last.is_none_or(|last| last.precedes(&block));
+        if is_in_order {
+            self.push(block);
+        }
+        is_in_order
+    }
+
+    fn push(&mut self, block: Block) {
+        self.memory += memory_of(&block);
+        let branches = Arc::make_mut(&mut self.branches);
+        match branches.last_mut() {
+            Some(last) if last.len() < BRANCH_BLOCKS / 2 => Arc::make_mut(last).push(block),
+            Some(_) | None => branches.push(Arc::new(vec![block])),
+        }
+    }
+
+    /// Replaces a block by what is left of it. Short neighbours become one, so that memory follows the versions.
+    fn shorten(&mut self, address: Address, left: Option<Block>) {
+        let before = address
+            .block
+            .checked_sub(1)
+            .map(|block| Address { block, ..address });
+        let joined = before.and_then(|before| self.block(before)?.join(left.as_ref()?));
+        match before.zip(joined) {
+            Some((before, joined)) => self.replace(before, 2, [joined]),
+            None => self.replace(address, 1, left),
+        }
+    }
+
+    /// Replaces `count` blocks of one branch, and keeps the branch within its bounds.
+    fn replace(&mut self, address: Address, count: usize, new: impl IntoIterator<Item = Block>) {
+        let branches = Arc::make_mut(&mut self.branches);
+        let branch = Arc::make_mut(&mut branches[address.branch]);
+        let new = new.into_iter().inspect(|block| self.memory += memory_of(block));
+        let old = branch.splice(address.block..address.block + count, new);
+        let freed: usize = old.map(|block| memory_of(&block)).sum();
+        self.memory -= freed;
+        if branch.is_empty() {
+            branches.remove(address.branch);
+        } else if branch.len() >= BRANCH_BLOCKS {
+            let upper = branch.split_off(BRANCH_BLOCKS / 2);
+            branch.shrink_to_fit();
+            branches.insert(address.branch + 1, Arc::new(upper));
+        } else if branch.len() < branch.capacity() / 4 {
+            branch.shrink_to_fit();
+        }
+    }
+
+    /// The only block that can hold a version: the last that begins by it, or else the first.
+    fn locate(&self, key: &[u8], position: Position) -> Address {
+        let begins = |block: &Block| block.begins_by(key, position);
+        let branch = self
+            .branches
+            .partition_point(|branch| begins(&branch[0]))
+            .saturating_sub(1);
+        let blocks = self.branch(branch).unwrap_or_default();
+        let block = blocks.partition_point(begins).saturating_sub(1);
+        Address { branch, block }
+    }
+
+    fn block(&self, address: Address) -> Option<&Block> {
+        self.branch(address.branch)?.get(address.block)
+    }
+
+    fn following(&self, Address { branch, block }: Address) -> Address {
+        let beside = Address {
+            branch,
+            block: block + 1,
+        };
+        match self.block(beside) {
+            Some(_) => beside,
+            None => Address {
+                branch: branch + 1,
+                block: 0,
+            },
+        }
+    }
+}
+
+fn memory_of(block: &Block) -> usize {
+    block.bytes().len() + BLOCK_OVERHEAD
+}
+
+/// The number of blocks at which a branch is split.
+const BRANCH_BLOCKS: usize = if cfg!(test) { 4 } else { 256 };
+/// The memory of a block besides its bytes: its handle, its counters, and the allocator's rounding.
+const BLOCK_OVERHEAD: usize = 64;

@@ -1,0 +1,182 @@
+//! A keyspace whose values are in files: it answers as one in memory, and never with a damaged value.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use quorate_kv::*;
+
+use crate::support::files::{Files, index_snapshot};
+use crate::support::*;
+
+/// A keyspace whose key `a` is damaged, and whose key `b` is not.
+fn damaged() -> Keyspace {
+    let mut files = Files::new();
+    let mut keyspace = files.keyspace();
+    put(&mut keyspace, "a", "1");
+    put(&mut keyspace, "b", "2");
+    files.flush();
+    files.damage_first_record();
+    keyspace
+}
+
+fn watch(revision: Revision, prev_kv: bool) -> (WatchHub, StreamId) {
+    let mut hub = WatchHub::new(WatchConfig::default(), revision, Arc::new(|| {}));
+    let stream = hub.open_stream(Arc::new(|| {}));
+    hub.create(
+        stream,
+        WatchSpec {
+            prev_kv,
+            ..WatchSpec::new(KeyRange::all())
+        },
+    );
+    (hub, stream)
+}
+
+#[test]
+fn a_damaged_value_is_named_and_never_served() {
+    let keyspace = damaged();
+    let refusal = keyspace.range(&Range::new(single("a"))).unwrap_err();
+    assert!(refusal.to_string().contains(".segment is damaged"), "{refusal}");
+    assert_eq!(keyspace.hash_kv(None), Err(refusal));
+    assert_eq!(get(&keyspace, "b").unwrap().value, "2");
+    let keys_only = Range {
+        projection: Projection::KeysOnly,
+        ..Range::new(KeyRange::all())
+    };
+    assert_eq!(keyspace.range_at_once(&keys_only).unwrap().kvs.len(), 2);
+}
+
+#[test]
+fn a_put_reads_no_previous_value_and_only_a_watcher_that_wants_it_does() {
+    let applied = damaged().apply(put_command("a", "new"));
+    assert!(applied.result.is_ok());
+    for prev_kv in [false, true] {
+        let (mut hub, stream) = watch(applied.revision.prev(), prev_kv);
+        hub.publish(&applied.changes, applied.revision);
+        assert_eq!(hub.take(stream).read(usize::MAX).is_err(), prev_kv);
+    }
+}
+
+#[test]
+fn a_write_takes_effect_even_if_its_response_cannot_be_read() {
+    let mut keyspace = damaged();
+    let applied = keyspace.apply(Command::Put(Put {
+        prev_kv: true,
+        ..Put::new("a", "new")
+    }));
+    assert!(matches!(applied.result, Err(Error::ResponseLost(_))));
+    assert_eq!((applied.revision, applied.changes.len()), (Revision(4), 1));
+    assert_eq!(get(&keyspace, "a").unwrap().value, "new");
+}
+
+#[test]
+fn a_write_that_depends_on_a_damaged_value_is_not_guessed() {
+    let keep = Command::Put(Put {
+        value: Assign::Keep,
+        ..Put::new("a", "")
+    });
+    let compares = vec![Compare {
+        keys: single("a"),
+        relation: Relation::Equal,
+        operand: Operand::Value("1".into()),
+    }];
+    for command in [
+        keep,
+        Command::Txn(Txn {
+            compares,
+            ..Txn::default()
+        }),
+    ] {
+        assert!(matches!(
+            damaged().apply(command).result,
+            Err(Error::StorageFailed(_))
+        ));
+    }
+}
+
+#[test]
+fn a_value_in_a_file_is_left_to_a_reader_and_then_cached() {
+    let mut files = Files::new();
+    files.storage.cache_bytes = 1000;
+    let (mut keyspace, range) = (files.keyspace(), Range::new(single("a")));
+    put(&mut keyspace, "a", "1");
+    files.flush();
+    assert_eq!(keyspace.range_at_once(&range), None);
+    let response = keyspace.reader().range(&range).unwrap();
+    assert_eq!(keyspace.range_at_once(&range), Some(response));
+}
+
+#[test]
+fn a_response_is_bounded_and_the_first_of_many_keys_fit_in_any_order() {
+    let mut files = Files::new();
+    files.storage.response_bytes = 300_000;
+    let mut keyspace = files.keyspace();
+    for number in 0..5000 {
+        put(&mut keyspace, &format!("{:04}", (number + 2000) % 5000), "value");
+    }
+    let all = Range::new(KeyRange::all());
+    assert_eq!(
+        keyspace.range(&all),
+        Err(Error::ResponseTooLarge { limit: 300_000 })
+    );
+    let newest = Range {
+        limit: NonZeroUsize::new(2),
+        order: SortOrder::Descend,
+        target: SortTarget::Mod,
+        ..all
+    };
+    let response = keyspace.range(&newest).unwrap();
+    assert_eq!(
+        Vec::from_iter(response.kvs.iter().map(|kv| kv.key.clone())),
+        ["1999", "1998"]
+    );
+    assert_eq!((response.count, response.more), (5000, true));
+}
+
+#[test]
+fn an_index_without_its_segments_is_refused() {
+    let chunks = index_snapshot(&mut damaged());
+    for refused in [Files::new().restore(chunks.clone()), restore(chunks)] {
+        assert!(refused.unwrap_err().to_string().contains("its segments"));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn files_answer_as_memory_does(steps in prop::collection::vec((arb_command(), arb_read(), 0..8usize), 1..50)) {
+        let mut files = Files::new();
+        let (mut stored, mut plain) = (files.keyspace(), Keyspace::new());
+        let [(mut hub, stream), (mut plain_hub, _)] = [true; 2].map(|prev_kv| watch(Revision::FIRST, prev_kv));
+        for (command, range, chore) in steps {
+            let (reader, before) = (stored.reader(), plain.range(&range));
+            prop_assert!(stored.range_at_once(&range).is_none_or(|response| Ok(response) == before));
+            let (applied, expected) = (stored.apply(command.clone()), plain.apply(command));
+            prop_assert_eq!(applied.result, expected.result);
+            hub.publish(&applied.changes, applied.revision);
+            plain_hub.publish(&expected.changes, expected.revision);
+            stored.compact_step(chore);
+            match chore {
+                0 => {
+                    files = files.reopened();
+                    stored = files.restore(index_snapshot(&mut stored)).unwrap();
+                }
+                1 => {
+                    files = Files::new();
+                    stored = files.restore(snapshot(&mut stored, 100)).unwrap();
+                }
+                2..6 => files.flush(),
+                _ => {}
+            }
+            prop_assert_eq!(reader.range(&range), before);
+            prop_assert_eq!(hub.poll(stream), plain_hub.poll(stream));
+            prop_assert_eq!(stored.state_hash(), plain.state_hash());
+            prop_assert_eq!(all_events(&stored), all_events(&plain));
+        }
+        while stored.compact_step(10) || plain.compact_step(10) {}
+        prop_assert_eq!(stored.bytes(), plain.bytes());
+    }
+}
