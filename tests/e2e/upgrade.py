@@ -57,7 +57,8 @@ def start(name, program):
     host = HOSTS[name]
     log = open(folder / f"{name}.log", "ab")
     running[name] = subprocess.Popen(
-        [program, "start", "--name", name, "--data-dir", folder / name, "--snapshot-count", "2000"]
+        [program, "start", "--name", name, "--data-dir", folder / name, "--snapshot-count", "200"]
+        + ["--snapshot-catchup-entries", "20"]
         + ["--listen-peer-urls", f"http://{host}:2380", "--listen-client-urls", f"http://{host}:2379"]
         + ["--initial-cluster", CLUSTER],
         stdout=log,
@@ -106,14 +107,33 @@ def more_writes():
     wait_for("writes go on", lambda: len(acknowledged) >= before + WRITES_BETWEEN)
 
 
+def stop(name, successor, how):
+    running[name].send_signal(how)
+    running[name].wait()
+    if successor == OLD:
+        ended = subprocess.run([NEW, "snapshot", "downgrade", "--data-dir", folder / name], capture_output=True)
+        check(f"{name} is prepared for the old release", ended.returncode == 0, ended.stderr)
+
+
 def replace_all(program, way, how):
     for name in NAMES:
-        running[name].send_signal(how)
-        running[name].wait()
+        stop(name, program, how)
         start(name, program)
         wait_for(f"{name} serves, {way}", lambda: is_serving(name))
         more_writes()
         check(f"{name} goes on, {way}", running[name].poll() is None, "it has ended")
+
+
+def rejoin(name, program, way):
+    """Keeps a member away until it needs a snapshot from the others, which run the other release."""
+    stop(name, program, signal.SIGKILL)
+    log = lambda text: [(folder / f"{other}.log").read_text().count(text) for other in NAMES if other != name]
+    saved, delivered = log("a snapshot was saved"), sum(log("a snapshot was delivered"))
+    wait_for("the others take snapshots", lambda: all(now >= then + 2 for now, then in zip(log("a snapshot was saved"), saved)))
+    start(name, program)
+    wait_for(f"{name} gets a snapshot, {way}", lambda: sum(log("a snapshot was delivered")) > delivered)
+    wait_for(f"{name} serves, {way}", lambda: is_serving(name))
+    compare(way)
 
 
 def compare(when):
@@ -154,8 +174,10 @@ writers = [threading.Thread(target=write, args=(writer,), daemon=True) for write
 for writer in writers:
     writer.start()
 more_writes()
+rejoin("a", NEW, "from the old release to the new one")
 replace_all(NEW, "by the new release", signal.SIGTERM)
 compare("by the new release")
+rejoin("a", OLD, "from the new release to the old one")
 replace_all(OLD, "back by the old one", signal.SIGTERM)
 compare("back by the old release")
 replace_all(NEW, "by the new release after a kill", signal.SIGKILL)

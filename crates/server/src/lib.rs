@@ -43,7 +43,7 @@ pub use auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, To
 pub use background::compaction::AutoCompaction;
 pub use backup::{
     Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Restore, RestoreError,
-    Restored, SaltError, Status as BackupStatus,
+    Restored, SaltError, Status as BackupStatus, downgrade,
 };
 pub use config::{
     ClusterState, ConfigError, Identity, InitialCluster, KeepAlive, LearnerPromotion, Limits, MemberConfig,

@@ -16,15 +16,16 @@ use quorate::{
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Caller, Command, Proposal, Response, Revision};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
 use crate::auth::{LoginLimiter, Passwords, Tokens};
-use crate::background::space::Quota;
+use crate::background::space::Space;
 use crate::bool_channel::raised;
 use crate::config::{Identity, ServerConfig};
 use crate::connection::security;
 use crate::corruption::Announcements;
+use crate::keyspace::deletions::deleted_ranges;
 use crate::keyspace::machine::{Answer, KvMachine, Outcome, Query, Shared};
 use crate::metrics::Metrics;
 use crate::translate;
@@ -35,7 +36,9 @@ pub(crate) struct Node {
     identity: Identity,
     peer_tls: Option<PeerTls>,
     limits: quorate_kv::Limits,
-    quota: Quota,
+    space: Space,
+    /// The turns of the threads that read files.
+    readers: Arc<Semaphore>,
     marks: Marks,
     replica: Replica<KvMachine>,
     raft: watch::Receiver<Arc<RaftStatus>>,
@@ -74,7 +77,8 @@ impl Node {
             limits: quorate_kv::Limits {
                 max_txn_ops: parts.config.limits.max_txn_ops,
             },
-            quota: Quota::of(&parts.config.limits),
+            space: Space::of(&parts.config.limits),
+            readers: Arc::new(Semaphore::new(READERS)),
             marks: Marks::new(),
             raft: parts.replica.watch_status(),
             passwords: Passwords::new(
@@ -106,6 +110,10 @@ impl Node {
         command
             .check(&self.limits)
             .map_err(|error| translate::refused(&error))?;
+        if self.shared.has_many_keys() && !deleted_ranges(&command).is_empty() {
+            // Boxed, so that the future of every put does not grow by this rare case.
+            Box::pin(self.check_deletions(&caller, &command)).await?;
+        }
         let may_grow = command.may_grow();
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.
@@ -115,7 +123,7 @@ impl Node {
             return Err(EtcdError::RequestTooLarge.into());
         }
         // Commands that cannot grow the keyspace are always accepted: deletions and compactions free space.
-        if may_grow && !self.quota.admits(bytes.len(), self.shared.bytes()) {
+        if may_grow && !self.space.admits(bytes.len(), &self.shared) {
             return Err(EtcdError::NoSpace.into());
         }
         let pending = Pending::begin(&self.metrics);
@@ -136,16 +144,39 @@ impl Node {
         if begun.elapsed() > SLOW_READ {
             self.metrics.slow_read_indexes.inc();
         }
-        answer.map_err(|error| {
+        let answer = answer.map_err(|error| {
             self.metrics.read_indexes_failed.inc();
             translate::read_failed(&error)
-        })
+        });
+        self.complete(answer?).await
     }
 
     /// Reads this member's own state, which may be out of date.
     pub(crate) async fn read_local(&self, query: Query) -> Result<Answer, Status> {
         let answer = self.replica.read_local(query).await;
-        answer.map_err(|_stopped| EtcdError::Stopped.into())
+        self.complete(answer.map_err(|_stopped| EtcdError::Stopped)?)
+            .await
+    }
+
+    async fn complete(&self, answer: Answer) -> Result<Answer, Status> {
+        let Answer::Later(read) = answer else {
+            return Ok(answer);
+        };
+        self.read_files(read).await
+    }
+
+    /// Does work that may wait for a disk, on one of a few threads.
+    pub(crate) async fn read_files<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let turn = Arc::clone(&self.readers).acquire_owned().await;
+        // The turn goes along, because the work goes on if the client gives up.
+        let done = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            read()
+        });
+        done.await.map_err(|_cancelled| EtcdError::Stopped.into())
     }
 
     /// The header of an answer at this revision.
@@ -297,15 +328,14 @@ impl Node {
         &self.limits
     }
 
-    /// The limit on the size of the keyspace.
-    pub(crate) fn quota(&self) -> &Quota {
-        &self.quota
+    /// The limits on the size of the keyspace.
+    pub(crate) fn space(&self) -> &Space {
+        &self.space
     }
 
-    /// The limit on the size of the keyspace in bytes: the configured quota, or less if the machine's memory
-    /// is smaller.
+    /// The size in bytes to which the keyspace can grow on this member.
     pub(crate) fn quota_bytes(&self) -> u64 {
-        self.quota.bytes()
+        self.space.capacity(&self.shared)
     }
 
     /// The replica.
@@ -490,6 +520,8 @@ impl Observer for ReplicaObserver {
     }
 }
 
+/// The number of reads that may wait for the disk at the same time.
+const READERS: usize = 16;
 /// etcd retries a read index after this time and counts it as slow.
 const SLOW_READ: Duration = Duration::from_millis(500);
 

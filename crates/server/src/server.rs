@@ -27,6 +27,7 @@ use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
 use crate::identity::{StartIdentity, StartIdentityError, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
+use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
 use crate::metrics::{Metrics, max_fds};
 use crate::node::{Node, Parts, ReplicaObserver};
@@ -336,7 +337,12 @@ impl Server {
         }
         self.tasks.spawn(readiness::prepare(node(), own, ready));
         self.tasks.spawn(tasks::follow_leader(node(), leaderless));
-        self.tasks.spawn(tasks::tidy(node()));
+        self.tasks
+            .spawn(run_until(self.node.stop(), tasks::remove_compacted(node())));
+        self.tasks
+            .spawn(run_until(self.node.stop(), tasks::catch_up_watchers(node())));
+        self.tasks
+            .spawn(run_until(self.node.stop(), corruption::hash_states(node())));
         self.tasks.spawn(tasks::tick_watches(node()));
         self.tasks.spawn(leases::expire(node()));
         self.tasks.spawn(space::watch(node()));
@@ -370,7 +376,7 @@ fn shared(config: &ServerConfig) -> Shared {
         response_bytes: config.limits.watch_fragment_bytes(),
         progress_interval: config.watch_progress_interval,
     };
-    Shared::new(watches, config.auth.simple_ttl)
+    Shared::new(watches, config.auth.simple_ttl, Memory::of(&config.limits))
 }
 
 /// Limits the connections of one address to half of the files that the process may open, so that one address

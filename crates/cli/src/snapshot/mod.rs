@@ -58,6 +58,15 @@ Examples:
     },
     /// Create the data directory of a member of a new cluster from a backup of Quorate or etcd
     Restore(Box<restore::Options>),
+    /// Rewrite the data directory of a stopped member so that release 0.1.0 can start there
+    #[command(after_help = "\
+Examples:
+  quorate snapshot downgrade --data-dir /var/lib/quorate")]
+    Downgrade {
+        /// Data directory of the member
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
 }
 
 /// The format of the result.
@@ -84,6 +93,17 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         } => print_status(file, output).await,
         Action::Status { offline, output, .. } => offline::print_status(offline, output).await,
         Action::Restore(options) => restore(*options).await,
+        Action::Downgrade { data_dir } => {
+            let done = if quorate_server::downgrade(&data_dir)? {
+                "was rewritten"
+            } else {
+                "needs no change"
+            };
+            output::print(&format!(
+                "{} {done}: release 0.1.0 can start there\n",
+                data_dir.display()
+            ))
+        }
     }
 }
 

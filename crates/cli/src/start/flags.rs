@@ -187,7 +187,7 @@ pub(super) struct Limits {
     /// default of 2 GiB, a negative number no quota [default: no quota]
     #[arg(long, value_name = "BYTES", allow_negative_numbers = true, value_parser = bytes::<i64>)]
     pub(super) quota_backend_bytes: Option<i64>,
-    /// Memory that this member may use, in bytes. It limits the stored data too [default: the memory of the
+    /// Memory that this member may use, in bytes. It limits the number of keys [default: the memory of the
     /// machine or of its control group]
     #[arg(long, value_name = "BYTES", value_parser = bytes::<NonZeroU64>)]
     pub(super) memory_limit: Option<NonZeroU64>,

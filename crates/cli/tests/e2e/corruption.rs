@@ -1,19 +1,20 @@
-//! Members whose data differ, though every checksum is right: one snapshot is edited as a broken machine might.
+//! Members whose data differ, though every checksum is right: one record is edited as a broken machine might.
 
 use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually};
+use crate::storage::segments;
 use anyhow::{Context, ensure};
 use std::future::ready;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
+
+use std::path::Path;
 use std::sync::PoisonError;
 
 const RIGHT: &[u8] = b"the right value";
 const WRONG: &[u8] = b"the wrong value";
 
-/// A cluster whose follower `wrong` has stopped, and has another value in its snapshots than the others.
+/// A cluster whose follower `wrong` has stopped, and has another value in its segments than the others.
 struct Divergent {
     cluster: Cluster,
     wrong: usize,
@@ -30,18 +31,23 @@ async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
     for number in 0..100 {
         client.put("other", &number.to_string()).await?;
     }
-    let dir = cluster.data_dir(wrong);
+
     eventually("a snapshot with the value", async || {
-        ensure!(!snapshots_with(&dir, RIGHT)?.is_empty(), "there is none");
+        ensure!(
+            cluster.log(wrong)?.contains("a snapshot was saved"),
+            "there is none"
+        );
         Ok(())
     })
     .await?;
     let status = cluster.client(wrong).status().await?;
     let member = status.header.context("the status has no header")?.member_id;
     cluster.terminate(wrong)?;
-    for file in snapshots_with(&dir, RIGHT)? {
-        edit(&file)?;
+    let mut edited = false;
+    for file in segments(&cluster, wrong) {
+        edited |= edit(&file)?;
     }
+    ensure!(edited, "no segment has the value");
     Ok(Divergent {
         cluster,
         wrong,
@@ -106,71 +112,26 @@ fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
     });
 }
 
-/// The snapshots of a node that have `text` in them.
-fn snapshots_with(dir: &Path, text: &[u8]) -> anyhow::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    let mut waiting = vec![dir.to_owned()];
-    while let Some(dir) = waiting.pop() {
-        for entry in std::fs::read_dir(dir)? {
-            let path = entry?.path();
-            if path.is_dir() {
-                waiting.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "ckpt")
-                && position(&std::fs::read(&path)?, text).is_some()
-            {
-                found.push(path);
-            }
-        }
-    }
-    Ok(found)
-}
-
 fn position(bytes: &[u8], text: &[u8]) -> Option<usize> {
     bytes.windows(text.len()).position(|window| window == text)
 }
 
-/// Replaces the right value by the wrong one, and corrects all checksums: see docs/internals/formats/wal.md.
-fn edit(file: &Path) -> anyhow::Result<()> {
+/// Replaces the right value by the wrong one, and corrects the checksum of its record: see
+/// docs/internals/formats/segments.md. Packing leaves so short a text as it is. Returns false if it is not there.
+fn edit(file: &Path) -> anyhow::Result<bool> {
     let mut bytes = std::fs::read(file)?;
-    let header: [u8; 28] = bytes[..28].try_into()?;
-    let trailer = bytes.len() - 32;
-    let chunks = number(&bytes, trailer + 8);
-    let index = trailer - 16 * chunks;
-    let state = 32 + number(&bytes, 12)..index;
-    let at = position(&bytes, RIGHT).context("the value is not there")?;
+    let Some(at) = position(&bytes, RIGHT) else {
+        return Ok(false);
+    };
     bytes[at..at + WRONG.len()].copy_from_slice(WRONG);
-    make_frames_right(&mut bytes[state.clone()]);
-    for chunk in 0..chunks {
-        let entry = index + 16 * chunk;
-        let begin = usize::try_from(u64::from_le_bytes(bytes[entry..entry + 8].try_into()?))?;
-        let chunk = u32::try_from(chunk)?.to_le_bytes();
-        let of = crc32c::crc32c_append(crc32c::crc32c(&header), &chunk);
-        let of = crc32c::crc32c_append(of, &bytes[begin..begin + number(&bytes, entry + 8)]);
-        set(&mut bytes, entry + 12, of);
+    let mut record = 0..64;
+    while !record.contains(&at) {
+        record = record.end..record.end + number(&bytes, record.end + 4);
     }
-    let sums = [
-        crc32c::crc32c(&bytes[index..trailer]),
-        crc32c::crc32c(&bytes[state]),
-    ];
-    set(&mut bytes, trailer + 12, sums[0]);
-    set(&mut bytes, trailer + 24, sums[1]);
-    let of = crc32c::crc32c_append(crc32c::crc32c(&header), &bytes[trailer..trailer + 28]);
-    set(&mut bytes, trailer + 28, of);
-    Ok(std::fs::write(file, bytes)?)
-}
-
-/// Corrects the checksums of the frames in a keyspace's snapshot. A frame is a length, the checksum of what
-/// follows it, a kind and the payload.
-fn make_frames_right(state: &mut [u8]) {
-    const MAGIC_AND_FORMAT: usize = 8;
-    let mut frame = MAGIC_AND_FORMAT;
-    while frame < state.len() {
-        let content: Range<usize> = frame + 8..frame + 9 + number(state, frame);
-        let end = content.end;
-        let of = crc32c::crc32c(&state[content]);
-        set(state, frame + 4, of);
-        frame = end;
-    }
+    let checksum = crc32c::crc32c(&bytes[record.start + 4..record.end]);
+    set(&mut bytes, record.start, checksum);
+    std::fs::write(file, bytes)?;
+    Ok(true)
 }
 
 fn number(bytes: &[u8], at: usize) -> usize {

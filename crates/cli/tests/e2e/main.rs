@@ -18,6 +18,7 @@ mod output;
 mod secrets;
 mod snapshot;
 mod space;
+mod storage;
 mod surroundings;
 mod way_back;
 

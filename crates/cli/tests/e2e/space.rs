@@ -7,6 +7,7 @@ use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
+use crate::harness::noise::Noise;
 use crate::harness::{block_on, eventually, run};
 use anyhow::{Context, ensure};
 use std::fs::File;
@@ -75,8 +76,8 @@ async fn cluster_on_small_disks(nodes: &[usize], megabytes: u32) -> anyhow::Resu
 /// Puts keys until one is refused for want of space, and returns the number of acknowledged ones.
 async fn fill(cluster: &Cluster, prefix: &str) -> anyhow::Result<usize> {
     let client = cluster.client(1);
-    let value = "x".repeat(100_000);
     for count in 0..10_000 {
+        let value = Noise(count as u64).text(100_000);
         let key = format!("{prefix}{count:05}");
         let put = eventually("a put that is answered", || async {
             match client.put(&key, &value).await {

@@ -3,6 +3,7 @@
 //! - A member that runs short of space raises etcd's alarm NOSPACE for itself, through the log. While any
 //!   member has raised it, all members refuse requests that may grow the keyspace. Reads, deletions,
 //!   compaction and leases still work.
+//! - The quota counts keys, values and history before they are packed. The memory only has to hold their index.
 //! - The alarm is raised while the disk still has room for another snapshot. Only a snapshot lets the log
 //!   delete old entries, so the member could not go on without that room.
 //! - The member that raised the alarm lifts it once there is clearly more space. For a member that is gone,
@@ -20,60 +21,78 @@ use tonic::Status;
 
 use crate::bool_channel::raised;
 use crate::config::Limits;
-use crate::keyspace::machine::Query;
-use crate::metrics::memory_limit;
+use crate::keyspace::machine::{Query, Shared};
+use crate::keyspace::memory::Memory;
 use crate::node::{Node, answer};
 
-/// The limit on the size of the keyspace on this member.
-pub(crate) struct Quota {
-    bytes: u64,
-    bound: Bound,
-    /// The size of the largest request refused since there was last room for all; 0 if none was refused.
-    wanted: AtomicU64,
+/// The limits on the size of the keyspace on this member.
+pub(crate) struct Space {
+    /// The configured limit on keys, history and leases.
+    data: Quota,
+    /// The limit that the memory sets on their index.
+    index: Quota,
+    /// The size at which the disk would be short if nothing could be packed, as of the last look.
+    by_disk: AtomicU64,
     refused: Notify,
 }
 
-/// The origin of a quota, which decides the advice in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bound {
-    Settings,
-    Memory,
-}
-
-impl Quota {
-    /// The configured quota, or the size that fits into the memory if that is less.
-    pub(crate) fn of(limits: &Limits) -> Quota {
-        let memory = limits
-            .memory_bytes
-            .or_else(system_memory)
-            .map_or(u64::MAX, fitting);
-        let (bytes, bound) = match limits.quota_bytes {
-            Some(asked) if asked <= memory => (asked, Bound::Settings),
-            Some(_) | None => (memory, Bound::Memory),
-        };
-        Quota {
-            bytes,
-            bound,
-            wanted: AtomicU64::new(0),
+impl Space {
+    pub(crate) fn of(limits: &Limits) -> Space {
+        Space {
+            data: Quota::new(limits.quota_bytes.unwrap_or(u64::MAX)),
+            index: Quota::new(Memory::of(limits).index_bytes()),
+            by_disk: AtomicU64::new(u64::MAX),
             refused: Notify::new(),
         }
     }
 
-    /// The limit in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    /// True if a request that may grow the keyspace still fits. Otherwise the alarm is about to be raised.
+    pub(crate) fn admits(&self, request: usize, used: &Shared) -> bool {
+        let fits = self.data.admits(request, used.bytes()) && self.index.admits(0, used.index_bytes());
+        if !fits {
+            // The alarm is raised at once, and not only at the next regular look.
+            self.refused.notify_one();
+        }
+        fits
     }
 
-    /// True if a request that may grow the keyspace still fits. Otherwise the alarm is about to be raised.
-    pub(crate) fn admits(&self, request: usize, used: u64) -> bool {
+    /// The size at which the first of quota, memory and disk runs short, if the keyspace grows by more of the same.
+    /// So an alert on the ratio of size and quota comes in time, whichever it is.
+    pub(crate) fn capacity(&self, used: &Shared) -> u64 {
+        self.capacity_at(used.bytes(), used.index_bytes())
+    }
+
+    fn capacity_at(&self, bytes: u64, index_bytes: u64) -> u64 {
+        let scaled = u128::from(self.index.bytes) * u128::from(bytes.max(1)) / u128::from(index_bytes.max(1));
+        let by_memory = u64::try_from(scaled).unwrap_or(u64::MAX);
+        by_memory
+            .min(self.data.bytes)
+            .min(self.by_disk.load(Ordering::Relaxed))
+    }
+}
+
+/// One limit in bytes.
+struct Quota {
+    bytes: u64,
+    /// The size of the largest request refused since there was last room for all; 0 if none was refused.
+    wanted: AtomicU64,
+}
+
+impl Quota {
+    fn new(bytes: u64) -> Quota {
+        Quota {
+            bytes,
+            wanted: AtomicU64::new(0),
+        }
+    }
+
+    fn admits(&self, request: usize, used: u64) -> bool {
         let request = request as u64;
         let fits = used.saturating_add(request) <= self.bytes;
         if !fits {
             // Limited, so that a request which can never fit does not keep the alarm on for ever.
             self.wanted
                 .fetch_max(request.min(self.margin()), Ordering::Relaxed);
-            // The alarm is raised at once, and not only at the next regular look.
-            self.refused.notify_one();
         }
         fits
     }
@@ -95,27 +114,12 @@ impl Quota {
     }
 }
 
-fn system_memory() -> Option<u64> {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "it is a number of bytes, which a float has exactly enough"
-    )]
-    memory_limit().map(|bytes| bytes as u64)
-}
-
-/// The size of the largest keyspace that fits into this much memory.
-fn fitting(memory: u64) -> u64 {
-    // In a small memory the fixed part would leave nothing, so it counts as half of it at most.
-    memory.saturating_sub(BESIDE_KEYSPACE.min(memory / 2)) / 100 * PERCENT_OF_REST
-}
-
 /// Checks the free space regularly, and raises and lifts the alarm, until the server stops.
 pub(crate) async fn watch(node: Arc<Node>) {
     let mut stop = node.stop();
     tracing::info!(
-        "keys, their history and leases may take up to {} on this member",
-        size(node.quota_bytes())
+        "the index of keys and the leases may take up to {} of memory; values and history are on disk",
+        size(node.space().index.bytes)
     );
     let mut watch = Watch {
         own: Alarm {
@@ -128,7 +132,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
-            () = node.quota().refused.notified() => {}
+            () = node.space().refused.notified() => {}
             () = raised(&mut stop) => return,
         }
         if node.is_witness() {
@@ -194,23 +198,28 @@ impl Watch {
 
     /// The resource that has run short; `None` if there is enough space.
     async fn shortage(&self, is_raised: bool) -> Option<Shortage> {
-        let (quota, used) = (self.node.quota(), self.node.shared().bytes());
-        if quota.is_used_up(used, is_raised) {
-            return Some(match quota.bound {
-                Bound::Settings => Shortage::Quota(quota.bytes),
-                Bound::Memory => Shortage::Memory(quota.bytes),
-            });
+        let (space, used) = (self.node.space(), self.node.shared());
+        if space.data.is_used_up(used.bytes(), is_raised) {
+            return Some(Shortage::Quota(space.data.bytes));
         }
+        if space.index.is_used_up(used.index_bytes(), is_raised) {
+            return Some(Shortage::Memory(space.index.bytes));
+        }
+        let needed = used.index_bytes() + used.bytes().min(SEGMENTS_UNDER_WAY);
         let node = Arc::clone(&self.node);
         let room = tokio::task::spawn_blocking(move || node.replica().disk_room()).await;
         match room {
             Ok(Ok(room)) => {
+                let left = room.free.saturating_sub(needed + DISK_MARGIN);
+                space
+                    .by_disk
+                    .store(used.bytes().saturating_add(left), Ordering::Relaxed);
                 // The new snapshot replaces a much larger one, and lets the log reuse the files before it.
-                if is_worth_a_snapshot(&room, used) {
+                if is_worth_a_snapshot(&room, needed) {
                     // Fails only if the replica has stopped, which is reported elsewhere.
                     let _ = self.node.replica().trigger_snapshot().await;
                 }
-                is_short(&room, used, is_raised).then_some(Shortage::Disk(room))
+                is_short(&room, needed, is_raised).then_some(Shortage::Disk(room))
             }
             Ok(Err(error)) => {
                 tracing::debug!(%error, "the free space of the disk is unknown");
@@ -222,7 +231,7 @@ impl Watch {
     }
 }
 
-/// True if the log has no reserve, or the disk has no room for another snapshot of a state of this size. Once
+/// True if the log has no reserve, or the disk has no room for a snapshot that writes this many bytes. Once
 /// the alarm is raised, a quarter more room is required before it is lifted.
 fn is_short(room: &DiskRoom, state: u64, is_raised: bool) -> bool {
     let snapshot = state.saturating_add(DISK_MARGIN);
@@ -267,7 +276,7 @@ impl fmt::Display for Shortage {
             ),
             Shortage::Memory(bytes) => write!(
                 f,
-                "the keys and their history take up the {} that fit into memory: delete and compact, or give this member more memory",
+                "the index of keys and the leases take up the {} that fit into memory: delete and compact, or give this member more memory",
                 size(*bytes)
             ),
             Shortage::Disk(room) => write!(
@@ -291,27 +300,16 @@ const MANY_BYTES: u64 = 10 << 20;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Disk space that must stay free in addition to the room for a snapshot.
 const DISK_MARGIN: u64 = 8 << 20;
-/// The memory of a member with an empty keyspace: requests, watchers and a part of the log.
-const BESIDE_KEYSPACE: u64 = 96 << 20;
-/// The share of the remaining memory that the keyspace may take by its own count. The allocator, snapshots
-/// and commands in progress need the rest. docs/performance.md has the measurements.
-const PERCENT_OF_REST: u64 = 60;
+/// The most bytes that the storage engine needs to go on: the records that wait, and one rewritten segment.
+const SEGMENTS_UNDER_WAY: u64 = 96 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn quota(bytes: u64) -> Quota {
-        Quota::of(&Limits {
-            quota_bytes: Some(bytes),
-            memory_bytes: Some(1 << 40),
-            ..Limits::default()
-        })
-    }
-
     #[test]
     fn a_quota_is_lifted_only_when_a_part_of_it_is_free() {
-        let quota = quota(1600);
+        let quota = Quota::new(1600);
         assert!(quota.admits(600, 1000) && !quota.is_used_up(1600, false));
         assert!(!quota.admits(10, 1591));
         assert!(quota.is_used_up(1591, false), "a request was refused");
@@ -322,27 +320,27 @@ mod tests {
 
     #[test]
     fn a_request_that_never_fits_does_not_keep_others_out_for_ever() {
-        let quota = quota(1600);
+        let quota = Quota::new(1600);
         assert!(!quota.admits(10_000, 0));
         assert!(!quota.is_used_up(1400, true));
     }
 
     #[test]
-    fn the_lesser_of_quota_and_memory_counts() {
+    fn the_least_of_quota_memory_and_disk_counts() {
         let of = |quota_bytes, memory_bytes| {
             let limits = Limits {
                 quota_bytes,
                 memory_bytes: Some(memory_bytes),
                 ..Limits::default()
             };
-            Quota::of(&limits)
+            Space::of(&limits)
         };
-        assert_eq!(of(Some(1000), 4 << 30).bytes(), 1000);
-        let by_memory = of(None, 4 << 30);
-        assert_eq!(by_memory.bound, Bound::Memory);
-        assert!((1 << 30..3 << 30).contains(&by_memory.bytes()));
-        assert_eq!(of(Some(3 << 30), 1 << 30).bytes(), of(None, 1 << 30).bytes());
-        assert!(of(None, 64 << 20).bytes() > 0);
+        assert_eq!(of(Some(1000), 4 << 30).capacity_at(0, 0), 1000);
+        let space = of(Some(1 << 40), 1 << 30);
+        assert_eq!(space.capacity_at(10 << 30, space.index.bytes / 4), 40 << 30);
+        space.by_disk.store(20 << 30, Ordering::Relaxed);
+        assert_eq!(space.capacity_at(10 << 30, space.index.bytes / 4), 20 << 30);
+        assert!(of(None, 64 << 20).capacity_at(0, 0) > 0);
     }
 
     #[test]

@@ -78,25 +78,35 @@ fn resume_leases(node: &Node) {
     shared.leases.lock().resume(shared.now());
 }
 
-/// Runs deferred clean-up of the keyspace whenever there is some.
-pub(crate) async fn tidy(node: Arc<Node>) {
-    let mut stop = node.stop();
-    loop {
-        tokio::select! {
-            () = node.shared().chores.notified() => {}
-            () = raised(&mut stop) => return,
-        }
-        // Fails only if the replica has stopped.
-        if finish_deferred_work(&node).await.is_err() {
-            return;
+/// Removes compacted history whenever there is some, until the replica stops.
+pub(crate) async fn remove_compacted(node: Arc<Node>) {
+    let mut revision = node.shared().revision();
+    while let Ok(answer) = node.read_local(Query::RemoveCompacted).await {
+        let is_busy = std::mem::replace(&mut revision, node.shared().revision()) != revision;
+        match answer!(answer, DeferredWork) {
+            DeferredWork::Left if is_busy => tokio::time::sleep(PAUSE_WHEN_BUSY).await,
+            DeferredWork::Left => {}
+            DeferredWork::Blocked => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
+            DeferredWork::Done => node.shared().removals.notified().await,
         }
     }
 }
 
-/// Finishes all deferred clean-up, in small steps between which commands can be applied.
-pub(crate) async fn finish_deferred_work(node: &Node) -> Result<(), Status> {
-    while answer!(node.read_local(Query::DeferredWork).await?, DeferredWork) == DeferredWork::Left {}
+/// Removes compacted history without pauses, except for what a backup or a read still needs.
+pub(crate) async fn finish_removal(node: &Node) -> Result<(), Status> {
+    while answer!(node.read_local(Query::RemoveCompacted).await?, DeferredWork) == DeferredWork::Left {}
     Ok(())
+}
+
+/// Sends history to the watchers that need it, until the replica stops.
+pub(crate) async fn catch_up_watchers(node: Arc<Node>) {
+    while let Ok(answer) = node.read_local(Query::CatchUp).await {
+        match answer!(answer, DeferredWork) {
+            DeferredWork::Left => {}
+            DeferredWork::Blocked => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
+            DeferredWork::Done => node.shared().catch_ups.notified().await,
+        }
+    }
 }
 
 /// Sends progress notifications to idle watchers that requested them.
@@ -114,3 +124,6 @@ pub(crate) async fn tick_watches(node: Arc<Node>) {
 }
 
 const MIN_TICK: Duration = Duration::from_millis(10);
+/// The pause between two steps of a removal while clients write. Removing still outruns them.
+const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(20);
+const PAUSE_WHEN_BLOCKED: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_kv::{Imported, RevisionBump};
+use quorate_kv::{Import, Imported, RevisionBump};
 
 use super::{Backup, BackupError, HashCheck};
 
@@ -12,5 +12,8 @@ use super::{Backup, BackupError, HashCheck};
 /// If the file is not a valid backup.
 pub fn import(file: &Path) -> Result<Imported, BackupError> {
     let backup = Backup::open(file, HashCheck::Skipped)?;
-    super::import::import(&backup, RevisionBump::default())
+    let import = super::import::read(&backup, Import::add_version)?;
+    import
+        .finish(RevisionBump::default())
+        .map_err(|what| backup.contradiction(what))
 }

@@ -1,6 +1,9 @@
 //! Reads the state in a backup.
 
-use quorate_kv::{AlarmKind, AuthRevision, AuthSwitch, Import, Imported, LeaseId, RevisionBump};
+use quorate_kv::{
+    AlarmKind, AuthRevision, AuthSwitch, Import, ImportError, Imported, LeaseId, RevisionBump, Storage,
+    Version,
+};
 
 use super::file::{Backup, BackupError};
 use super::format::{
@@ -9,12 +12,15 @@ use super::format::{
     parse_version,
 };
 
-/// Reads the state in a backup, without its members.
-pub(super) fn import(backup: &Backup, bump: RevisionBump) -> Result<Imported, BackupError> {
+/// Reads the state in a backup, without its members. `add` takes each version, with its value or without.
+pub(super) fn read(
+    backup: &Backup,
+    add: fn(&mut Import, &Version) -> Result<(), ImportError>,
+) -> Result<Import, BackupError> {
     let mut import = Import::default();
     each(backup, KEY, |key, value| {
         match parse_version(key, value)? {
-            Filed::Version(version) => import.add_version(&version),
+            Filed::Version(version) => add(&mut import, &version),
             Filed::Revision(revision) => import.reach(revision),
         }
         .map_err(Problem::from)
@@ -45,7 +51,26 @@ pub(super) fn import(backup: &Backup, bump: RevisionBump) -> Result<Imported, Ba
         Ok(())
     })?;
     add_auth(backup, &mut import)?;
-    import.finish(bump).map_err(|what| backup.contradiction(what))
+    Ok(import)
+}
+
+/// Reads the backup once more, and writes its values to `storage`. So they are never all in memory.
+pub(super) fn store(
+    backup: &Backup,
+    import: Import,
+    bump: RevisionBump,
+    storage: Storage,
+) -> Result<Imported, BackupError> {
+    let mut imported = import
+        .finish_on(storage, bump)
+        .map_err(|what| backup.contradiction(what))?;
+    each(backup, KEY, |key, value| match parse_version(key, value)? {
+        Filed::Version(version) => imported
+            .add_value(&version)
+            .map_err(|error| Problem(error.to_string())),
+        Filed::Revision(_) => Ok(()),
+    })?;
+    Ok(imported)
 }
 
 fn add_auth(backup: &Backup, import: &mut Import) -> Result<(), BackupError> {
@@ -82,8 +107,8 @@ impl From<Wrong> for Problem {
     }
 }
 
-impl From<quorate_kv::ImportError> for Problem {
-    fn from(error: quorate_kv::ImportError) -> Problem {
+impl From<ImportError> for Problem {
+    fn from(error: ImportError) -> Problem {
         Problem(error.to_string())
     }
 }

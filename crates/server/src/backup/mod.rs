@@ -8,6 +8,7 @@
 //!
 //! The contents of the buckets are described in `format` and in docs/internals/formats/backup.md.
 
+mod downgrade;
 mod export;
 mod file;
 mod format;
@@ -19,6 +20,7 @@ mod remains;
 mod restore;
 mod salt;
 
+pub use downgrade::downgrade;
 pub use file::{Backup, BackupError, HashCheck, Status};
 pub use offline::{Entries, Losses, OfflineState, OfflineStateError};
 pub use restore::{Restore, RestoreError, Restored};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
 use quorate::{Configuration, Entry, EntryId, Index, MemberContext, NodeId, Payload};
-use quorate_kv::{Backup, BackupLimits, Keyspace, Member, MemberId, Proposal, Version};
+use quorate_kv::{Backup, BackupLimits, Keyspace, Member, MemberId, Proposal, Storage, Version};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 use tonic::Status;
@@ -67,6 +67,14 @@ pub enum OfflineStateError {
         /// The path of the directory.
         directory: PathBuf,
         /// The missing part, and the reason.
+        what: String,
+    },
+    /// A command of the log depends on a value that is damaged.
+    #[error("{}: {what}; take another member's directory", directory.display())]
+    Unreadable {
+        /// The path of the directory.
+        directory: PathBuf,
+        /// The damage.
         what: String,
     },
     /// The directory belongs to a witness, which keeps no data.
@@ -175,7 +183,10 @@ impl OfflineState {
         let mut is_done = false;
         move || {
             while !is_done {
-                let batch = self.keyspace.backup_batch(&mut backup, LIMITS);
+                let batch = self.keyspace.reader().backup_batch(&mut backup, LIMITS);
+                let batch = batch.map_err(|error| {
+                    Status::data_loss(format!("{error}; take another member's directory"))
+                })?;
                 let batch = batch.ok_or_else(|| Status::internal("the backup is of another keyspace"))?;
                 is_done = batch.is_last;
                 // A batch may be empty before the last one, but an empty one would end the file.
@@ -260,8 +271,12 @@ impl Replay<'_> {
         if chunks.peek().is_none() {
             return Err(Unread::Witness);
         }
+        let keyspace = match self.directory.segments(id).map_err(Unread::damaged)? {
+            Some(segments) => Keyspace::restore_on(Storage::new(segments), &mut chunks),
+            None => Keyspace::restore(&mut chunks),
+        };
         Ok(Place {
-            keyspace: Keyspace::restore(&mut chunks).map_err(Unread::damaged)?,
+            keyspace: keyspace.map_err(Unread::damaged)?,
             configuration: meta.configuration,
             last: id,
         })
@@ -308,7 +323,14 @@ impl Replay<'_> {
                     id: entry.id,
                     what: error.to_string(),
                 })?;
-                place.keyspace.apply(proposal);
+                if let Err(error @ quorate_kv::Error::StorageFailed(_)) =
+                    place.keyspace.apply(proposal).result
+                {
+                    return Err(OfflineStateError::Unreadable {
+                        directory: self.path.to_owned(),
+                        what: error.to_string(),
+                    });
+                }
             }
         }
         place.last = entry.id;

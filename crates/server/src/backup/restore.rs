@@ -11,13 +11,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_kv::{Keyspace, RevisionBump, Snapshot};
+use quorate_kv::{Import, Keyspace, RevisionBump, Snapshot, Storage};
 use thiserror::Error;
 
 use super::file::{Backup, BackupError, HashCheck};
-use super::import::import;
+use super::import;
 use super::salt::{self, Salt};
 use crate::config::{ConfigError, Identity, ServerConfig};
+use crate::keyspace::memory::Memory;
 use crate::server::group_config;
 
 /// The options of a restore.
@@ -90,15 +91,9 @@ impl Restore {
             by: self.bump_revision,
             compact: self.mark_compacted,
         };
-        let imported = import(&backup, bump)?;
+        let keys = import::read(&backup, Import::add_key)?;
         let salt = Salt::of(&backup.digest, bump);
         let identity = self.member.identity(Some(&salt));
-        let restored = Restored {
-            revision: imported.keyspace.revision().0,
-            keys: imported.keyspace.size().keys,
-            orphans: imported.orphans,
-            identity: identity.clone(),
-        };
         // A start must never find an incomplete directory, so it gets its final name last.
         let unfinished = Unfinished::begin(target)?;
         let member = ServerConfig {
@@ -106,9 +101,26 @@ impl Restore {
             ..self.member.clone()
         };
         let files = [(salt::FILE, &salt.to_file()[..])];
-        let mut state = State::of(imported.keyspace);
-        quorate::bootstrap(&group_config(&member, &identity), &files, &mut state)
-            .map_err(RestoreError::Write)?;
+        let (config, options) = (
+            group_config(&member, &identity),
+            Memory::of(&member.limits).segment_options(),
+        );
+        let mut restored = Restored {
+            identity,
+            revision: 0,
+            keys: 0,
+            orphans: 0,
+        };
+        let mut refusal = None;
+        let written = quorate::bootstrap_with_segments(&config, &files, options, |segments| {
+            let imported = import::store(&backup, keys, bump, Storage::new(segments));
+            let imported = imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
+            restored.revision = imported.keyspace.revision().0;
+            restored.keys = imported.keyspace.size().keys;
+            restored.orphans = imported.orphans;
+            Ok(Box::new(State::of(imported.keyspace)))
+        });
+        written.map_err(|error| refusal.map_or(RestoreError::Write(error), RestoreError::Backup))?;
         unfinished.finish(target)?;
         Ok(restored)
     }
@@ -122,7 +134,7 @@ struct State {
 
 impl State {
     fn of(mut keyspace: Keyspace) -> State {
-        let snapshot = keyspace.begin_snapshot();
+        let snapshot = keyspace.begin_index_snapshot();
         State { keyspace, snapshot }
     }
 }

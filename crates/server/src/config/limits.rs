@@ -36,7 +36,7 @@ pub struct Limits {
     /// The bytes of events that may wait for a slow watch stream. Beyond that the watcher catches up from the
     /// history.
     pub watch_buffer_bytes: usize,
-    /// The quota for keys, their history and leases in bytes. If `None`, only the memory limits them.
+    /// The quota for keys, their history and leases in bytes. If `None`, only disk and memory limit them.
     pub quota_bytes: Option<u64>,
     /// The memory that this member may use in bytes. If `None`, the amount reported by the system.
     pub memory_bytes: Option<u64>,

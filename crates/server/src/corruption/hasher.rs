@@ -1,18 +1,22 @@
-//! Processing of announcements, and hashing of this member's state on request, on the thread that owns the
-//! keyspace.
+//! Processing of announcements, and hashing of this member's state on request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use quorate_kv::{
-    Announcement, Command, Features, HashProgress, HashStep, Keyspace, Member, MemberId, StateCheck,
-    StateHash,
+    Announcement, Command, Features, HashKv, HashProgress, HashStep, Keyspace, Member, MemberId, Revision,
+    StateCheck, StateHash,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tonic::Status;
 
 use super::comparison::Comparisons;
+use crate::keyspace::query::Query;
 use crate::member_names::MemberNames;
+use crate::node::{Node, answer};
+use crate::translate;
 
 /// The announcements of members, shared with the tasks that serve clients.
 #[derive(Default)]
@@ -28,6 +32,9 @@ pub(crate) struct Announcements {
     /// True once this member has applied all entries from before its start. Requests in those entries are
     /// outdated and get no answer.
     is_current: AtomicBool,
+    /// The states to hash, oldest first, each with the position in the log of the request.
+    waiting: Mutex<VecDeque<(u64, HashProgress)>>,
+    requested: Notify,
 }
 
 impl Announcements {
@@ -68,19 +75,15 @@ impl ReceivedAnnouncement {
     }
 }
 
-/// Processes announcements, and hashes the state when a comparison is requested. Commands are applied between
-/// the steps.
+/// Processes announcements, and begins a hash of the state when a comparison is requested.
 pub(crate) struct StateHasher {
     announced: Arc<Announcements>,
-    /// The states to hash, oldest first, each with the position in the log of the request.
-    waiting: VecDeque<(u64, HashProgress)>,
 }
 
 impl StateHasher {
     pub(crate) fn new(announced: &Arc<Announcements>) -> StateHasher {
         StateHasher {
             announced: Arc::clone(announced),
-            waiting: VecDeque::new(),
         }
     }
 
@@ -91,10 +94,12 @@ impl StateHasher {
             return;
         };
         if let StateCheck::Compare(_) = state_check {
-            if self.waiting.len() == MOST {
-                self.waiting.pop_front();
+            let mut waiting = self.announced.waiting.lock();
+            if waiting.len() == MOST {
+                waiting.pop_front();
             }
-            self.waiting.push_back((at, keyspace.begin_state_hash()));
+            waiting.push_back((at, keyspace.begin_state_hash()));
+            self.announced.requested.notify_one();
         }
         let comparisons = &self.announced.comparisons;
         comparisons.send_modify(|comparisons| match state_check {
@@ -113,38 +118,52 @@ impl StateHasher {
             is_new
         });
     }
+}
 
-    /// True if a state is waiting to be hashed.
-    pub(crate) fn is_busy(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Does one step for the oldest waiting state. Returns false if there is none.
-    pub(crate) fn step(&mut self, keyspace: &Keyspace) -> bool {
-        let Some((asked_at, hashing)) = self.waiting.front_mut() else {
-            return false;
+/// Finishes the hashes that comparisons have asked for. Never returns.
+pub(crate) async fn hash_states(node: Arc<Node>) {
+    let announced = node.announced();
+    loop {
+        let next = announced.waiting.lock().pop_front();
+        let Some((asked_at, hashing)) = next else {
+            announced.requested.notified().await;
+            continue;
         };
-        let state = match keyspace.hash_step(hashing, HASHED_AT_ONCE) {
-            HashStep::Left => return true,
-            HashStep::Done(hash) => Some(StateHash {
-                asked_at: *asked_at,
-                revision: hash.revision,
-                hash: hash.hash,
-            }),
+        match finish_hash(&node, hashing).await {
+            Ok(Some((_, HashKv { hash, revision, .. }))) => {
+                let state = StateHash {
+                    asked_at,
+                    revision,
+                    hash,
+                };
+                announced
+                    .comparisons
+                    .send_modify(|comparisons| comparisons.tell(state));
+            }
             // A snapshot has replaced the keyspace, so this member cannot say what its state was there.
-            HashStep::Replaced => None,
-        };
-        self.waiting.pop_front();
-        if let Some(state) = state {
-            let comparisons = &self.announced.comparisons;
-            comparisons.send_modify(|comparisons| comparisons.tell(state));
+            Ok(None) => {}
+            Err(status) => tracing::warn!(error = status.message(), "this member cannot hash its state"),
         }
-        true
+    }
+}
+
+/// Returns the finished hash and the revision at that time; `None` if a snapshot has replaced the keyspace.
+pub(crate) async fn finish_hash(
+    node: &Node,
+    mut hashing: HashProgress,
+) -> Result<Option<(Revision, HashKv)>, Status> {
+    loop {
+        let (revision, rest, step) = answer!(node.read_local(Query::HashSome(hashing)).await?, HashSome);
+        match step.map_err(|error| translate::refused(&error))? {
+            HashStep::Left => hashing = rest,
+            HashStep::Done(hash) => return Ok(Some((revision, hash))),
+            HashStep::Replaced => return Ok(None),
+        }
     }
 }
 
 /// The number of states that may wait. Compacted history is kept for them.
 const MOST: usize = 4;
 
-/// The bytes to hash between two batches of commands, which takes about a millisecond.
+/// The bytes that one reader hashes. It keeps its index in memory as long as that takes.
 pub(crate) const HASHED_AT_ONCE: usize = 2 << 20;

@@ -14,7 +14,9 @@
 mod comparison;
 mod hasher;
 
-pub(crate) use hasher::{Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, StateHasher};
+pub(crate) use hasher::{
+    Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, StateHasher, finish_hash, hash_states,
+};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

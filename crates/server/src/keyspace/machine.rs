@@ -1,7 +1,7 @@
 //! The keyspace as a replicated state machine: it applies log entries and returns their outcomes.
 //!
 //! - It only translates: the keyspace decides the effect of an entry.
-//! - Only the apply thread touches the keyspace. Watchers and lease deadlines are shared with the tasks that
+//! - Only the apply thread changes the keyspace. Watchers and lease deadlines are shared with the tasks that
 //!   serve clients, each behind a lock that is held for one call.
 
 use std::io;
@@ -13,19 +13,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::EntryId;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
+use quorate::segments::{self, Segments};
 use quorate_kv::{
-    Action, Applied, AuthStatus, Backup, Caller, Change, Error, EventTime, HistoryLimits, KeyRange, Keyspace,
-    LeaseClock, LeaseEvent, LeaseId, Member, Page, PageRequest, Proposal, Range, RangeResponse, ReadTxn,
-    Response, Revision, Snapshot, TokenEvent, TokenTable, TxnResponse, UnixSeconds, Waker, WatchConfig,
+    Applied, AuthStatus, Backup, Change, Error, EventTime, Keyspace, LeaseClock, LeaseEvent, Member,
+    Proposal, Response, Revision, Snapshot, Storage, TokenEvent, TokenTable, UnixSeconds, Waker, WatchConfig,
     WatchHub,
 };
 use tokio::sync::{Notify, watch};
 
-use crate::auth::{answer_auth, permit_leases};
-use crate::corruption::{Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, StateHasher};
+use crate::corruption::{Announcements, ReceivedAnnouncement, StateHasher};
+use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
-pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
-use crate::metrics::RemovalStep;
+pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
 
 /// The state that the apply thread shares with the tasks that serve clients.
 pub(crate) struct Shared {
@@ -41,20 +40,25 @@ pub(crate) struct Shared {
     revision: AtomicI64,
     /// The keyspace's size after the last batch.
     bytes: AtomicUsize,
+    /// The memory of its index.
+    index_bytes: AtomicUsize,
+    /// The number of its keys.
+    keys: AtomicUsize,
+    pub(crate) memory: Memory,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
-    /// Notified when watchers may need history or compacted history must be removed.
-    pub(crate) chores: Arc<Notify>,
+    /// Notified when watchers need history.
+    pub(crate) catch_ups: Arc<Notify>,
+    /// Notified when compacted history must be removed.
+    pub(crate) removals: Notify,
     origin: Instant,
 }
 
 impl Shared {
     /// Creates the state for a member that starts.
-    pub(crate) fn new(config: WatchConfig, token_ttl: Duration) -> Shared {
-        let chores = Arc::new(Notify::new());
-        // Watchers that need history wake the same task as removals, because only the apply thread can read
-        // it.
-        let waker = Arc::clone(&chores);
+    pub(crate) fn new(config: WatchConfig, token_ttl: Duration, memory: Memory) -> Shared {
+        let catch_ups = Arc::new(Notify::new());
+        let waker = Arc::clone(&catch_ups);
         let catch_up_waker: Waker = Arc::new(move || waker.notify_one());
         Shared {
             watches: Mutex::new(WatchHub::new(config, Revision::FIRST, catch_up_waker)),
@@ -63,8 +67,12 @@ impl Shared {
             auth: watch::Sender::new(Keyspace::new().auth().status()),
             revision: AtomicI64::new(Revision::FIRST.0),
             bytes: AtomicUsize::new(0),
+            index_bytes: AtomicUsize::new(0),
+            keys: AtomicUsize::new(0),
+            memory,
             announced: Arc::default(),
-            chores,
+            catch_ups,
+            removals: Notify::new(),
             origin: Instant::now(),
         }
     }
@@ -77,6 +85,16 @@ impl Shared {
     /// The size after the last batch in bytes, which is compared with the quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed) as u64
+    }
+
+    /// The memory that the index and the leases take after the last batch, in bytes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.index_bytes.load(Ordering::Relaxed) as u64
+    }
+
+    /// True if there are more keys than one request may delete.
+    pub(crate) fn has_many_keys(&self) -> bool {
+        self.keys.load(Ordering::Relaxed) > self.memory.deleted_keys()
     }
 
     /// The authentication state after the last batch: whether it is on, and the revision of users and roles.
@@ -97,8 +115,10 @@ impl Shared {
 
 /// The keyspace as a state machine.
 pub(crate) struct KvMachine {
-    keyspace: Keyspace,
-    shared: Arc<Shared>,
+    pub(super) keyspace: Keyspace,
+    /// The files of the keyspace. A witness has none.
+    pub(super) segments: Option<Segments>,
+    pub(super) shared: Arc<Shared>,
     /// The changes by the current batch.
     changes: Vec<Change>,
     /// The lease events of the current batch. Lease time counts from the end of the batch.
@@ -108,9 +128,9 @@ pub(crate) struct KvMachine {
     /// The number of times that a snapshot has replaced the keyspace.
     restores: u64,
     /// The last command applied since the start; zero before the first.
-    applied: EntryId,
+    pub(super) applied: EntryId,
     hasher: StateHasher,
-    meter: Meter,
+    pub(super) meter: Meter,
 }
 
 /// A view of the state that is being written to a backup.
@@ -133,6 +153,7 @@ impl KvMachine {
     pub(crate) fn new(shared: Arc<Shared>, meter: Meter) -> KvMachine {
         KvMachine {
             keyspace: Keyspace::new(),
+            segments: None,
             hasher: StateHasher::new(&shared.announced),
             shared,
             changes: Vec::new(),
@@ -144,120 +165,14 @@ impl KvMachine {
         }
     }
 
-    fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {
-        let lease = self.keyspace.lease(id)?;
-        let left = self.shared.leases.lock().remaining(id, self.shared.now())?;
-        Some(LeaseView {
-            granted_secs: lease.ttl_secs,
-            left_secs: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
-            keys: lease.keys.iter().cloned().collect(),
-        })
-    }
-
-    fn figures(&self) -> KeyspaceStats {
-        let size = self.keyspace.size();
-        KeyspaceStats {
-            revision: self.keyspace.revision(),
-            compacted: self.keyspace.compacted(),
-            keys: count(size.keys),
-            total_bytes: count(EMPTY_BYTES + size.total_bytes),
-            live_bytes: count(size.live_bytes),
-            alarms: self.keyspace.alarms().collect(),
-        }
-    }
-
-    /// Does one small step of each deferred job: hashing the state, removing compacted history, and sending
-    /// history to watchers.
-    fn chores(&mut self) -> DeferredWork {
-        // Each job gets its step: `||` alone would skip the others as soon as one has more to do.
-        let hashing = self.hasher.step(&self.keyspace);
-        let removing = self.keyspace.needs_compact_step() && self.remove_compacted();
-        if self.catch_up() || removing || hashing {
-            DeferredWork::Left
-        } else {
-            DeferredWork::Done
-        }
-    }
-}
-
-impl KvMachine {
-    /// Removes a limited part of the compacted history. Returns true if more is left.
-    fn remove_compacted(&mut self) -> bool {
-        let (begun, before) = (Instant::now(), self.keyspace.size());
-        // Also false while a snapshot is open, although more is left: `end_snapshot` wakes this job again.
-        let go_on = self.keyspace.compact_step(REMOVED_AT_ONCE);
-        self.meter.removed(&RemovalStep {
-            begun,
-            before,
-            after: self.keyspace.size(),
-            is_more_left: self.keyspace.needs_compact_step(),
-        });
-        // Writes may fit into the quota again before the whole removal has ended.
-        self.publish_size();
-        go_on
-    }
-
-    fn publish_size(&self) {
+    pub(super) fn publish_size(&self) {
         self.shared.bytes.store(self.keyspace.bytes(), Ordering::Relaxed);
-    }
-
-    fn answer(&mut self, query: Query) -> Answer {
-        let revision = self.keyspace.revision();
-        match query {
-            Query::Nothing => Answer::Nothing,
-            Query::Range(caller, range) => Answer::Range(self.range(&caller, &range)),
-            Query::Txn(caller, txn) => Answer::Txn(self.read_txn(&caller, &txn)),
-            Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
-            Query::HashSome(mut hashing) => {
-                let step = self.keyspace.hash_step(&mut hashing, HASHED_AT_ONCE);
-                Answer::HashSome((revision, hashing, step))
-            }
-            Query::Leases(caller) => {
-                let permitted = permit_leases(&self.keyspace, &caller);
-                Answer::Leases(permitted.map(|()| (revision, self.shared.leases.lock().by_expiry())))
-            }
-            Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
-            Query::LeaseWithKeys(caller, id) => {
-                let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
-                Answer::Lease(permitted.map(|()| (revision, self.lease_view(id))))
-            }
-            Query::Auth(question) => Answer::Auth(answer_auth(&self.keyspace, question)),
-            Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
-            Query::Alarms => Answer::Alarms(self.keyspace.alarms().collect()),
-            Query::Shortage(alarm) => Answer::Shortage(self.keyspace.shortage(&alarm)),
-            Query::KeyspaceStats => Answer::KeyspaceStats(self.figures()),
-            Query::Page(caller, keys, page) => Answer::Page(self.page(&caller, &keys, &page)),
-            Query::BeginBackup => Answer::Backup(self.begin_backup()),
-            Query::BackupBatch(mut backup, limits) => {
-                let batch = self.keyspace.backup_batch(&mut backup, limits);
-                Answer::BackupBatch((backup, batch))
-            }
-            Query::DeferredWork => Answer::DeferredWork(self.chores()),
-        }
-    }
-
-    fn range(&self, caller: &Caller, range: &Range) -> Result<RangeResponse, Error> {
-        // Checked on the state that is read, so that no change of users can come in between (ADR 0014).
-        self.keyspace.permit(caller, Action::Read(&range.keys))?;
-        self.keyspace.range(range)
-    }
-
-    fn page(&self, caller: &Caller, keys: &KeyRange, page: &PageRequest) -> Result<Page, Error> {
-        self.keyspace.permit(caller, Action::Read(keys))?;
-        self.keyspace.page(page)
-    }
-
-    fn begin_backup(&self) -> BackupView {
-        BackupView {
-            backup: self.keyspace.begin_backup(),
-            members: self.keyspace.members().cloned().collect(),
-            applied: self.applied,
-        }
-    }
-
-    fn read_txn(&self, caller: &Caller, txn: &ReadTxn) -> Result<TxnResponse, Error> {
-        self.keyspace.permit(caller, Action::ReadTxn(txn))?;
-        self.keyspace.read_txn(txn)
+        self.shared
+            .index_bytes
+            .store(self.keyspace.index_bytes(), Ordering::Relaxed);
+        self.shared
+            .keys
+            .store(self.keyspace.size().keys, Ordering::Relaxed);
     }
 
     /// Revokes tokens before the new state is published: whoever sees the new state must not find a token
@@ -279,19 +194,6 @@ impl KvMachine {
             *known = status;
             is_new
         });
-    }
-
-    /// Sends history to one watcher that needs it. Returns false if there was none.
-    fn catch_up(&self) -> bool {
-        let request = self.shared.watches.lock().next_catch_up();
-        let Some(request) = request else {
-            return false;
-        };
-        // The hub is unlocked while history is read, because the tasks of all watch streams need it.
-        let limits = HistoryLimits::default();
-        let history = self.keyspace.history(request.keys(), request.from(), &limits);
-        self.shared.watches.lock().catch_up(request, history);
-        true
     }
 }
 
@@ -326,6 +228,11 @@ impl Machine for KvMachine {
             leases,
             sessions,
         } = self.keyspace.apply(proposal);
+        if let Err(error @ Error::StorageFailed(_)) = &result {
+            return Err(ApplyError(format!(
+                "entry {id}: {error}; start this member again while the others run, or replace it (`quorate member replace`)"
+            )));
+        }
         self.applied = id;
         // After the command, because all members hash the state right behind it (ADR 0028).
         if let Some(heard) = heard {
@@ -356,8 +263,8 @@ impl Machine for KvMachine {
                 .drain(..)
                 .for_each(|event| clock.observe(&event, now));
         }
-        if self.keyspace.needs_compact_step() || self.hasher.is_busy() {
-            self.shared.chores.notify_one();
+        if self.keyspace.needs_compact_step() {
+            self.shared.removals.notify_one();
         }
         self.meter.batch_applied();
     }
@@ -369,9 +276,35 @@ impl Machine for KvMachine {
         answer
     }
 
+    fn segment_options(&self) -> Option<segments::Options> {
+        Some(self.shared.memory.segment_options())
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        // Before a restore this drops the old index, so that memory need not hold both.
+        self.keyspace = Keyspace::on(self.shared.memory.storage(segments.clone()));
+        self.segments = Some(segments);
+    }
+
+    fn export(
+        segments: Segments,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+        out: &mut dyn FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut keyspace = Keyspace::restore_on(Storage::new(segments), chunks).map_err(io::Error::other)?;
+        let mut whole = keyspace.begin_snapshot();
+        while let Some(chunk) = keyspace
+            .try_snapshot_chunk(&mut whole, CHUNK_BYTES)
+            .map_err(io::Error::other)?
+        {
+            out(chunk)?;
+        }
+        Ok(())
+    }
+
     fn begin_snapshot(&mut self) -> View {
         View {
-            snapshot: self.keyspace.begin_snapshot(),
+            snapshot: self.keyspace.begin_index_snapshot(),
             restores: self.restores,
         }
     }
@@ -386,16 +319,15 @@ impl Machine for KvMachine {
 
     fn end_snapshot(&mut self, view: View) {
         self.keyspace.end_snapshot(view.snapshot);
-        // History is not removed while a view is open, so there may be some to remove at this point.
-        self.shared.chores.notify_one();
     }
 
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
         let _until_it_is_over = self.meter.restoring();
-        // The old keyspace is dropped first, so that memory need not hold both. If the new one cannot be
-        // restored, the node stops anyway.
-        self.keyspace = Keyspace::new();
-        let restored = Keyspace::restore(chunks);
+        let segments = self
+            .segments
+            .clone()
+            .expect("segments are attached before each restore");
+        let restored = Keyspace::restore_on(self.shared.memory.storage(segments), chunks);
         self.keyspace = restored.map_err(|error| RestoreError::Invalid(error.to_string()))?;
         // Views of the old keyspace must not go on with the new one: see `snapshot_chunk`.
         self.restores += 1;
@@ -414,7 +346,7 @@ impl Machine for KvMachine {
         let now = self.shared.now();
         self.shared.leases.lock().restart(self.keyspace.leases(), now);
         self.shared.watches.lock().restored(revision);
-        self.shared.chores.notify_one();
+        self.shared.removals.notify_one();
         Ok(())
     }
 }
@@ -427,12 +359,5 @@ pub(crate) struct Outcome {
     pub(crate) result: Result<Response, Error>,
 }
 
-fn count(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
-}
-
-/// The approximate size of a keyspace without keys.
-const EMPTY_BYTES: usize = 4 << 10;
-
-/// The number of versions of compacted history to remove between two batches of commands.
-const REMOVED_AT_ONCE: usize = 2000;
+/// The bytes of a chunk of a whole snapshot.
+const CHUNK_BYTES: usize = 256 << 10;

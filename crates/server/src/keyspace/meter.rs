@@ -11,12 +11,13 @@ use quorate_kv::{AuthCommand, Change, Command, Error, Response};
 use crate::keyspace::machine::Answer;
 use crate::metrics::{Metrics, RemovalStep};
 
-/// Measures the work of the thread that owns the keyspace.
+/// Measures the work on the keyspace.
+#[derive(Clone)]
 pub(crate) struct Meter {
     metrics: Arc<Metrics>,
     /// The duration from which an operation is logged as slow.
     warn_after: Duration,
-    warned: LogThrottle,
+    warned: Arc<LogThrottle>,
     /// The start of the current batch.
     batch: Option<Instant>,
     /// The start of the current removal of compacted history.
@@ -47,7 +48,7 @@ impl Meter {
         Meter {
             metrics: Arc::clone(metrics),
             warn_after,
-            warned: LogThrottle::once_a_second(),
+            warned: Arc::new(LogThrottle::once_a_second()),
             batch: None,
             removal: None,
         }
@@ -85,6 +86,7 @@ impl Meter {
                 applied.count_read_txn(took, txn.as_ref().ok());
                 "read-only txn"
             }
+            Answer::Later(_) | Answer::CountDeleted(_) => return,
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::Auth(_) => return,
             Answer::Members(_)
             | Answer::Alarms(_)

@@ -1,5 +1,8 @@
 //! The replicated state machine, and what is asked of it.
 
+mod answers;
+pub(crate) mod deletions;
 pub(crate) mod machine;
+pub(crate) mod memory;
 pub(crate) mod meter;
 pub(crate) mod query;

@@ -1,9 +1,10 @@
 //! The queries that the keyspace answers, and their answers.
 
 use bytes::Bytes;
+use quorate::segments::Usage;
 use quorate_kv::{
-    Alarm, Backup, BackupBatch, BackupLimits, Caller, Error, HashProgress, HashStep, KeyRange, LeaseId,
-    Member, Page, PageRequest, Range, RangeResponse, ReadTxn, Resource, Revision, TxnResponse,
+    Alarm, Backup, BackupBatch, BackupLimits, Caller, Command, Error, HashProgress, HashStep, KeyRange,
+    LeaseId, Member, Page, PageRequest, Range, RangeResponse, ReadTxn, Resource, Revision, TxnResponse,
 };
 
 use crate::auth::{AuthAnswer, AuthQuestion};
@@ -17,6 +18,8 @@ pub(crate) enum Query {
     Range(Caller, Range),
     /// Runs a read-only transaction on behalf of a caller.
     Txn(Caller, ReadTxn),
+    /// Counts the keys in the ranges that a command may delete, for a caller who may propose it.
+    CountDeleted(Caller, Box<Command>),
     /// Begins to hash the keyspace at a revision; `None` means the current one.
     BeginHash(Option<Revision>),
     /// Does one step of such a hash.
@@ -43,17 +46,22 @@ pub(crate) enum Query {
     BeginBackup,
     /// Reads the next versions for a backup.
     BackupBatch(Backup, BackupLimits),
-    /// Does one step of the work that is deferred while commands are applied.
-    DeferredWork,
+    /// Removes a part of the compacted history. The answer is [`Answer::DeferredWork`].
+    RemoveCompacted,
+    /// Sends a part of history to watchers, with the same answer. The caller must wait for it, as the watchers do.
+    CatchUp,
 }
 
 /// The answer to the query of the same name. Some include the revision at which they are valid.
 pub(crate) enum Answer {
+    /// The work that makes the answer, and may block. [`crate::node::Node`] does it, so services never see this.
+    Later(Box<dyn FnOnce() -> Answer + Send + Sync>),
     Nothing,
     Range(Result<RangeResponse, Error>),
     Txn(Result<TxnResponse, Error>),
+    CountDeleted(Result<usize, Error>),
     BeginHash(Result<HashProgress, Error>),
-    HashSome((Revision, HashProgress, HashStep)),
+    HashSome((Revision, HashProgress, Result<HashStep, Error>)),
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
     Auth(AuthAnswer),
@@ -64,7 +72,7 @@ pub(crate) enum Answer {
     Page(Result<Page, Error>),
     Backup(BackupView),
     /// `None` if a snapshot has replaced the keyspace since the backup began.
-    BackupBatch((Backup, Option<BackupBatch>)),
+    BackupBatch((Backup, Result<Option<BackupBatch>, Error>)),
     DeferredWork(DeferredWork),
 }
 
@@ -87,6 +95,9 @@ pub(crate) struct KeyspaceStats {
     pub(crate) total_bytes: i64,
     /// The part of that size which no compaction can free.
     pub(crate) live_bytes: i64,
+    /// The memory of the index and the leases.
+    pub(crate) index_bytes: i64,
+    pub(crate) files: Usage,
     pub(crate) alarms: Vec<Alarm>,
 }
 
@@ -94,5 +105,7 @@ pub(crate) struct KeyspaceStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeferredWork {
     Left,
+    /// More is left, but it has to wait: for a reader of old history, or for a repair.
+    Blocked,
     Done,
 }

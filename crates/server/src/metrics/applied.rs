@@ -11,7 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use quorate_kv::{Change, Event, OpResponse, Response, StoreSize, TxnResponse};
+use quorate_kv::{Change, OpResponse, Response, StoreSize, TxnResponse};
 
 use super::register::{add, counter, disk_histogram, gauge, memory_histogram};
 
@@ -151,10 +151,9 @@ impl Applied {
 
     /// Counts the bytes of all keys and values that were put.
     pub(crate) fn count_changes(&self, changes: &[Change]) {
-        let bytes = changes.iter().map(|change| match change.to_event() {
-            Event::Put { kv, .. } => kv.key.len() + kv.value.len(),
-            Event::Delete { .. } => 0,
-        });
+        let bytes = changes
+            .iter()
+            .filter_map(|change| Some(change.key().len() + change.value()?.len()));
         let bytes: usize = bytes.sum();
         self.put_bytes.inc_by(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

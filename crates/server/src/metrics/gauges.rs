@@ -17,6 +17,7 @@ use crate::translate::alarm_name;
 pub(super) struct Gauges {
     member: MemberGauges,
     store: StoreGauges,
+    files: FileGauges,
     watches: WatchGauges,
 }
 
@@ -42,6 +43,14 @@ struct StoreGauges {
     alarms: Family<AlarmLabels, Gauge>,
 }
 
+struct FileGauges {
+    index: Gauge,
+    disk: Gauge,
+    dead: Gauge,
+    damaged: Gauge,
+    repaired: Gauge,
+}
+
 struct WatchGauges {
     watchers: Gauge,
     streams: Gauge,
@@ -55,6 +64,7 @@ impl Gauges {
         Gauges {
             member: MemberGauges::new(r),
             store: StoreGauges::new(r),
+            files: FileGauges::new(r),
             watches: WatchGauges::new(r),
         }
     }
@@ -68,6 +78,7 @@ impl Gauges {
         self.watches.set(node);
         if let Some(figures) = figures {
             self.store.set(figures);
+            self.files.set(figures);
         }
     }
 }
@@ -204,6 +215,46 @@ impl StoreGauges {
             };
             self.alarms.get_or_create(&labels).set(1);
         }
+    }
+}
+
+impl FileGauges {
+    fn new(r: &mut Registry) -> FileGauges {
+        FileGauges {
+            index: gauge(
+                r,
+                "quorate_keyspace_index_bytes",
+                "Memory of the index of keys and of leases",
+            ),
+            disk: gauge(
+                r,
+                "quorate_segments_disk_bytes",
+                "Bytes of the files with values and history",
+            ),
+            dead: gauge(
+                r,
+                "quorate_segments_dead_bytes",
+                "Bytes of compacted records that are still in files",
+            ),
+            damaged: gauge(
+                r,
+                "quorate_segments_damaged_records",
+                "Damaged records that wait for a repair",
+            ),
+            repaired: gauge(
+                r,
+                "quorate_segments_repaired_records",
+                "Records fetched from other members since the files were opened",
+            ),
+        }
+    }
+
+    fn set(&self, figures: &KeyspaceStats) {
+        self.index.set(figures.index_bytes);
+        self.disk.set(signed(figures.files.disk_bytes));
+        self.dead.set(signed(figures.files.dead_bytes));
+        self.damaged.set(signed(figures.files.damaged_records as u64));
+        self.repaired.set(signed(figures.files.repaired_records));
     }
 }
 

@@ -145,7 +145,7 @@ impl KvRpc for Kv {
         let (header, _) = self.propose(&session, Command::Compact { revision }).await?;
         if request.physical {
             // The client wants to wait until the history is removed, and not only unreadable.
-            crate::background::tasks::finish_deferred_work(&self.node).await?;
+            crate::background::tasks::finish_removal(&self.node).await?;
         }
         let header = Some(header);
         Ok(Response::new(pb::CompactionResponse { header }))

@@ -9,16 +9,14 @@ use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction as Action;
 use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::maintenance_server::Maintenance as MaintenanceRpc;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_kv::{
-    Alarm, AlarmAction, AlarmKind, Caller, Command, HashKv, HashProgress, HashStep, MemberId,
-    Response as Applied, Revision,
-};
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Response as Applied, Revision};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use crate::ETCD_VERSION;
 use crate::auth::{About, session};
 use crate::background::features::minor;
+use crate::corruption::finish_hash;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::services::{StreamTermination, snapshot, unexpected};
@@ -97,7 +95,7 @@ impl Maintenance {
             let hashing = answer!(self.node.read_local(Query::BeginHash(at)).await?, BeginHash);
             let hashing = hashing.map_err(|error| translate::refused(&error))?;
             // If a snapshot has replaced the keyspace meanwhile, the hash starts again with the new one.
-            if let Some((revision, hash)) = self.finish_hash(hashing).await? {
+            if let Some((revision, hash)) = finish_hash(&self.node, hashing).await? {
                 self.node.metrics().applied.time_hash(begun.elapsed());
                 return Ok(HashKvResponse {
                     header: Some(self.node.header(revision)),
@@ -106,26 +104,6 @@ impl Maintenance {
                     hash_revision: hash.revision.0,
                 });
             }
-        }
-    }
-
-    /// Returns the finished hash and the revision at that time; `None` if a snapshot has replaced the
-    /// keyspace.
-    async fn finish_hash(&self, mut hashing: HashProgress) -> Result<Option<(Revision, HashKv)>, Status> {
-        loop {
-            let step = self.node.read_local(Query::HashSome(hashing)).await?;
-            let (revision, rest, step) = answer!(step, HashSome);
-            hashing = rest;
-            let hash = match step {
-                HashStep::Left => continue,
-                HashStep::Done(hash) => Some((revision, hash)),
-                HashStep::Replaced => None,
-            };
-            // Compacted history is kept as long as this exists.
-            drop(hashing);
-            // History is not removed during a hash, so there may be some to remove at this point.
-            self.node.shared().chores.notify_one();
-            return Ok(hash);
         }
     }
 

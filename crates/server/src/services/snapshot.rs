@@ -44,12 +44,7 @@ pub(super) async fn begin(
         view,
         outlet,
     };
-    let node = Arc::clone(node);
-    tokio::task::spawn_blocking(move || {
-        making.run();
-        // History is not removed during a backup, so there may be some to remove at this point.
-        node.shared().chores.notify_one();
-    });
+    tokio::task::spawn_blocking(move || making.run());
     Ok(ReceiverStream::new(pieces))
 }
 
@@ -130,6 +125,7 @@ impl BackupStream {
         let query = Query::BackupBatch(backup.clone(), LIMITS);
         let answer = self.runtime.block_on(self.node.read_local(query))?;
         let (next, batch) = answer!(answer, BackupBatch);
+        let batch = batch.map_err(|error| crate::translate::refused(&error))?;
         let batch = batch.ok_or_else(|| {
             Status::aborted("quorate: this member was brought up to date meanwhile; take the backup again")
         })?;
@@ -207,8 +203,8 @@ const PIECES_WAITING: usize = 4;
 /// The time for which a client may accept no data. It is limited because compacted history is kept during a
 /// backup.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The limits on one batch. Commands wait while it is read.
+/// The limits on one batch. The storage engine reads ahead, and that is wasted at the end of each.
 const LIMITS: BackupLimits = BackupLimits {
-    bytes: 512 << 10,
-    scanned: 4000,
+    bytes: 8 << 20,
+    scanned: 20_000,
 };

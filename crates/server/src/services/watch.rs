@@ -122,13 +122,18 @@ impl Watching {
                 Next::AuthChanged => self.recheck().await?,
                 Next::Fetch => {}
             }
-            self.fetch();
+            self.fetch().await?;
         }
     }
 
-    fn fetch(&mut self) {
-        let outputs = self.node.shared().watches.lock().poll(self.stream);
-        for output in outputs {
+    async fn fetch(&mut self) -> Result<(), Status> {
+        let outputs = self.node.shared().watches.lock().take(self.stream);
+        let most = self.node.shared().memory.response_bytes();
+        let outputs = match outputs.is_in_memory() {
+            true => outputs.read(most),
+            false => self.node.read_files(move || outputs.read(most)).await?,
+        };
+        for output in outputs.map_err(|error| translate::refused(&error))? {
             let reason = self.watched.observe(&output);
             let mut response = translate::watch_response(&self.node, output);
             self.node.metrics().events.inc_by(response.events.len() as u64);
@@ -137,6 +142,7 @@ impl Watching {
             }
             self.fetched.push_back(response);
         }
+        Ok(())
     }
 
     async fn take(&mut self, request: WatchRequest) -> Result<(), Status> {
@@ -160,7 +166,7 @@ impl Watching {
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         let spec = translate::watch(request);
         if let Err(status) = self.room() {
-            self.refuse(&status);
+            self.refuse(&status).await?;
             return Ok(());
         }
         let check = |caller| self.check_watch(caller, &spec.keys);
@@ -175,7 +181,7 @@ impl Watching {
                 let caller = self.session.caller_now(&self.node).await;
                 let caller = caller.unwrap_or_else(|_| self.session.caller());
                 self.session.log_watcher(&caller, &spec.keys, Err(&status));
-                self.refuse(&status);
+                self.refuse(&status).await?;
             }
         }
         Ok(())
@@ -191,10 +197,11 @@ impl Watching {
     }
 
     /// Responds that a watcher was not created, after all output that is already waiting.
-    fn refuse(&mut self, status: &Status) {
-        self.fetch();
+    async fn refuse(&mut self, status: &Status) -> Result<(), Status> {
+        self.fetch().await?;
         let refusal = translate::watch_denied(&self.node, status);
         self.fetched.push_back(refusal);
+        Ok(())
     }
 
     /// Refuses a watcher beyond one of the limits.
@@ -218,7 +225,7 @@ impl Watching {
     /// Cancels the watchers of keys that the client may no longer read.
     async fn recheck(&mut self) -> Result<(), Status> {
         // The ids of watchers that were just created are known only after this.
-        self.fetch();
+        self.fetch().await?;
         for (user, keys) in self.watched.by_user() {
             let question = AuthQuestion::Unwatchable(user.clone(), keys);
             let AuthAnswer::Unwatchable(unwatchable) = self.ask(question).await? else {
@@ -235,7 +242,7 @@ impl Watching {
                 }
             }
         }
-        self.fetch();
+        self.fetch().await?;
         Ok(())
     }
 

@@ -41,6 +41,13 @@ pub(crate) fn refused(error: &Error) -> Status {
         Error::AuthNotEnabled => EtcdError::AuthNotEnabled.into(),
         Error::InvalidAuthMgmt => EtcdError::InvalidAuthMgmt.into(),
         Error::AuthOldRevision => EtcdError::AuthOldRevision.into(),
+        // Clients repeat a read with this code, and at another member if they know one.
+        Error::Unreadable(_) => Status::unavailable(format!("quorate: {error}; ask another member")),
+        Error::ResponseTooLarge { .. } => Status::resource_exhausted(format!(
+            "quorate: {error}; ask for fewer keys at once, with a limit"
+        )),
+        // Not a code on which clients repeat a write.
+        Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
         other => Status::unknown(format!("etcdserver: {other}")),
     }
 }

@@ -149,6 +149,18 @@ impl Cluster {
         self.dir.path().join(&self.nodes[node].name)
     }
 
+    /// All files in the data directory of `node` at this moment.
+    pub(crate) fn files(&self, node: usize) -> Vec<PathBuf> {
+        let (mut files, mut left) = (Vec::new(), vec![self.data_dir(node)]);
+        while let Some(path) = left.pop() {
+            match path.read_dir() {
+                Ok(entries) => left.extend(entries.flatten().map(|entry| entry.path())),
+                Err(_) => files.push(path),
+            }
+        }
+        files
+    }
+
     /// Ends the node with `kill -9`.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod faults;
 pub(crate) mod living;
+pub(crate) mod noise;
 pub(crate) mod process;
 pub(crate) mod verify;
 pub(crate) mod workload;

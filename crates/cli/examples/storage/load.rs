@@ -1,0 +1,153 @@
+//! Writing objects, and checking what was stored.
+
+use crate::harness::client::Client;
+use crate::harness::eventually;
+use crate::harness::noise::Noise;
+use crate::objects::Objects;
+use anyhow::{Context, ensure};
+use futures::future::try_join_all;
+use hdrhistogram::Histogram;
+use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
+use quorate_etcd_api::etcdserverpb::request_op::Request;
+use quorate_etcd_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::time::{Duration, Instant};
+
+/// The objects of a run.
+pub(crate) struct Data {
+    pub(crate) objects: Objects,
+    pub(crate) count: u64,
+}
+
+/// The rate and the latencies of requests.
+pub(crate) struct Timing {
+    pub(crate) rate: f64,
+    micros: Histogram<u64>,
+}
+
+impl Data {
+    /// Writes one version of every object, `batch` of them in each request. Returns the objects a second.
+    pub(crate) async fn fill(
+        &self,
+        client: &Client,
+        version: u64,
+        (clients, batch): (usize, u64),
+    ) -> anyhow::Result<f64> {
+        let (next, begun) = (Cell::new(0), Instant::now());
+        let write = async || {
+            while next.get() < self.count {
+                let first = next.replace(next.get() + batch);
+                let numbers = first..next.get().min(self.count);
+                eventually("a write", || self.put(client, numbers.clone(), version)).await?;
+            }
+            anyhow::Ok(())
+        };
+        try_join_all((0..clients).map(|_| write())).await?;
+        Ok(self.count as f64 / begun.elapsed().as_secs_f64())
+    }
+
+    /// Has four clients write random objects again, as fast as they can, until `work` is done.
+    pub(crate) async fn under_load(
+        &self,
+        client: &Client,
+        version: u64,
+        work: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<Timing> {
+        let (micros, begun) = (RefCell::new(Histogram::new(3)?), Instant::now());
+        let write = async |mut noise: Noise| -> anyhow::Result<()> {
+            loop {
+                let (number, sent) = (noise.number() % self.count, Instant::now());
+                eventually("a write", || self.put(client, number..number + 1, version)).await?;
+                micros.borrow_mut().record(sent.elapsed().as_micros() as u64)?;
+            }
+        };
+        tokio::select! {
+            failed = try_join_all((0..4).map(Noise).map(|noise| write(noise))) => drop(failed?),
+            done = work => done?,
+        }
+        let micros = micros.into_inner();
+        Ok(Timing {
+            rate: micros.len() as f64 / begun.elapsed().as_secs_f64(),
+            micros,
+        })
+    }
+
+    /// Counts all objects at a revision (0: the newest), and compares a sample of them with what was written.
+    pub(crate) async fn check(&self, client: &Client, revision: i64, version: u64) -> anyhow::Result<Timing> {
+        let read = async |request: RangeRequest| {
+            let request = RangeRequest { revision, ..request };
+            anyhow::Ok(KvClient::new(client.channel()).range(request).await?.into_inner())
+        };
+        let all = RangeRequest {
+            key: "/".into(),
+            range_end: "0".into(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let count = eventually("a count", || read(all.clone())).await?.count;
+        ensure!(
+            u64::try_from(count)? == self.count,
+            "{count} of {} objects are there",
+            self.count
+        );
+        let (mut micros, mut noise, mut total) = (Histogram::new(3)?, Noise(!version), Duration::ZERO);
+        for _ in 0..SAMPLE {
+            let (number, sent) = (noise.number() % self.count, Instant::now());
+            let one = RangeRequest {
+                key: self.objects.key(number),
+                ..RangeRequest::default()
+            };
+            let found = eventually("a read", || read(one.clone())).await?.kvs.pop();
+            micros.record(sent.elapsed().as_micros() as u64)?;
+            total += sent.elapsed();
+            let found = found.with_context(|| format!("object {number} is missing"))?;
+            ensure!(
+                found.value == self.objects.value(number, version),
+                "object {number} is wrong"
+            );
+        }
+        Ok(Timing {
+            rate: f64::from(SAMPLE) / total.as_secs_f64(),
+            micros,
+        })
+    }
+
+    async fn put(&self, client: &Client, numbers: std::ops::Range<u64>, version: u64) -> anyhow::Result<()> {
+        let put = |number| PutRequest {
+            key: self.objects.key(number),
+            value: self.objects.value(number, version),
+            ..PutRequest::default()
+        };
+        let mut kv = KvClient::new(client.channel());
+        if numbers.end == numbers.start + 1 {
+            kv.put(put(numbers.start)).await?;
+        } else {
+            let success = numbers
+                .map(|number| RequestOp {
+                    request: Some(Request::RequestPut(put(number))),
+                })
+                .collect();
+            kv.txn(TxnRequest {
+                success,
+                ..TxnRequest::default()
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Timing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [p50, p99, most] =
+            [0.5, 0.99, 1.0].map(|part| self.micros.value_at_quantile(part) as f64 / 1000.0);
+        write!(
+            f,
+            "{:.0}/s, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.0} ms",
+            self.rate
+        )
+    }
+}
+
+const SAMPLE: u32 = 1000;

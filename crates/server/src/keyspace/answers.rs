@@ -1,0 +1,194 @@
+//! Answering queries. The apply thread checks rights, and answers what it has in memory. Everything that may need a
+//! disk or a long walk becomes an [`Answer::Later`] over a [`Reader`] of the same state.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quorate::segments::Segments;
+use quorate_kv::{
+    Action, Caller, CatchUp, Command, Compacted, Error, HistoryLimits, LeaseId, Range, ReadTxn, Reader,
+};
+
+use super::deletions::count_deleted;
+use super::machine::{BackupView, KvMachine, Shared};
+use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
+use crate::auth::{answer_auth, permit_leases};
+use crate::corruption::HASHED_AT_ONCE;
+use crate::metrics::RemovalStep;
+
+impl KvMachine {
+    pub(super) fn answer(&mut self, query: Query) -> Answer {
+        let revision = self.keyspace.revision();
+        match query {
+            Query::Nothing => Answer::Nothing,
+            Query::Range(caller, range) => self.range(&caller, range),
+            Query::Txn(caller, txn) => self.read_txn(&caller, txn),
+            Query::CountDeleted(caller, command) => self.count_deleted(&caller, command),
+            Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
+            Query::HashSome(mut hashing) => self.later(move |reader| {
+                let step = reader.hash_step(&mut hashing, HASHED_AT_ONCE);
+                Answer::HashSome((revision, hashing, step))
+            }),
+            Query::Leases(caller) => {
+                let permitted = permit_leases(&self.keyspace, &caller);
+                Answer::Leases(permitted.map(|()| (revision, self.shared.leases.lock().by_expiry())))
+            }
+            Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
+            Query::LeaseWithKeys(caller, id) => {
+                let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
+                Answer::Lease(permitted.map(|()| (revision, self.lease_view(id))))
+            }
+            Query::Auth(question) => Answer::Auth(answer_auth(&self.keyspace, question)),
+            Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
+            Query::Alarms => Answer::Alarms(self.keyspace.alarms().collect()),
+            Query::Shortage(alarm) => Answer::Shortage(self.keyspace.shortage(&alarm)),
+            Query::KeyspaceStats => Answer::KeyspaceStats(self.figures()),
+            Query::Page(caller, keys, page) => match self.keyspace.permit(&caller, Action::Read(&keys)) {
+                Ok(()) => self.later(move |reader| Answer::Page(reader.page(&page))),
+                Err(error) => Answer::Page(Err(error)),
+            },
+            Query::BeginBackup => Answer::Backup(self.begin_backup()),
+            Query::BackupBatch(mut backup, limits) => self.later(move |reader| {
+                let batch = reader.backup_batch(&mut backup, limits);
+                Answer::BackupBatch((backup, batch))
+            }),
+            Query::RemoveCompacted => Answer::DeferredWork(self.remove_compacted()),
+            Query::CatchUp => self.catch_up(),
+        }
+    }
+
+    /// Leaves the answer to another thread, which sees the state as it is now.
+    fn later(&self, answer: impl FnOnce(&Reader) -> Answer + Send + Sync + 'static) -> Answer {
+        let (reader, meter) = (self.keyspace.reader(), self.meter.clone());
+        Answer::Later(Box::new(move || {
+            let begun = Instant::now();
+            let answer = answer(&reader);
+            meter.answered(begun, &answer);
+            answer
+        }))
+    }
+
+    fn range(&self, caller: &Caller, range: Range) -> Answer {
+        // Checked on the state that is read, so that no change of users can come in between (ADR 0014).
+        let permitted = self.keyspace.permit(caller, Action::Read(&range.keys));
+        match permitted
+            .map(|()| self.keyspace.range_at_once(&range))
+            .transpose()
+        {
+            Some(response) => Answer::Range(response),
+            None => self.later(move |reader| Answer::Range(reader.range(&range))),
+        }
+    }
+
+    fn read_txn(&self, caller: &Caller, txn: ReadTxn) -> Answer {
+        let permitted = self.keyspace.permit(caller, Action::ReadTxn(&txn));
+        match permitted
+            .map(|()| self.keyspace.read_txn_at_once(&txn))
+            .transpose()
+        {
+            Some(response) => Answer::Txn(response),
+            None => self.later(move |reader| Answer::Txn(reader.read_txn(&txn))),
+        }
+    }
+
+    fn count_deleted(&self, caller: &Caller, command: Box<Command>) -> Answer {
+        match self.keyspace.permit(caller, Action::Apply(&command)) {
+            Ok(()) => self.later(move |reader| Answer::CountDeleted(Ok(count_deleted(reader, &command)))),
+            Err(error) => Answer::CountDeleted(Err(error)),
+        }
+    }
+
+    fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {
+        let lease = self.keyspace.lease(id)?;
+        let left = self.shared.leases.lock().remaining(id, self.shared.now())?;
+        Some(LeaseView {
+            granted_secs: lease.ttl_secs,
+            left_secs: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
+            keys: lease.keys.iter().cloned().collect(),
+        })
+    }
+
+    fn figures(&self) -> KeyspaceStats {
+        let size = self.keyspace.size();
+        KeyspaceStats {
+            revision: self.keyspace.revision(),
+            compacted: self.keyspace.compacted(),
+            keys: count(size.keys),
+            total_bytes: count(EMPTY_BYTES + size.total_bytes),
+            live_bytes: count(size.live_bytes),
+            index_bytes: count(self.keyspace.index_bytes()),
+            files: self.segments.as_ref().map(Segments::usage).unwrap_or_default(),
+            alarms: self.keyspace.alarms().collect(),
+        }
+    }
+
+    fn begin_backup(&self) -> BackupView {
+        BackupView {
+            backup: self.keyspace.begin_backup(),
+            members: self.keyspace.members().cloned().collect(),
+            applied: self.applied,
+        }
+    }
+
+    /// Removes a limited part of the compacted history.
+    fn remove_compacted(&mut self) -> DeferredWork {
+        if !self.keyspace.needs_compact_step() {
+            return DeferredWork::Done;
+        }
+        let (begun, before) = (Instant::now(), self.keyspace.size());
+        let can_go_on = self.keyspace.compact_step(REMOVED_AT_ONCE);
+        let is_more_left = self.keyspace.needs_compact_step();
+        self.meter.removed(&RemovalStep {
+            begun,
+            before,
+            after: self.keyspace.size(),
+            is_more_left,
+        });
+        // Writes may fit into the quota again before the whole removal has ended.
+        self.publish_size();
+        match (is_more_left, can_go_on) {
+            (true, true) => DeferredWork::Left,
+            (true, false) => DeferredWork::Blocked,
+            (false, _) => DeferredWork::Done,
+        }
+    }
+
+    /// Sends a part of history to watchers that need it.
+    fn catch_up(&self) -> Answer {
+        let request = self.shared.watches.lock().next_catch_up();
+        let Some(request) = request else {
+            return Answer::DeferredWork(DeferredWork::Done);
+        };
+        // The last part is read here. On another thread a watcher would never reach the commands that keep coming.
+        if self.keyspace.is_recent(request.from()) {
+            return send_history(&self.shared, &self.keyspace.reader(), request);
+        }
+        let shared = Arc::clone(&self.shared);
+        self.later(move |reader| send_history(&shared, reader, request))
+    }
+}
+
+fn send_history(shared: &Shared, reader: &Reader, request: CatchUp) -> Answer {
+    // The hub is unlocked while history is read, because the tasks of all watch streams need it.
+    let history = match reader.history(request.keys(), request.from(), &HistoryLimits::default()) {
+        Ok(batch) => Ok(batch),
+        Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
+        Err(error) => {
+            // The storage engine has logged the damage. The watchers must not skip it, so they wait for its repair.
+            tracing::debug!(%error, "watchers wait for history");
+            shared.watches.lock().retry_catch_up(request);
+            return Answer::DeferredWork(DeferredWork::Blocked);
+        }
+    };
+    shared.watches.lock().catch_up(request, history);
+    Answer::DeferredWork(DeferredWork::Left)
+}
+
+fn count(count: usize) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+/// The approximate size of a keyspace without keys.
+const EMPTY_BYTES: usize = 4 << 10;
+/// The number of versions that are examined for removal between two batches of commands.
+const REMOVED_AT_ONCE: usize = 2000;
