@@ -10,7 +10,7 @@ use clap::Args;
 use comfy_table::{Table, presets};
 use futures::future::select_all;
 use quorate_ctl::output;
-use quorate_server::{InitialCluster, Server, ServerConfig, StartError, Url};
+use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -38,6 +38,9 @@ pub(crate) struct Options {
     /// Address at which the first node serves clients
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = parse_address)]
     listen_client: SocketAddr,
+    /// Let the dashboard edit while authentication is off
+    #[arg(long)]
+    dashboard_edits: bool,
     /// Lowest level of log lines that are written
     #[arg(long, value_enum, default_value = "error")]
     log_level: logging::Level,
@@ -55,12 +58,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     logging::start(options.log_level, options.log_format)?;
     let stop = start::stop_signal()?;
     let configs = configs(&options)?;
-    let servers = start_all(configs.clone()).await?;
+    let dashboard = match options.dashboard_edits {
+        true => DashboardMode::Edit,
+        false => DashboardMode::On,
+    };
+    let servers = start_all(configs.clone(), dashboard).await?;
     let running = async {
         for server in &servers {
             server.ready().await;
         }
-        print_instructions(&configs, &options.data_dir)?;
+        print_instructions(&configs, &options)?;
         first_failure(&servers).await
     };
     let outcome = tokio::select! {
@@ -74,11 +81,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     outcome
 }
 
-async fn start_all(configs: Vec<ServerConfig>) -> anyhow::Result<Vec<Server>> {
+async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyhow::Result<Vec<Server>> {
     let mut servers = Vec::new();
     for config in configs {
         let name = config.name.clone();
-        match Server::start(config).await {
+        match Server::start_with_dashboard(config, dashboard).await {
             Ok(server) => servers.push(server),
             Err(error) => {
                 stop_all(servers).await;
@@ -216,26 +223,42 @@ fn pair(first: SocketAddr, offset: u16) -> Option<(SocketAddr, SocketAddr)> {
 }
 
 /// Prints the addresses of the nodes, and commands to try.
-fn print_instructions(configs: &[ServerConfig], data_dir: &Path) -> anyhow::Result<()> {
-    let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf());
+fn print_instructions(configs: &[ServerConfig], options: &Options) -> anyhow::Result<()> {
+    let data_dir = std::path::absolute(&options.data_dir).unwrap_or_else(|_| options.data_dir.clone());
     let endpoints: Vec<String> = configs.iter().map(client_endpoint).collect();
     output::print_if_read(&format!(
         "\nQuorate {version}: {nodes} in this process, ready.\n\n{members}\n\n\
          Data  {data}\n\n\
+         Dashboard  http://{one}/dashboard/{edits}\n\n\
          Try, in another terminal:\n\n\
-         \x20 export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={all}\n\
-         \x20 etcdctl put hello world\n\
-         \x20 etcdctl get hello\n\
-         \x20 etcdctl endpoint status -w table\n\
+         \x20 export ETCDCTL_ENDPOINTS={all}\n\
+         \x20 {program} ctl put hello world\n\
+         \x20 {program} ctl get hello\n\
+         \x20 {program} ctl endpoint status -w table\n\
          \x20 curl http://{one}/health\n\n\
          Ctrl-C stops the cluster. Its data stays, and the next start finds it.\n",
         version = env!("CARGO_PKG_VERSION"),
+        program = program(),
+        edits = if options.dashboard_edits {
+            ""
+        } else {
+            "  (--dashboard-edits lets it edit without a login)"
+        },
         nodes = number(configs.len()),
         members = members(configs).trim_fmt(),
         data = data_dir.display(),
         all = endpoints.join(","),
         one = endpoints.first().map_or("", String::as_str),
     ))
+}
+
+/// This program as it was called, since it may not be on the PATH. A path that needs quoting is left out.
+fn program() -> String {
+    let is_plain = |path: &String| path.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    let called = std::env::args_os()
+        .next()
+        .and_then(|path| path.into_string().ok());
+    called.filter(is_plain).unwrap_or_else(|| "quorate".to_string())
 }
 
 fn number(nodes: usize) -> String {

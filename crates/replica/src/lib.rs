@@ -102,8 +102,8 @@ pub use quorate_node::{
 };
 pub use quorate_raft::{
     ChangeStage, Configuration, ConfigurationError, Delivery, DriftBound, Entry, EntryId, Event,
-    IncompleteLeader, Index, Limits, MemberInfo, MemberKind, NodeId, Payload, Precondition, Priority,
-    Reconfiguration, Rejection, RoleKind, Status, Target, Term,
+    IncompleteLeader, Index, Limits, MemberInfo, MemberKind, NodeId, Payload, PeerMode, Precondition,
+    Priority, Reconfiguration, Rejection, RoleKind, Status, Target, Term,
 };
 #[allow(deprecated)]
 pub use renamed::*;

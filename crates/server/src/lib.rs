@@ -21,6 +21,7 @@ mod bool_channel;
 mod config;
 mod connection;
 mod corruption;
+mod dashboard;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -51,6 +52,7 @@ pub use config::{
 };
 pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, SecurityError};
 pub use corruption::CorruptionChecks;
+pub use dashboard::DashboardMode;
 pub use pages::web::Web;
 #[allow(deprecated)]
 pub use quorate::TlsTerms;

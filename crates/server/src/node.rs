@@ -443,6 +443,7 @@ impl Observer for ReplicaObserver {
 
     fn synced(&self, duration: Duration) {
         self.metrics.wal_fsync.observe(duration.as_secs_f64());
+        self.metrics.recent_syncs.observe(duration);
     }
 
     fn snapshot_saved(&self, duration: Duration) {

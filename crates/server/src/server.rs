@@ -25,6 +25,7 @@ use crate::connection::listener;
 use crate::connection::listener::{ListenerSettings, RequestHandler};
 use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
+use crate::dashboard::{Dashboard, DashboardMode, Recorder};
 use crate::identity::{StartIdentity, StartIdentityError, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::meter::Meter;
@@ -129,13 +130,21 @@ impl Server {
     /// The HTTP pages are served from here on. Clients of the API may connect, but are answered only once the
     /// member is ready: see [`Server::ready`].
     pub async fn start(config: ServerConfig) -> Result<Server, StartError> {
-        match Self::open_and_serve(config.clone()).await {
+        Self::start_with_dashboard(config, DashboardMode::default()).await
+    }
+
+    /// Like [`Server::start`], with another setting of the dashboard.
+    pub async fn start_with_dashboard(
+        config: ServerConfig,
+        mode: DashboardMode,
+    ) -> Result<Server, StartError> {
+        match Self::open_and_serve(config.clone(), mode).await {
             Ok(server) => Ok(server),
             Err(error) => Err(error.with_remedy(&config).await),
         }
     }
 
-    async fn open_and_serve(config: ServerConfig) -> Result<Server, StartError> {
+    async fn open_and_serve(config: ServerConfig, mode: DashboardMode) -> Result<Server, StartError> {
         let told = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -174,11 +183,13 @@ impl Server {
         }));
         let health = HealthReporter::new();
         let own_pages = Pages::new(&node, &metrics);
+        let recorder = Recorder::new(Arc::clone(&methods.latencies));
         let surface = RequestRouter::new(
             &node,
             methods,
             HealthService::from_health_reporter(health.clone()),
             own_pages.clone(),
+            Dashboard::new(&node, mode, &recorder),
         );
         let mut server = Server {
             node,
@@ -196,6 +207,7 @@ impl Server {
             security.clients,
         );
         server.start_background_tasks(ready, leaderless);
+        server.tasks.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
     }
 

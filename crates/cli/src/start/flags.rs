@@ -9,7 +9,9 @@ use crate::logging::{self, Rotation};
 use anyhow::ensure;
 use clap::Args;
 use quorate_ctl::list::{List, list};
-use quorate_server::{AutoCompaction, BcryptCost, InitialCluster, KeepAlive, TokenKind, Url, WarnAfter, Web};
+use quorate_server::{
+    AutoCompaction, BcryptCost, DashboardMode, InitialCluster, KeepAlive, TokenKind, Url, WarnAfter, Web,
+};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -210,6 +212,14 @@ pub(super) struct Connections {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) enable_grpc_gateway: bool,
+    /// Serve the dashboard at /dashboard/; it needs the JSON gateway
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
+        default_missing_value = "true", action = clap::ArgAction::Set)]
+    enable_dashboard: bool,
+    /// Let the dashboard edit while authentication is off
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
+        default_missing_value = "true", action = clap::ArgAction::Set)]
+    dashboard_edits: bool,
     /// Origins of web pages that may read answers over HTTP; * means all [default: none]
     #[arg(long, value_name = "ORIGINS", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) cors: List<String>,
@@ -222,6 +232,14 @@ pub(super) struct Connections {
 const NEVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 impl Connections {
+    pub(super) fn dashboard(&self) -> DashboardMode {
+        match (self.enable_dashboard, self.dashboard_edits) {
+            (false, _) => DashboardMode::Off,
+            (true, false) => DashboardMode::On,
+            (true, true) => DashboardMode::Edit,
+        }
+    }
+
     pub(super) fn keep_alive(&self) -> KeepAlive {
         let or = |duration: Duration, default| if duration.is_zero() { default } else { duration };
         KeepAlive {

@@ -113,11 +113,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         tracing::warn!("{note}");
     }
     warn_of_unread_variables();
+    let dashboard = options.connections.dashboard();
     let config = options.into_config()?;
     log_settings(&config)?;
     let name = config.name.clone();
     let data_dir = config.data_dir.clone();
-    let started = Server::start(config).await;
+    let started = Server::start_with_dashboard(config, dashboard).await;
     let server = started.map_err(|error| with_flag(error, &data_dir))?;
     let identity = server.identity();
     tracing::info!(

@@ -67,7 +67,8 @@ fn dev_says_what_to_type_next() {
         for part in [
             "node1",
             "node3",
-            "etcdctl put",
+            "quorate ctl put",
+            ":2379/dashboard/",
             "curl",
             data.as_str(),
             all.as_str(),

@@ -21,7 +21,7 @@ pub(crate) struct BodyLimits {
 
 /// The reason why a body could not be read.
 #[derive(Debug)]
-pub(super) enum BodyError {
+pub(crate) enum BodyError {
     /// The body exceeds the size limit.
     TooLong,
     /// Too little arrived within this time.
@@ -108,7 +108,7 @@ impl Pieces {
 
 /// Reads a body to its end. Even if it is too long, the rest is read up to a limit, because many clients read
 /// no response before they have sent everything.
-pub(super) async fn read_whole(body: Incoming, limits: BodyLimits) -> Result<Bytes, BodyError> {
+pub(crate) async fn read_whole(body: Incoming, limits: BodyLimits) -> Result<Bytes, BodyError> {
     let mut pieces = Pieces::of(body, limits.patience);
     let mut read = BytesMut::new();
     let mut length = 0_usize;

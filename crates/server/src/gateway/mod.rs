@@ -25,7 +25,7 @@ use std::sync::Arc;
 use http::{HeaderName, Method, Request};
 use hyper::body::Incoming;
 
-pub(crate) use body::BodyLimits;
+pub(crate) use body::{BodyLimits, read_whole};
 use call::Call;
 pub(crate) use error::unary as refused;
 use routes::Routes;

@@ -33,6 +33,7 @@ use prometheus_client::registry::Registry;
 use self::gauges::Gauges;
 use self::process::Process;
 use self::register::{BareCounter, disk_histogram, gauge};
+use crate::dashboard::Latencies;
 use crate::keyspace::machine::KeyspaceStats;
 use crate::node::Node;
 
@@ -66,6 +67,8 @@ pub(crate) struct Metrics {
     pub(crate) connections_refused: Counter,
     /// The duration of syncs of the log, in seconds.
     pub(crate) wal_fsync: Histogram,
+    /// The same durations since the last sample for the dashboard.
+    pub(crate) recent_syncs: Latencies,
     /// The duration of writing a snapshot of the keyspace, in seconds.
     pub(crate) snapshot_save: Histogram,
     promoted: BareCounter,
@@ -108,6 +111,7 @@ impl Metrics {
                 "How long the log's syncs take",
                 disk_histogram(),
             ),
+            recent_syncs: Latencies::default(),
             snapshot_save: add(
                 r,
                 "etcd_debugging_snap_save_total_duration_seconds",

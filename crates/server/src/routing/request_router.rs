@@ -1,5 +1,5 @@
-//! The router of the client port: the path of a request selects a gRPC service, an HTTP page or the JSON
-//! gateway.
+//! The router of the client port: the path of a request selects a gRPC service, an HTTP page, the
+//! dashboard or the JSON gateway.
 //!
 //! - Calls are counted here and nowhere else. The gateway calls the services through this router, so its
 //!   calls are counted as well.
@@ -34,6 +34,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
 use crate::auth::{Ended, Record, Session, Who, is_audited};
+use crate::dashboard::Dashboard;
 use crate::gateway::{self, BodyLimits, Gateway};
 use crate::node::Node;
 use crate::pages::http::Pages;
@@ -69,6 +70,8 @@ pub(crate) struct RequestRouter {
     reflection: Reflection,
     gateway: Gateway,
     pages: Pages,
+    dashboard: Dashboard,
+    lease_service: Arc<Lease>,
 }
 
 impl RequestRouter {
@@ -78,6 +81,7 @@ impl RequestRouter {
         methods: Methods,
         health: HealthService,
         pages: Pages,
+        dashboard: Dashboard,
     ) -> RequestRouter {
         let limit = node.config().limits.max_message_bytes();
         let node = Arc::clone(node);
@@ -86,7 +90,7 @@ impl RequestRouter {
         RequestRouter {
             kv: with_gzip!(KvServer::new(Kv::new(&node))).max_decoding_message_size(limit),
             watch: with_gzip!(WatchServer::new(Watch::new(&node))).max_decoding_message_size(limit),
-            lease: with_gzip!(LeaseServer::from_arc(lease)),
+            lease: with_gzip!(LeaseServer::from_arc(Arc::clone(&lease))),
             cluster: with_gzip!(ClusterServer::new(Cluster::new(&node))),
             maintenance: with_gzip!(MaintenanceServer::new(Maintenance::new(&node))),
             auth: with_gzip!(AuthServer::new(Auth::new(&node))),
@@ -101,9 +105,16 @@ impl RequestRouter {
                 patience: node.config().client_patience,
             }),
             pages,
+            dashboard,
+            lease_service: lease,
             methods,
             node,
         }
+    }
+
+    /// The service for leases.
+    pub(crate) fn lease_service(&self) -> &Lease {
+        &self.lease_service
     }
 
     /// Answers one request.
@@ -127,7 +138,10 @@ impl RequestRouter {
     fn answer_web(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
         let web = &self.node.config().web;
         let origin = web.allowed_origin(request.headers());
-        let answer: ResponseFuture = if let Some(response) = web.turn_away(&request) {
+        let answer: ResponseFuture = if self.dashboard.is_for(&request) {
+            let router = Arc::clone(self);
+            Box::pin(async move { Ok(router.dashboard.answer(&router, request).await) })
+        } else if let Some(response) = web.turn_away(&request) {
             Box::pin(std::future::ready(Ok(response)))
         } else if web.gateway && self.gateway.is_for(request.uri().path()) {
             self.answer_gateway(request)
@@ -146,7 +160,7 @@ impl RequestRouter {
 
     /// Answers a request to the gateway once the member is ready, because its state may be out of date before
     /// that.
-    fn answer_gateway(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
+    pub(crate) fn answer_gateway(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
         if self.node.is_ready() {
             return self.gateway.answer(InProcess(Arc::clone(self)), request);
         }
@@ -267,7 +281,7 @@ impl RequestRouter {
             ServiceName::Watch => self.watch.clone().call(request),
             ServiceName::Lease => self.lease.clone().call(request),
             ServiceName::Cluster => self.cluster.clone().call(request),
-            ServiceName::Maintenance => self.maintenance.clone().call(request),
+            ServiceName::Maintenance => self.call_maintenance(request),
             ServiceName::Auth => self.auth.clone().call(request),
             ServiceName::Lock => self.lock.clone().call(request),
             ServiceName::Election => self.election.clone().call(request),
@@ -275,6 +289,20 @@ impl RequestRouter {
             ServiceName::Reflection => self.reflection.answer_v1(request),
             ServiceName::ReflectionAlpha => self.reflection.answer_v1alpha(request),
         }
+    }
+
+    /// Calls the service, and adds the revision of a past time to the answer if the client asks for it.
+    fn call_maintenance(&self, request: Request<Body>) -> ResponseFuture {
+        let metadata = self.dashboard.recorder.answer_metadata(request.headers());
+        let answer = self.maintenance.clone().call(request);
+        let Some((name, value)) = metadata else {
+            return answer;
+        };
+        Box::pin(async move {
+            let mut response = answer.await?;
+            response.headers_mut().insert(name, value);
+            Ok(response)
+        })
     }
 
     /// True if the client asked to fail rather than wait for a leader (`WithRequireLeader`) and none is

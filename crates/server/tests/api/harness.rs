@@ -11,7 +11,7 @@ use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
+use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, Url};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -74,6 +74,15 @@ impl Cluster {
     pub(crate) async fn restart(&mut self, member: usize) {
         let server = Server::start(self.configs[member].clone()).await.unwrap();
         self.servers[member] = Some(server);
+    }
+
+    /// Stops a member, and starts it with another setting of the dashboard.
+    pub(crate) async fn set_dashboard(&mut self, member: usize, mode: DashboardMode) {
+        self.stop(member).await;
+        let server = Server::start_with_dashboard(self.configs[member].clone(), mode)
+            .await
+            .unwrap();
+        self.servers[member].insert(server).ready().await;
     }
 
     /// The configuration for one more member, which has not been added yet.

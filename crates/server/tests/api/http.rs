@@ -30,11 +30,24 @@ impl Page {
 
 /// Requests a page like a plain HTTP/1.1 client. Each of `headers` must include its line ending.
 pub(crate) async fn fetch(cluster: &Cluster, member: usize, method: &str, path: &str, headers: &str) -> Page {
+    send(cluster, member, method, path, headers, "").await
+}
+
+/// Like [`fetch`], with a body.
+pub(crate) async fn send(
+    cluster: &Cluster,
+    member: usize,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> Page {
+    let length = body.len();
     let mut stream = TcpStream::connect(cluster.server(member).client_addr())
         .await
         .unwrap();
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n{headers}\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\nConnection: close\r\n{headers}\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();

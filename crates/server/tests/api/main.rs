@@ -8,6 +8,7 @@ mod audit;
 mod auth;
 mod backup;
 mod cluster;
+mod dashboard;
 mod demands;
 mod election;
 mod exposition;

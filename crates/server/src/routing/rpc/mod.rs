@@ -22,6 +22,7 @@ use tonic::Code;
 
 use self::counts::{CODE_LABELS, CODES, ClientLabels, ClientVersion, Common, Families, MethodLabels};
 use self::table::METHODS;
+use crate::dashboard::CallLatencies;
 use crate::routing::call::MessageCount;
 
 /// The services of the client port.
@@ -85,6 +86,7 @@ pub(crate) struct Method {
     messages_received: Counter,
     messages_sent: Counter,
     common: Arc<Common>,
+    latencies: Arc<CallLatencies>,
 }
 
 impl Method {
@@ -105,6 +107,11 @@ impl Method {
     pub(crate) fn count_handled(&self, code: Code, took: Duration) {
         self.handled[code as usize].inc();
         self.duration.observe(took.as_secs_f64());
+        match self.path.strip_prefix("/etcdserverpb.KV/") {
+            Some("Range" | "RangeStream") => self.latencies.reads.observe(took),
+            Some("Put" | "DeleteRange" | "Txn") => self.latencies.writes.observe(took),
+            _ => {}
+        }
     }
 
     /// Counts messages read from a request.
@@ -145,6 +152,8 @@ impl Method {
 /// All methods by path, for example `/etcdserverpb.KV/Put`.
 pub(crate) struct Methods {
     by_path: HashMap<String, Arc<Method>>,
+    /// The durations of recent calls, for the dashboard.
+    pub(crate) latencies: Arc<CallLatencies>,
 }
 
 impl Methods {
@@ -152,6 +161,7 @@ impl Methods {
     pub(crate) fn new(registry: &mut Registry, warn_after: Duration) -> Methods {
         let families = Families::new(registry);
         let common = Arc::new(Common::new(registry, warn_after));
+        let latencies = Arc::default();
         let mut by_path = HashMap::new();
         for &(service, grpc_service, methods) in METHODS {
             for &(grpc_method, kind, demand) in methods {
@@ -172,11 +182,12 @@ impl Methods {
                     messages_received: families.messages_received.get_or_create_owned(&labels),
                     messages_sent: families.messages_sent.get_or_create_owned(&labels),
                     common: Arc::clone(&common),
+                    latencies: Arc::clone(&latencies),
                 };
                 by_path.insert(path, Arc::new(method));
             }
         }
-        Methods { by_path }
+        Methods { by_path, latencies }
     }
 
     /// The method at `path`; `None` if it is unknown.

@@ -1,0 +1,145 @@
+//! The methods that the page may call, and the headers that confine it in a browser.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, Method, Request, header};
+use quorate_kv::AuthSwitch;
+use tonic::Status;
+
+use super::{Dashboard, DashboardMode, ROOT, api, status};
+use crate::node::Node;
+
+impl Dashboard {
+    /// True if authentication is on.
+    pub(super) fn needs_login(&self) -> bool {
+        self.node.shared().auth_status().switch == AuthSwitch::On
+    }
+
+    /// True if the page may send edits. The services still check the rights of its user.
+    pub(super) fn may_edit(&self) -> bool {
+        self.mode == DashboardMode::Edit || self.needs_login()
+    }
+}
+
+/// Refuses requests that a page of another site could send without the browser asking for consent.
+pub(super) fn check_form<B>(request: &Request<B>) -> Result<(), Status> {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    match request.method() == Method::POST && kind.is_some_and(|kind| kind == "application/json") {
+        true => Ok(()),
+        false => Err(Status::invalid_argument(
+            "quorate: POST a request with Content-Type: application/json",
+        )),
+    }
+}
+
+/// Checks that the page may call a method, given by its path in the gateway.
+pub(super) fn check_method(dashboard: &Dashboard, method: &str) -> Result<(), Status> {
+    if READS.contains(&method) {
+        Ok(())
+    } else if !EDITS.contains(&method) {
+        Err(api::unknown(method))
+    } else if dashboard.may_edit() {
+        Ok(())
+    } else {
+        Err(Status::permission_denied(
+            "quorate: the dashboard is read-only: turn authentication on, or start the member with --dashboard-edits",
+        ))
+    }
+}
+
+/// The headers for the response to a request with this path and these headers.
+pub(super) async fn response_headers(node: &Node, path: &str, request: &HeaderMap) -> HeaderMap {
+    let origin = request.get(header::ORIGIN);
+    let members = match path == ROOT || origin.is_some() {
+        true => member_origins(node).await,
+        false => Vec::new(),
+    };
+    let fixed = HeaderValue::from_static;
+    let policy = HeaderValue::try_from(format!("{POLICY} {}", members.join(" ")));
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONTENT_SECURITY_POLICY, policy.unwrap_or(fixed(POLICY)));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, fixed("nosniff"));
+    headers.insert(header::CACHE_CONTROL, fixed("no-store"));
+    if let Some(origin) = origin.filter(|origin| members.iter().any(|member| *origin == member)) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            fixed("authorization, content-type"),
+        );
+        headers.insert(header::ACCESS_CONTROL_MAX_AGE, fixed("600"));
+    }
+    headers
+}
+
+async fn member_origins(node: &Node) -> Vec<String> {
+    // A busy member, for example one that installs a snapshot, still serves the page.
+    let members = tokio::time::timeout(Duration::from_secs(1), status::published(node)).await;
+    let members = members.ok().and_then(Result::ok).unwrap_or_default();
+    let urls = members.iter().flat_map(|member| &member.client_urls);
+    urls.flat_map(|url| origins(url)).collect()
+}
+
+/// The origins under which a browser reaches a client URL. A URL that could alter the policy has none.
+fn origins(url: &str) -> Vec<String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+    match url.split_once("://") {
+        Some((scheme @ ("http" | "https"), authority)) if authority.bytes().all(is_plain) => {
+            let default_port = if scheme == "http" { ":80" } else { ":443" };
+            let origin = url.strip_suffix(default_port).unwrap_or(url).to_ascii_lowercase();
+            let mut origins = vec![
+                origin.replace("//localhost:", "//127.0.0.1:"),
+                origin.replace("//127.0.0.1:", "//localhost:"),
+            ];
+            origins.dedup();
+            origins
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The browser runs only our files, and turns no string into markup. The members' origins follow at the end.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
+                      form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
+                      trusted-types 'none'; connect-src 'self'";
+
+const READS: [&str; 8] = [
+    "auth/authenticate",
+    "auth/role/get",
+    "auth/role/list",
+    "auth/user/get",
+    "auth/user/list",
+    "kv/range",
+    "lease/timetolive",
+    "watch",
+];
+
+const EDITS: [&str; 11] = [
+    "auth/role/add",
+    "auth/role/delete",
+    "auth/role/grant",
+    "auth/role/revoke",
+    "auth/user/add",
+    "auth/user/changepw",
+    "auth/user/delete",
+    "auth/user/grant",
+    "auth/user/revoke",
+    "kv/txn",
+    "lease/revoke",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::origins;
+
+    #[test]
+    fn only_plain_web_addresses_are_origins() {
+        assert_eq!(origins("https://A.example:443"), ["https://a.example"]);
+        assert_eq!(
+            origins("http://127.0.0.1:1"),
+            ["http://127.0.0.1:1", "http://localhost:1"]
+        );
+        for url in ["unix://a:1", "http://a; script-src b", "http://*:1", ""] {
+            assert!(origins(url).is_empty(), "{url}");
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The calls of the page that etcd's API does not have. They are private to the page of the same release.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Request};
+use hyper::body::Incoming;
+use quorate_etcd_api::etcdserverpb::LeaseLeasesRequest;
+use quorate_etcd_api::etcdserverpb::lease_server::Lease as _;
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+
+use super::keys::Keys;
+use super::{Dashboard, status};
+use crate::auth::{Ended, Record, Session, Who};
+use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
+use crate::routing::rpc::RequiredRight;
+use crate::services::Lease;
+
+/// Answers a call. All but `hello` need a login while authentication is on.
+pub(super) async fn answer(
+    dashboard: &Dashboard,
+    lease: &Lease,
+    name: &str,
+    request: Request<Incoming>,
+) -> Result<Value, Status> {
+    let (parts, body) = request.into_parts();
+    let limits = BodyLimits {
+        max_bytes: dashboard.node.config().limits.max_message_bytes(),
+        patience: dashboard.node.config().client_patience,
+    };
+    let json = serde_json::from_slice(&read_whole(body, limits).await?);
+    let json =
+        json.map_err(|error| Status::invalid_argument(format!("quorate: the request is not JSON: {error}")))?;
+    match name {
+        "hello" => Ok(json!({
+            "id": status::hex(dashboard.node.identity().member_id),
+            "needsLogin": dashboard.needs_login(),
+        })),
+        "status" | "times" | "revision" | "list" | "search" | "changes" | "leases" => {
+            let (session, record) = admit(dashboard, parts).await?;
+            let answer = serve(dashboard, lease, session, name, &Fields(json)).await;
+            record.end(Ended::Served(
+                answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
+            ));
+            answer
+        }
+        _ => Err(unknown(name)),
+    }
+}
+
+/// The error for a call that does not exist.
+pub(super) fn unknown(name: &str) -> Status {
+    Status::not_found(format!("quorate: the dashboard has no call {name}"))
+}
+
+/// A request to a service on behalf of the caller.
+pub(super) fn on_behalf<T>(session: &Session, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.extensions_mut().insert(session.clone());
+    request
+}
+
+async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Session, Arc<Record>), Status> {
+    let node = &dashboard.node;
+    if !node.is_ready() {
+        return Err(Status::unavailable(
+            "quorate: this member is starting, and waits for a majority",
+        ));
+    }
+    if node.is_witness() {
+        return Err(Status::failed_precondition(
+            "quorate: this member is a witness: it keeps no data; open the dashboard of another member",
+        ));
+    }
+    // A browser presents its certificate without being told to, so only a token identifies the user.
+    parts
+        .headers
+        .insert(GATEWAY_MARK, HeaderValue::from_static("*/*"));
+    let evidence = node.evidence(&parts.headers, &parts.extensions);
+    let admitted = node.admit(RequiredRight::Login, &evidence).await;
+    let who = Who::of(admitted.as_ref().ok(), &parts.extensions);
+    let record = Arc::new(Record::new(
+        parts.uri.path().to_owned(),
+        who,
+        RequiredRight::Login,
+    ));
+    let caller = admitted.inspect_err(|status| record.end(Ended::Refused(status.code())))?;
+    Ok((Session::new(caller, evidence, Arc::clone(&record)), record))
+}
+
+async fn serve(
+    dashboard: &Dashboard,
+    lease: &Lease,
+    session: Session,
+    name: &str,
+    fields: &Fields,
+) -> Result<Value, Status> {
+    let keys = || Keys::new(&dashboard.node, &session, fields);
+    let recorder = &dashboard.recorder;
+    match name {
+        "status" => status::report(dashboard, fields.number("since")?.unsigned_abs()).await,
+        "times" => {
+            let revisions = fields.0["revisions"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .take(MAX_TIMES);
+            Ok(revisions
+                .map(|revision| recorder.age_secs(revision.as_i64()?))
+                .collect())
+        }
+        "revision" => {
+            let ago = Duration::from_secs(fields.number("secondsAgo")?.unsigned_abs());
+            Ok(recorder
+                .revision_before(ago)
+                .map_err(Status::out_of_range)?
+                .into())
+        }
+        "list" => keys()?.list(fields.bytes("prefix")?.len()).await,
+        "search" => keys()?.search(&fields.bytes("text")?, &fields.0["within"]).await,
+        "changes" => keys()?.changes(fields.number("target")?).await,
+        "leases" => leases(lease, &session, fields.number("skip")?).await,
+        _ => Err(unknown(name)),
+    }
+}
+
+/// One page of the ids of leases. They are texts, because JavaScript's numbers have only 53 bits.
+async fn leases(service: &Lease, session: &Session, skip: i64) -> Result<Value, Status> {
+    let all = service
+        .lease_leases(on_behalf(session, LeaseLeasesRequest {}))
+        .await?;
+    let mut ids: Vec<i64> = all.get_ref().leases.iter().map(|lease| lease.id).collect();
+    ids.sort_unstable();
+    let page = ids.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX));
+    let page: Value = page.take(LEASES_PER_PAGE).map(i64::to_string).collect();
+    Ok(json!({"total": ids.len(), "ids": page, "perPage": LEASES_PER_PAGE}))
+}
+
+/// The fields of a request. A missing field is zero or empty.
+pub(super) struct Fields(Value);
+
+impl Fields {
+    /// A whole number that is not negative.
+    pub(super) fn number(&self, name: &str) -> Result<i64, Status> {
+        let number = self.0.get(name).map_or(Some(0), Value::as_i64);
+        let number = number.filter(|number| *number >= 0);
+        number.ok_or_else(|| {
+            Status::invalid_argument(format!("quorate: {name} must be a whole number, 0 or more"))
+        })
+    }
+
+    /// Bytes that are sent in base64.
+    pub(super) fn bytes(&self, name: &str) -> Result<Bytes, Status> {
+        let text = self.0.get(name).map_or(Some(""), Value::as_str);
+        let bytes = text
+            .and_then(|text| BASE64_STANDARD.decode(text).ok())
+            .map(Bytes::from);
+        bytes.ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be in base64")))
+    }
+}
+
+const MAX_TIMES: usize = 1000;
+const LEASES_PER_PAGE: usize = 25;

@@ -1,0 +1,214 @@
+//! Folders, search, and the difference between two revisions, one bounded page at a time.
+//!
+//! - Keys are read through `RangeStream`, which checks the caller's rights. Unlike `Range` with a limit, it does
+//!   not count the keys that are left.
+//! - An answer's `next` is the key at which the next page begins. It is null after the last page.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use futures::StreamExt;
+use quorate_etcd_api::etcdserverpb::kv_server::Kv as _;
+use quorate_etcd_api::etcdserverpb::{RangeRequest, RangeStreamResponse};
+use quorate_etcd_api::mvccpb::KeyValue;
+use serde_json::{Value, json};
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::api::{Fields, on_behalf};
+use crate::auth::Session;
+use crate::node::Node;
+use crate::services::Kv;
+
+/// A range of keys, read on behalf of a caller.
+pub(super) struct Keys<'a> {
+    service: Kv,
+    session: &'a Session,
+    range: RangeRequest,
+}
+
+impl<'a> Keys<'a> {
+    /// The range that a request names by `key`, `range_end` and `revision`.
+    pub(super) fn new(node: &Arc<Node>, session: &'a Session, fields: &Fields) -> Result<Self, Status> {
+        let range = RangeRequest {
+            key: fields.bytes("key")?,
+            range_end: fields.bytes("range_end")?,
+            revision: fields.number("revision")?,
+            keys_only: true,
+            // Keys stay visible without a majority. Edits are guarded by the revision that they have seen.
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        Ok(Keys {
+            service: Kv::new(node),
+            session,
+            range,
+        })
+    }
+
+    /// Lists the keys and folders that follow a prefix of this length. The contents of a folder are jumped over.
+    pub(super) async fn list(mut self, prefix_len: usize) -> Result<Value, Status> {
+        let mut cursor = self.open(self.range.revision).await?;
+        let mut entries = Vec::new();
+        while entries.len() < MAX_ENTRIES
+            && let Some(kv) = cursor.next().await?
+        {
+            let Some(slash) = kv.key.iter().skip(prefix_len).position(|byte| *byte == b'/') else {
+                entries.push(key_value(&kv));
+                continue;
+            };
+            let folder = &kv.key[..=prefix_len + slash];
+            entries.push(json!({"key": base64(folder), "folder": true}));
+            // The byte after `/` is `0`.
+            self.range.key = [&folder[..folder.len() - 1], b"0"].concat().into();
+            if self.range.range_end != "\0" && self.range.key >= self.range.range_end {
+                return Ok(page(entries, None, 0));
+            }
+            while cursor.part.front().is_some_and(|kv| kv.key < self.range.key) {
+                cursor.part.pop_front();
+            }
+            if cursor.part.is_empty() {
+                cursor = self.open(self.range.revision).await?;
+            }
+        }
+        Ok(page(entries, cursor.peek().await?, 0))
+    }
+
+    /// Finds keys that contain a text, in any ASCII case. If `within` is `"values"`, values count too.
+    pub(super) async fn search(mut self, text: &[u8], within: &Value) -> Result<Value, Status> {
+        let lower = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_ascii_lowercase();
+        let text = lower(text);
+        self.range.keys_only = within != "values";
+        let mut cursor = self.open(self.range.revision).await?;
+        let (mut entries, mut read, mut bytes) = (Vec::new(), 0, 0);
+        while entries.len() < MAX_ENTRIES
+            && read < MAX_KEYS
+            && bytes < MAX_BYTES
+            && let Some(mut kv) = cursor.next().await?
+        {
+            read += 1;
+            bytes += kv.key.len() + kv.value.len();
+            let value = std::mem::take(&mut kv.value);
+            if lower(&kv.key).contains(&text) || lower(&value).contains(&text) {
+                entries.push(key_value(&kv));
+            }
+        }
+        Ok(page(entries, cursor.peek().await?, read))
+    }
+
+    /// Lists the keys that were written or deleted after `target`, each as it is `now` and as it was `then`.
+    /// Only their values are read.
+    pub(super) async fn changes(self, target: i64) -> Result<Value, Status> {
+        let (mut new, mut old) = (self.open(self.range.revision).await?, self.open(target).await?);
+        let (mut entries, mut read, mut bytes) = (Vec::new(), 0, 0);
+        loop {
+            let next = [new.peek().await?, old.peek().await?].into_iter().flatten().min();
+            let has_room = entries.len() < MAX_CHANGES && read < MAX_KEYS && bytes < MAX_BYTES;
+            let Some(key) = next.clone().filter(|_| has_room) else {
+                return Ok(page(entries, next, read));
+            };
+            read += 1;
+            let (now, then) = (new.take_revision(&key), old.take_revision(&key));
+            if now == then {
+                continue;
+            }
+            let mut entry = json!({"key": base64(&key)});
+            for (name, written, revision) in [("now", now, self.range.revision), ("then", then, target)] {
+                if written.is_some()
+                    && let Some(kv) = self.get(&key, revision).await?
+                {
+                    bytes += kv.key.len() + kv.value.len();
+                    entry[name] = key_value(&kv);
+                }
+            }
+            entries.push(entry);
+        }
+    }
+
+    async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Status> {
+        let request = RangeRequest {
+            key: key.clone(),
+            revision,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let response = self.service.range(on_behalf(self.session, request)).await?;
+        Ok(response.into_inner().kvs.pop())
+    }
+
+    async fn open(&self, revision: i64) -> Result<Cursor, Status> {
+        let request = RangeRequest {
+            revision,
+            ..self.range.clone()
+        };
+        let parts = self
+            .service
+            .range_stream(on_behalf(self.session, request))
+            .await?;
+        Ok(Cursor {
+            parts: Some(parts.into_inner()),
+            part: VecDeque::new(),
+        })
+    }
+}
+
+/// A position in a stream of keys.
+struct Cursor {
+    /// `None` after the last part.
+    parts: Option<BoxStream<RangeStreamResponse>>,
+    part: VecDeque<KeyValue>,
+}
+
+impl Cursor {
+    async fn peek(&mut self) -> Result<Option<Bytes>, Status> {
+        while self.part.is_empty()
+            && let Some(parts) = &mut self.parts
+        {
+            match parts.next().await {
+                Some(part) => self.part = part?.range_response.unwrap_or_default().kvs.into(),
+                None => self.parts = None,
+            }
+        }
+        Ok(self.part.front().map(|kv| kv.key.clone()))
+    }
+
+    async fn next(&mut self) -> Result<Option<KeyValue>, Status> {
+        self.peek().await?;
+        Ok(self.part.pop_front())
+    }
+
+    /// Steps over `key` if it is the next one, and returns the revision at which it was written.
+    fn take_revision(&mut self, key: &Bytes) -> Option<i64> {
+        self.part.front().filter(|kv| kv.key == key)?;
+        self.part.pop_front().map(|kv| kv.mod_revision)
+    }
+}
+
+fn page(entries: Vec<Value>, next: Option<Bytes>, read: usize) -> Value {
+    let mut page = json!({"next": next.map(|key| base64(&key)), "read": read});
+    page["entries"] = entries.into();
+    page
+}
+
+/// A key with the names that the gateway gives its fields.
+fn key_value(kv: &KeyValue) -> Value {
+    json!({
+        "key": base64(&kv.key),
+        "value": base64(&kv.value),
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        "lease": kv.lease.to_string(),
+    })
+}
+
+fn base64(bytes: &[u8]) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+const MAX_ENTRIES: usize = 100;
+const MAX_CHANGES: usize = 1000;
+/// One call stops after it has looked at this many keys, or bytes.
+const MAX_KEYS: usize = 20_000;
+const MAX_BYTES: usize = 4 << 20;

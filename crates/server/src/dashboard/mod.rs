@@ -1,0 +1,121 @@
+//! The dashboard: a page at `/dashboard/` on the client port, and the calls that it makes.
+//!
+//! - The page has no rights of its own. Each call carries the user's token to the services that gRPC uses.
+//! - Without authentication, the page may edit only in [`DashboardMode::Edit`].
+//! - A member reports only about itself. The browser asks the other members, so their pages may read the answers.
+//! - Each call reads a bounded number of keys.
+
+mod access;
+mod api;
+mod assets;
+mod keys;
+mod latencies;
+mod recorder;
+mod revision_times;
+mod status;
+
+use std::sync::Arc;
+
+use axum::response::{IntoResponse, Redirect};
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use tonic::Status;
+use tonic::body::Body;
+
+pub(crate) use latencies::{CallLatencies, Latencies};
+pub(crate) use recorder::Recorder;
+
+use crate::gateway;
+use crate::node::Node;
+use crate::pages::http::error;
+use crate::routing::request_router::RequestRouter;
+
+/// The setting of the dashboard. It also needs the JSON gateway: see [`crate::Web::gateway`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DashboardMode {
+    /// The dashboard is not served.
+    Off,
+    /// The dashboard is read-only while authentication is off. A user who has logged in has that user's rights.
+    #[default]
+    On,
+    /// As `On`, and the dashboard may also edit while authentication is off.
+    Edit,
+}
+
+/// The dashboard of one member.
+pub(crate) struct Dashboard {
+    node: Arc<Node>,
+    mode: DashboardMode,
+    pub(crate) recorder: Arc<Recorder>,
+}
+
+impl Dashboard {
+    /// Creates the dashboard of `node`.
+    pub(crate) fn new(node: &Arc<Node>, mode: DashboardMode, recorder: &Arc<Recorder>) -> Dashboard {
+        let (node, recorder) = (Arc::clone(node), Arc::clone(recorder));
+        Dashboard { node, mode, recorder }
+    }
+
+    /// True if the dashboard answers this request. It takes `/` from browsers only; other clients get etcd's 404.
+    pub(crate) fn is_for<B>(&self, request: &Request<B>) -> bool {
+        let accepted = request.headers().get(ACCEPT);
+        let is_browser = accepted.is_some_and(|types| types.as_bytes().starts_with(b"text/html"));
+        let path = request.uri().path();
+        let is_on = self.mode != DashboardMode::Off && self.node.config().web.gateway;
+        is_on && (path.starts_with(ROOT) || path == "/dashboard" || (path == "/" && is_browser))
+    }
+
+    /// Answers one request.
+    pub(crate) async fn answer(
+        &self,
+        router: &Arc<RequestRouter>,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let headers = access::response_headers(&self.node, request.uri().path(), request.headers()).await;
+        let mut response = match self.node.config().web.turn_away(&request) {
+            Some(response) => response,
+            None => self.route(router, request).await,
+        };
+        response.headers_mut().extend(headers);
+        response
+    }
+
+    async fn route(&self, router: &Arc<RequestRouter>, request: Request<Incoming>) -> Response<Body> {
+        let uri = request.uri().clone();
+        let Some(path) = uri.path().strip_prefix(ROOT) else {
+            return Redirect::temporary(ROOT).into_response().map(Body::new);
+        };
+        if let Some(name) = path.strip_prefix("api/") {
+            let answer = self.call(router, name, request).await;
+            return answer.unwrap_or_else(|status| gateway::refused(&status));
+        }
+        let is_get = [Method::GET, Method::HEAD].contains(request.method());
+        let response = match assets::find(path) {
+            Some((kind, text)) if is_get => ([(CONTENT_TYPE, kind)], text).into_response(),
+            Some(_) => error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
+            None => error(StatusCode::NOT_FOUND, "404 page not found"),
+        };
+        response.map(Body::new)
+    }
+
+    async fn call(
+        &self,
+        router: &Arc<RequestRouter>,
+        name: &str,
+        mut request: Request<Incoming>,
+    ) -> Result<Response<Body>, Status> {
+        access::check_form(&request)?;
+        let Some(method) = name.strip_prefix("v3/") else {
+            let json = api::answer(self, router.lease_service(), name, request).await?;
+            return Ok(axum::Json(json).into_response().map(Body::new));
+        };
+        access::check_method(self, method)?;
+        *request.uri_mut() = format!("/{name}").parse().map_err(|_| api::unknown(name))?;
+        let Ok(response) = router.answer_gateway(request).await;
+        Ok(response)
+    }
+}
+
+const ROOT: &str = "/dashboard/";

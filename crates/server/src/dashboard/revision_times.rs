@@ -1,0 +1,104 @@
+//! The revisions that a member had at past times. The keyspace itself stores no times.
+//!
+//! A time at which the member may have been behind has no revision: an undo to it would take back too much.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Revisions by the time since the start of the member.
+#[derive(Default)]
+pub(super) struct RevisionTimes {
+    /// Oldest first, so both times and revisions ascend.
+    spans: VecDeque<Span>,
+}
+
+/// A time in which every look found the same revision.
+struct Span {
+    first: Duration,
+    last: Duration,
+    revision: i64,
+}
+
+impl RevisionTimes {
+    /// Notes the revision of a member that is up to date.
+    pub(super) fn note(&mut self, now: Duration, revision: i64) {
+        match self.spans.back_mut() {
+            Some(span) if span.revision == revision => span.last = now,
+            _ => {
+                if self.spans.len() == MAX_SPANS {
+                    self.spans.pop_front();
+                }
+                self.spans.push_back(Span {
+                    first: now,
+                    last: now,
+                    revision,
+                });
+            }
+        }
+    }
+
+    /// The revision at the last look before `now - ago`. The error is a sentence for the user.
+    pub(super) fn before(&self, now: Duration, ago: Duration) -> Result<i64, String> {
+        let oldest = self.spans.front().map_or(now, |span| span.first);
+        let too_early = || {
+            let known = now.saturating_sub(oldest).as_secs();
+            format!(
+                "this member knows the times of revisions for the last {known}s only: give a shorter time, or a revision"
+            )
+        };
+        let time = now.checked_sub(ago).ok_or_else(too_early)?;
+        let begun = self.spans.partition_point(|span| span.first <= time);
+        let span = &self.spans[begun.checked_sub(1).ok_or_else(too_early)?];
+        match time <= span.last + MAX_GAP {
+            true => Ok(span.revision),
+            false => Err(
+                "this member was out of touch at that time: ask another member, or give a revision"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    /// The time at which a revision was first seen, if the member saw it arrive.
+    pub(super) fn time_of(&self, now: Duration, revision: i64) -> Option<Duration> {
+        let place = self.spans.partition_point(|span| span.revision < revision);
+        let seen = self.spans.get(place).map_or(now, |span| span.first);
+        (seen <= self.spans[place.checked_sub(1)?].last + MAX_GAP).then_some(seen)
+    }
+}
+
+/// A day, if there is a write in every second.
+const MAX_SPANS: usize = 86_400;
+/// Looks are a second apart. After a longer pause than this, the revision is unknown.
+const MAX_GAP: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_observed_times_have_a_revision() {
+        let secs = Duration::from_secs;
+        let mut times = RevisionTimes::default();
+        assert!(times.before(secs(0), secs(0)).is_err());
+        for (now, revision) in [(10, 5), (20, 5), (21, 9), (60, 30)] {
+            times.note(secs(now), revision);
+        }
+        let before = |ago| times.before(secs(60), secs(ago));
+        assert_eq!([0, 39, 40, 50].map(before), [Ok(30), Ok(9), Ok(5), Ok(5)]);
+        assert!(before(20).unwrap_err().contains("out of touch"));
+        assert!(before(51).unwrap_err().contains("last 50s"));
+        assert!(before(u64::MAX).is_err());
+        let time_of = |revision| times.time_of(secs(61), revision);
+        assert_eq!(
+            [5, 6, 10, 31].map(time_of),
+            [None, Some(secs(21)), None, Some(secs(61))]
+        );
+    }
+
+    #[test]
+    fn the_oldest_times_are_forgotten() {
+        let mut times = RevisionTimes::default();
+        (0..100_000_u32).for_each(|n| times.note(Duration::from_secs(n.into()), n.into()));
+        assert_eq!((times.spans.len(), times.spans[0].revision), (MAX_SPANS, 13_600));
+    }
+}
