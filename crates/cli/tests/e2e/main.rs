@@ -19,6 +19,7 @@ mod secrets;
 mod snapshot;
 mod space;
 mod surroundings;
+mod undo;
 mod way_back;
 
 use std::path::Path;

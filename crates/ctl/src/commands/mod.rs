@@ -17,6 +17,7 @@ mod queue;
 mod role;
 mod snapshot;
 mod txn;
+mod undo;
 mod watch;
 
 pub use snapshot::StatusOutput;
@@ -61,6 +62,11 @@ enum Command<P: Program> {
         after_help = "Example:\n  printf 'mod(\"a\") = \"0\"\\n\\nput a first\\n\\nget a\\n\\n' | quorate ctl txn"
     )]
     Txn(txn::Txn),
+    /// Bring keys back to a revision or a time, after showing the changes
+    #[command(
+        after_help = "Examples:\n  quorate ctl undo --prefix config/ --to 5m\n  quorate ctl undo hello --to 1200 --dry-run"
+    )]
+    Undo(undo::Undo),
     /// Delete the history before a revision
     #[command(
         visible_alias = "compact",
@@ -105,7 +111,12 @@ enum Command<P: Program> {
     #[command(subcommand, after_help = "Example:\n  quorate ctl auth status")]
     Auth(auth::Auth),
     /// Manage users
-    #[command(subcommand, after_help = "Example:\n  quorate ctl user add alice")]
+    // Without the alias, `u` would be the beginning of `undo` too.
+    #[command(
+        subcommand,
+        alias = "u",
+        after_help = "Example:\n  quorate ctl user add alice"
+    )]
     User(auth::User),
     /// Manage roles and their permissions
     #[command(subcommand, after_help = "Example:\n  quorate ctl role add reading")]
@@ -157,6 +168,7 @@ impl<P: Program> Options<P> {
             Command::Get(get) => get.run(&client()?, printer).await,
             Command::Del(del) => del.run(&client()?, printer).await,
             Command::Txn(txn) => txn.run(&client()?, printer).await,
+            Command::Undo(undo) => undo.run(&client()?, printer).await,
             Command::Compaction(compaction) => compaction.run(&client()?).await,
             Command::Watch(watch) => watch.run(&client()?, printer).await,
             Command::Lease(lease) => lease.run(&client()?, printer).await,

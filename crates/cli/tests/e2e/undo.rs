@@ -1,0 +1,194 @@
+//! `quorate ctl undo` against a real member.
+
+use crate::binary;
+use crate::harness::cluster::loopback_network;
+use crate::harness::process::Process;
+use crate::harness::{block_on, eventually};
+use anyhow::{Context, Result, ensure};
+use std::io::{BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+
+struct Member {
+    endpoint: String,
+}
+
+impl Member {
+    /// Runs a command, calls `meanwhile` when it asks a question, and then answers with `input`. Returns its
+    /// success and all that it printed.
+    fn run(&self, words: &str, input: &str, meanwhile: Option<&str>) -> Result<(bool, String)> {
+        let mut command = Command::new(binary());
+        command
+            .args(["ctl", "--command-timeout=60s", "--endpoints", &self.endpoint])
+            .args(words.split(' '));
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        if let Some(words) = meanwhile {
+            BufReader::new(child.stdout.as_mut().context("no output")?).read_until(b'?', &mut Vec::new())?;
+            self.ok(words)?;
+        }
+        child
+            .stdin
+            .take()
+            .context("no input")?
+            .write_all(input.as_bytes())?;
+        let output = child.wait_with_output()?;
+        Ok((
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat())?,
+        ))
+    }
+
+    fn ok(&self, words: &str) -> Result<String> {
+        let (has_succeeded, text) = self.run(words, "", None)?;
+        ensure!(has_succeeded, "{words}: {text}");
+        Ok(text)
+    }
+
+    fn says(&self, words: &str, part: &str) -> Result<()> {
+        let text = self.ok(words)?;
+        ensure!(text.contains(part), "{words}: {text}");
+        Ok(())
+    }
+
+    fn refuses(&self, words: &str, part: &str) -> Result<()> {
+        let (has_succeeded, text) = self.run(words, "", None)?;
+        ensure!(!has_succeeded && text.contains(part), "{words}: {text}");
+        Ok(())
+    }
+
+    /// Writes the keys `k/0000` to `k/1999` in the revisions 2 to 21, deletes them, and returns their listing.
+    fn fill_and_delete(&self) -> Result<String> {
+        for hundred in 0..20 {
+            let puts: Vec<_> = (0..100)
+                .map(|n| format!("put k/{hundred:02}{n:02} {n}\n"))
+                .collect();
+            ensure!(self.run("txn", &format!("\n{}\n\n", puts.concat()), None)?.0);
+        }
+        let listing = self.ok("get --prefix k/")?;
+        self.says("del --prefix k/", "2000")?;
+        Ok(listing)
+    }
+}
+
+fn check(test: impl AsyncFnOnce(&Member) -> Result<()>) {
+    block_on(async {
+        let dir = tempfile::tempdir()?;
+        let endpoint = format!("{}:2379", Ipv4Addr::from_bits(loopback_network()));
+        let words = [
+            binary().display().to_string(),
+            "dev".to_string(),
+            "--nodes=1".to_string(),
+            format!("--data-dir={}", dir.path().join("data").display()),
+            format!("--listen-client={endpoint}"),
+        ];
+        let _process = Process::spawn(&words, &dir.path().join("log"))?;
+        test(&Member { endpoint }).await
+    });
+}
+
+#[test]
+fn an_undo_restores_reverts_and_deletes_after_consent() {
+    check(async |member| {
+        for words in [
+            "put k/a 1",
+            "put k/b 1",
+            "put k/c 1",
+            "del k/a",
+            "put k/b 2",
+            "put k/c 1",
+            "put k/d 2",
+            "put k0 2",
+        ] {
+            member.ok(words)?;
+        }
+        member.says(
+            "undo --prefix k/ --to 4 --dry-run",
+            "1 to restore, 1 to revert, 1 to delete, in one",
+        )?;
+        member.refuses("undo --prefix k/ --to 4", "give --yes")?;
+        member.says("undo --prefix k/ --to 4 -y", "Undone at revision 10.")?;
+        member.says("get --prefix k", "k/a\n1\nk/b\n1\nk/c\n1\nk0\n2\n")?;
+        member.says("undo --prefix k/ --to 4 -y", "Nothing to undo")?;
+        member.says("undo k/b --to 9 -y", r#"revert  "k/b": "1" -> "2""#)?;
+        member.refuses("undo k/b --to 99", "the current one is 11")?;
+        member.ok("compaction 7")?;
+        member.refuses("undo k/b --to 4", "the history begins at 7")
+    });
+}
+
+#[test]
+fn many_keys_are_one_transaction_unless_they_do_not_fit() {
+    check(async |member| {
+        let listing = member.fill_and_delete()?;
+        member.says("undo --prefix k/ --to 21 -y", "Undone at revision 23.")?;
+        member.says("get --prefix k/", &listing)?;
+        member.says("undo --prefix= --to 22 -y", "2000 to delete")?;
+        member.refuses(
+            "undo --prefix k/ --to 21 -y --max-request-bytes 20000",
+            "--in-parts",
+        )?;
+        member.says(
+            "undo --prefix k/ --to 21 -y --max-txn-ops 30 --in-parts",
+            "Undone at revision 26.",
+        )?;
+        member.says("get --prefix k/", &listing)
+    });
+}
+
+#[test]
+fn a_write_after_the_preview_is_kept_unless_forced() {
+    check(async |member| {
+        member.fill_and_delete()?;
+        for (words, said, value) in [
+            ("k/1999", "changed since the preview", "theirs"),
+            ("--prefix k/", "changed since the preview", "theirs"),
+            (
+                "--prefix k/ --max-txn-ops 30 --in-parts",
+                "1000 of 2000 changes were written",
+                "theirs",
+            ),
+            ("--prefix k/ --force", "Undone", "\n99\n"),
+        ] {
+            let (has_succeeded, text) =
+                member.run(&format!("undo --to 21 {words}"), "y\n", Some("put k/1999 theirs"))?;
+            ensure!(
+                text.contains(said) && has_succeeded == (said == "Undone"),
+                "{words}: {text}"
+            );
+            member.says("get k/1999", value)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_key_gets_its_lease_back_only_while_that_lives() {
+    check(async |member| {
+        let granted = member.ok("lease grant 600")?;
+        let lease = granted.split(' ').nth(1).context("no id")?;
+        member.ok(&format!("put lock me --lease {lease}"))?;
+        member.ok("del lock")?;
+        member.says("undo lock --to 2 -y", "1 to restore")?;
+        member.ok(&format!("lease revoke {lease}"))?;
+        member.says("undo lock --to 2 -y", "lease has ended: 1")?;
+        ensure!(member.ok("get lock")?.is_empty());
+        member.ok("undo lock --to 2 -y --ended-leases detach")?;
+        member.says("get lock", "me")
+    });
+}
+
+#[test]
+fn a_time_is_turned_into_a_revision_if_the_member_has_seen_it() {
+    check(async |member| {
+        member.ok("put k 1")?;
+        member.refuses("undo k --to 24h", "knows the times of revisions for the last")?;
+        eventually("a sample", async || {
+            member.says("undo k --to 1s --dry-run", "back to revision 2:")
+        })
+        .await
+    });
+}
