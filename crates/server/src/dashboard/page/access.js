@@ -44,7 +44,8 @@ export function OwnPermissions() {
   const user = useLoad(() => auth("user/get", { name: session.login?.name }), []);
   return html`<section class="card flush">
     <p class="item">
-      Your roles do not allow this view. ${user.data && (user.data.roles ? "They allow these keys:" : "You have no role; root can grant one.")}
+      Your roles do not allow this view.${" "}
+      ${user.data && (user.data.roles ? "They allow these keys:" : "You have no role; root can grant one.")}
     </p>
     <${Pending} of=${user} />
     ${user.data?.roles?.map((role) => html`<${Role} role=${role} />`)}

@@ -134,6 +134,7 @@ function DeleteFolder({ prefix }) {
 function KeyCount({ prefix }) {
   const { data } = useLoad(() => call("v3/kv/range", { ...prefixRange(prefix), count_only: true }), []);
   return html`<p>
-    This deletes <b>${data ? count(Number(data.count ?? 0), "key") : "all its keys"}</b>. You can undo it until the history is compacted.
+    This deletes <b>${data ? count(Number(data.count ?? 0), "key") : "all its keys"}</b>.${" "}
+    You can undo it until the history is compacted.
   </p>`;
 }

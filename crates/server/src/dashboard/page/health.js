@@ -30,7 +30,8 @@ export function assess(reports) {
     return verdict(
       "bad",
       "Writes have stopped: there is no majority.",
-      `${up.length} of ${voters.length} voters can be reached, and ${majority} are needed. Keys shown here may be out of date.`,
+      `${up.length} of ${voters.length} voters can be reached, and ${majority} are needed. ` +
+        "Keys shown here may be out of date.",
     );
   }
   if (!view.leader)
@@ -96,7 +97,9 @@ function aboutMember(member, hasMajority) {
 function aboutAlarm({ kind, member, source }, view) {
   const text = `Alarm ${kind} for ${source}.`;
   if (kind === "NOSPACE") {
-    const advice = `Free its disk, or delete keys and compact. ${NO_UNDO} The alarm ends when there is room; only one raised by hand needs to be disarmed.`;
+    const advice =
+      `Free its disk, or delete keys and compact. ${NO_UNDO} ` +
+      "The alarm ends when there is room; only one raised by hand needs to be disarmed.";
     return { text, advice, commands: [compaction(view), "quorate ctl alarm disarm"] };
   }
   const damaged = view.members.filter(({ id }) => id === member);

@@ -43,7 +43,8 @@ export function Undo({ query: { name, prefix = "", to }, status }) {
       plan?.leaseEnded > 0 &&
       html`<div class="note stack">
       <p>
-        ${count(plan.leaseEnded, "key")} had a lease that has ended since. Such keys are often locks, and come back only if you ask.
+        ${count(plan.leaseEnded, "key")} had a lease that has ended since.${" "}
+        Such keys are often locks, and come back only if you ask.
       </p>
       <label class="row">
         <input type="checkbox" checked=${detach}
@@ -88,7 +89,7 @@ function Plan({ plan, scope, detach, status }) {
         ${!obstacle && html`<button class="primary">Write ${count(changes.length, "change")}</button>`}
       </div>
       <p class=${obstacle ? "note" : "muted"}>
-        ${obstacle || `One transaction brings the keys from revision ${plan.current} back to ${target}. You can undo that too.`}
+        ${obstacle || `One transaction brings these keys back to revision ${target}. You can undo that too.`}
       </p>
       ${canBeTyped && html`<${Command} text=${command.filter(Boolean).join(" ")} />`}
     <//>
