@@ -20,6 +20,7 @@ mod snapshot;
 mod space;
 mod storage;
 mod surroundings;
+mod undo;
 mod way_back;
 
 use std::path::Path;
