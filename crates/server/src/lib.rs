@@ -21,6 +21,7 @@ mod bool_channel;
 mod config;
 mod connection;
 mod corruption;
+mod dashboard;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -43,7 +44,7 @@ pub use auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, To
 pub use background::compaction::AutoCompaction;
 pub use backup::{
     Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Restore, RestoreError,
-    Restored, SaltError, Status as BackupStatus,
+    Restored, SaltError, Status as BackupStatus, downgrade,
 };
 pub use config::{
     ClusterState, ConfigError, Identity, InitialCluster, KeepAlive, LearnerPromotion, Limits, MemberConfig,
@@ -51,6 +52,7 @@ pub use config::{
 };
 pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, SecurityError};
 pub use corruption::CorruptionChecks;
+pub use dashboard::DashboardMode;
 pub use pages::web::Web;
 #[allow(deprecated)]
 pub use quorate::TlsTerms;
