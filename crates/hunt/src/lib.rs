@@ -3,14 +3,14 @@
 //! - The bugs are in a copy of the workspace only: `cargo run -p xtask -- mutants` makes it and runs this crate there.
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
 //! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
-//!   so that no bug is easier to find than another.
+//!   so that no bug is easier to find than another. Bugs of the keyspace are looked for in the one kind that runs it.
 
 #![forbid(unsafe_code)]
 
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_mutants::{Mutant, Switch};
+use quorate_mutants::{Area, Mutant, Switch};
 use quorate_sim::{Failure, Kind, Options, Report, Time, run};
 
 /// The result of the search for a bug.
@@ -51,7 +51,7 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Hunt {
     };
     for seed in seeds {
         hunt.seeds += 1;
-        match try_seed(mutant, seed, &options(seed)) {
+        match try_seed(mutant, seed, &options(mutant, seed)) {
             Verdict::Missed(report) => hunt.time += report.time.since(Time::START),
             Verdict::Unsound(failure) => hunt.unsound.push(failure),
             Verdict::Caught(failure) => {
@@ -81,9 +81,13 @@ pub fn try_seed(mutant: Mutant, seed: u64, options: &Options) -> Verdict {
 }
 
 /// The options with which `quorate sim run` runs `seed`.
-fn options(seed: u64) -> Options {
+fn options(mutant: Mutant, seed: u64) -> Options {
     Options {
-        kind: Kind::of_seed(seed),
+        kind: if mutant.area() == Area::Keyspace {
+            Kind::Keyspace
+        } else {
+            Kind::of_seed(seed)
+        },
         ..Options::default()
     }
 }

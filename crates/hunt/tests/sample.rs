@@ -51,12 +51,12 @@ sample! {
 
 /// Looks for a bug with the exhaustive model, which starts from a log that is about to be fetched. Random runs
 /// seldom get there while a leader comes back.
-fn check_found_in_model(mutant: Mutant) {
+fn check_found_in_model(mutant: Mutant, start: Start) {
     let _switch = Switch::on(mutant);
     let bounds = Bounds::of_fetched_logs();
     let mut found = bounds
         .iter()
-        .filter_map(|bounds| explore_from(Start::LogToFetch, bounds, Flaw::None).counterexample);
+        .filter_map(|bounds| explore_from(start, bounds, Flaw::None).counterexample);
     let counterexample = found
         .next()
         .unwrap_or_else(|| panic!("missed: {}", mutant.what()));
@@ -65,7 +65,12 @@ fn check_found_in_model(mutant: Mutant) {
 
 #[test]
 fn leaders_that_count_on_replaced_entries_are_found() {
-    check_found_in_model(Mutant::M84);
+    check_found_in_model(Mutant::M84, Start::LogToFetch);
+}
+
+#[test]
+fn answers_about_a_replaced_log_are_found() {
+    check_found_in_model(Mutant::M83, Start::AnswerWaits);
 }
 
 const MOST_SEEDS: u64 = 40;

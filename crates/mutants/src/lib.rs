@@ -32,6 +32,8 @@ pub enum Area {
     Membership,
     /// Reads, leases and retried requests.
     Client,
+    /// The keyspace, its watches and its segments.
+    Keyspace,
 }
 
 macro_rules! mutants {
@@ -126,6 +128,28 @@ mutants! {
     M82 Client "A command handed to a leader counts as lost once another leads, not once it has committed.";
     M83 Vote "Answers about a log that was fetched over are sent all the same.";
     M84 Vote "A node that replaces entries which it told its leader of stays in that leader's term.";
+    M85 Keyspace "After a crash, the first command behind the snapshot counts as applied (etcd 13766).";
+    M86 Keyspace "A single member answers a write before its disk has it (etcd 14370).";
+    M87 Keyspace "A member that restores a snapshot does not rebuild the rights of users (etcd 14571).";
+    M88 Keyspace "Reclaiming room removes files that a start after a crash needs (etcd 14685).";
+    M89 Keyspace "Progress is reported ahead of events that are still to be sent (etcd 15220).";
+    M90 Keyspace "After a snapshot, a watcher that was ahead of its member goes back (etcd 15271).";
+    M91 Keyspace "A transaction publishes one of its events twice (etcd 17247).";
+    M92 Keyspace "Events for a stream that is full are dropped (etcd 17529).";
+    M93 Keyspace "After a crash, the revision is that of the last version that a compaction has left (etcd 17780).";
+    M94 Keyspace "A compaction removes a deletion at its own revision (etcd 18089).";
+    M95 Keyspace "A transaction reads a compacted revision, and writes (etcd 18667).";
+    M96 Keyspace "A watch from the compacted revision misses a deletion there (etcd 19179).";
+    M97 Keyspace "A watch from a future revision gets earlier events (etcd 20221).";
+    M98 Keyspace "A watch from a future revision is told earlier progress (etcd 20221).";
+    M99 Keyspace "A segment is finished without a sync.";
+    M100 Keyspace "A list names segments whose names are not durable.";
+    M101 Keyspace "The checksum of a record is not verified.";
+    M102 Keyspace "A compaction removes versions that an earlier reader still sees.";
+    M103 Keyspace "The fragments of a revision are sent as whole responses.";
+    M104 Keyspace "A watcher is canceled because another one needs compacted history.";
+    M105 Keyspace "Segments that nobody needs stay on the disk.";
+    M106 Keyspace "A member that restores a snapshot gives all leases the newest epoch.";
 }
 
 impl fmt::Display for Mutant {

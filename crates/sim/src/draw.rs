@@ -93,12 +93,13 @@ impl Profile {
             ..Limits::default()
         };
         self.node.snapshot_every = *rng.pick(&[3, 20, 100]);
-        self.node.segment_bytes = 64 << 10;
+        self.node.segment_bytes = 32 << 10;
         self.node.chunk_bytes = *rng.pick(&[300, 64 << 10]);
         self.disk.jitter *= *rng.pick(&[1, 20]);
-        self.client.clients = self.client.clients.min(2);
+        self.client.clients = self.client.clients.min(1);
         self.client.readers = 0;
-        self.client.think = Duration::from_secs(2);
+        self.client.keys = 1;
+        self.client.think = Duration::from_millis(600);
     }
 
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its

@@ -79,6 +79,15 @@ fn a_fetched_log_breaks_no_promise_to_a_leader_that_comes_back() {
     }
 }
 
+#[test]
+fn no_answer_about_a_log_is_sent_after_a_fetched_one_has_replaced_it() {
+    let findings = explore_from(Start::AnswerWaits, &Bounds::of_fetched_logs()[0], Flaw::None);
+    if let Some(counterexample) = &findings.counterexample {
+        panic!("{counterexample}");
+    }
+    assert_eq!(findings.coverage, Coverage::Whole, "{findings}");
+}
+
 fn check_found(bounds: &Bounds, flaw: Flaw, wanted: Invariant) {
     let findings = explore(bounds, flaw);
     let counterexample = findings.counterexample.expect("the flaw is found");

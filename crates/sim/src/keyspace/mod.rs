@@ -41,7 +41,7 @@ impl Sizes {
                 tail_bytes: *rng.pick(&[256, 2_000, 16_000]),
                 waiting_limit: *rng.pick(&[1_000, 8_000, 1 << 20]),
                 // A run is too short to train the large one. Training takes as long as the rest of a run.
-                dictionary_bytes: *rng.pick(&[256, 32 << 10, 32 << 10]),
+                dictionary_bytes: if rng.below(5) == 0 { 256 } else { 32 << 10 },
             },
             cache_bytes: *rng.pick(&[0, 0, 4_000]),
             watches: WatchConfig {

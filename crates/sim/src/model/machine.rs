@@ -31,6 +31,8 @@ pub(super) struct Machine {
     lives: u64,
     /// The largest size of a leader's message, in bytes.
     message_bytes: u64,
+    /// True if a sync covers all waiting writes, not only the oldest.
+    pub(super) syncs_all: bool,
 }
 
 /// The data that outlive a crash.
@@ -129,6 +131,7 @@ impl Machine {
             disk,
             pending: VecDeque::new(),
             lives: 1,
+            syncs_all: false,
             message_bytes,
         };
         machine.drain(&mut Effect::default());
@@ -210,6 +213,12 @@ impl Machine {
     }
 
     fn persist(&mut self, effect: &mut Effect) {
+        if self.syncs_all {
+            let older = self.pending.len().saturating_sub(1);
+            self.pending
+                .drain(..older)
+                .for_each(|write| self.disk.carry_out(&write));
+        }
         if let Some(write) = self.pending.pop_front() {
             self.disk.carry_out(&write);
             self.step(Input::Persisted(write.seq), effect);
@@ -354,7 +363,7 @@ impl fmt::Display for NodeEvent {
             Self::Timeout => write!(f, "hears of no leader for too long"),
             Self::Heartbeat => write!(f, "ticks"),
             Self::Propose(number) => write!(f, "is asked for command {number}"),
-            Self::Persist => write!(f, "has its oldest write on the disk"),
+            Self::Persist => write!(f, "ends a sync"),
             Self::Crash(0) => write!(f, "dies, loses what it was writing, and starts again"),
             Self::Crash(kept) => write!(
                 f,

@@ -9,14 +9,28 @@ use super::machine::{Effect, Machine, NodeEvent};
 
 /// The state [`super::Start::LogToFetch`]: the nodes, and the messages under way between the first and the third.
 pub(super) fn log_to_fetch() -> (Vec<Machine>, Vec<Envelope>) {
+    replicate_until(&[1, 2], |machines| matched(machines) >= Index(2))
+}
+
+/// The state [`super::Start::AnswerWaits`].
+pub(super) fn answer_waits() -> (Vec<Machine>, Vec<Envelope>) {
+    let (mut machines, sent) = replicate_until(&[1, 2, 2], |machines| {
+        machines[place(FOLLOWER)].facts().log.len() == 3
+    });
+    machines[place(FOLLOWER)].syncs_all = true;
+    (machines, sent)
+}
+
+/// Elects the first node, whose entries are of `terms`, and lets it send them to the third.
+fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Machine>, Vec<Envelope>) {
     let mut machines = vec![
-        Machine::with_log(LEADER, 3, 3, &[1, 2]),
+        Machine::with_log(LEADER, 3, 3, terms),
         Machine::with_log(OTHER, 3, 3, &[1, 3]),
         Machine::with_log(FOLLOWER, 3, 1, &[1]),
     ];
     let mut sent = VecDeque::new();
     happens(&mut machines, LEADER, &NodeEvent::Timeout, &mut sent);
-    while matched(&machines) < Index(2) {
+    while !is_reached(&machines) {
         for node in [LEADER, FOLLOWER] {
             while machines[place(node)].facts().pending > 0 {
                 happens(&mut machines, node, &NodeEvent::Persist, &mut sent);

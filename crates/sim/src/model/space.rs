@@ -100,6 +100,7 @@ impl Space {
                 (machines.collect(), Vec::new())
             }
             Start::LogToFetch => opening::log_to_fetch(),
+            Start::AnswerWaits => opening::answer_waits(),
         };
         let machines = machines.into_iter().map(|machine| self.memory.remember(machine));
         let machines = machines.collect();

@@ -111,10 +111,10 @@ impl World {
         // The first snapshot finishes the last segment, and the second one lists what was rewritten.
         self.save_now(node)?;
         if self.has_rotted(node) {
-            // The scrub may be anywhere in its round, and checks at least one record in a step.
-            let steps = 2 * (records.segments().usage().segments + versions + 1);
+            // The scrub may be anywhere in its round, and checks one segment in a step.
+            let steps = 2 * (records.segments().usage().segments + 1);
             (0..steps)
-                .try_for_each(|_| records.scrub(1))
+                .try_for_each(|_| records.scrub(1 << 20))
                 .map_err(|error| failed(&error))?;
         }
         come_to_rest(&records).map_err(|error| failed(&error))?;
