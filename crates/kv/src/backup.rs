@@ -25,6 +25,8 @@ pub struct Backup {
     open: Arc<()>,
     head: Arc<BackupHead>,
     next: Position,
+    /// The number of unreadable versions so far; `None` if they are errors.
+    skipped: Option<usize>,
 }
 
 /// The state without keys and members.
@@ -106,6 +108,7 @@ impl Keyspace {
             open: Arc::clone(&self.snapshots),
             head: Arc::new(head),
             next: Position::FIRST,
+            skipped: None,
         }
     }
 
@@ -138,14 +141,18 @@ impl Reader {
         }
         let (mut bytes, mut scanned) = (0, 0);
         let mut versions = Vec::new();
-        for record in self.store.log.between(backup.next, backup.head.revision)? {
-            let record = &record?;
+        for (position, record) in self.store.log.between(backup.next, backup.head.revision)? {
             if bytes >= limits.bytes || scanned >= limits.scanned {
                 let is_last = false;
                 return Ok(Some(BackupBatch { versions, is_last }));
             }
             scanned += 1;
-            backup.next = record.position().next();
+            backup.next = position.next();
+            if let (Err(_), Some(skipped)) = (&record, &mut backup.skipped) {
+                *skipped += 1;
+                continue;
+            }
+            let record = &record?;
             if self.is_in_view(record, backup.head.compacted) {
                 bytes += record.size();
                 versions.push(Version::from(record));
@@ -196,6 +203,17 @@ impl Backup {
     #[must_use]
     pub fn head(&self) -> &BackupHead {
         &self.head
+    }
+
+    /// Leaves out versions that cannot be read, as a last resort. Their keys get an earlier value, or are missing.
+    pub fn skip_unreadable(&mut self) {
+        self.skipped = Some(0);
+    }
+
+    /// The number of versions that batches have left out because of [`Self::skip_unreadable`].
+    #[must_use]
+    pub fn skipped(&self) -> usize {
+        self.skipped.unwrap_or(0)
     }
 
     /// Makes the next batch begin with the first version again.

@@ -114,6 +114,9 @@ pub enum Error {
         /// The bound in bytes.
         limit: usize,
     },
+    /// Other large responses take the memory at the moment.
+    #[error("too many large responses are under way")]
+    TooManyResponses,
     /// The command **has taken effect**, but this member cannot read the values for its response.
     #[error("the request was carried out, but {0}")]
     ResponseLost(Box<Error>),

@@ -158,10 +158,10 @@ impl Keyspace {
     }
 
     /// The memory that grows with the keyspace even on [`Storage`], in bytes: its index, the engine's tables, and
-    /// leases.
+    /// leases with room to delete their keys.
     #[must_use]
     pub fn index_bytes(&self) -> usize {
-        self.store.index.memory() + self.size().versions * TABLE_BYTES + self.leases.bytes()
+        self.store.index.memory() + self.size().versions * TABLE_BYTES + self.leases.bytes() * LEASE_WEIGHT
     }
 
     /// The lease with this id, if it exists.
@@ -402,3 +402,5 @@ struct Effects {
 
 /// The memory in which the storage engine notes the place of one record.
 const TABLE_BYTES: usize = 4;
+/// The keys of a lease are deleted in one revision, which takes several times their memory and cannot be refused.
+const LEASE_WEIGHT: usize = 5;

@@ -25,6 +25,7 @@
 mod announcement;
 mod auth;
 mod backup;
+mod budget;
 mod cache;
 mod check;
 mod command;
@@ -75,7 +76,7 @@ pub use lease_clock::LeaseClock;
 pub use log::Storage;
 pub use pages::{Page, PageRequest};
 pub use proposal::Proposal;
-pub use reader::Reader;
+pub use reader::{DeletionCost, Reader};
 #[allow(deprecated)]
 pub use renamed::*;
 pub use request::{

@@ -23,7 +23,8 @@ pub struct Storage {
     pub segments: Segments,
     /// The most bytes of records that are kept in memory because clients have read them.
     pub cache_bytes: usize,
-    /// The most bytes of keys and values in one response. A larger one is refused.
+    /// The most bytes of keys and values in one response. A larger one is refused. Large responses together take
+    /// twice as many at most.
     pub response_bytes: usize,
 }
 
@@ -149,7 +150,9 @@ impl RevisionLog {
     pub(crate) fn is_recent(&self, revision: Revision) -> bool {
         self.storage().is_none_or(|storage| {
             let place = storage.segments.place(stored(Position::start_of(revision)));
+            // A repaired record is in memory too, and the next one may have to be fetched from another member.
             matches!(place, Ok(Some(place)) if place.in_memory().is_some())
+                && storage.segments.usage().damaged_records == 0
         })
     }
 
@@ -161,21 +164,24 @@ impl RevisionLog {
                 let next = move |last: &Record| first(Bound::Excluded(last.position()));
                 let all = std::iter::successors(first(Bound::Included(from)), next);
                 Ok(Box::new(
-                    all.take_while(move |record| record.revision() <= through).map(Ok),
+                    all.take_while(move |record| record.revision() <= through)
+                        .map(|record| (record.position(), Ok(record))),
                 ))
             }
             Backend::Files(storage, _) => {
                 let end = stored(Position::end_of(through));
                 let all = storage.segments.from(stored(from)).map_err(unreadable)?;
                 let wanted = all.take_while(move |(position, _)| *position <= end);
-                Ok(Box::new(wanted.map(|(position, block)| parse(position, block))))
+                Ok(Box::new(wanted.map(|(position, block)| {
+                    (loaded(position), parse(position, block))
+                })))
             }
         }
     }
 }
 
 /// Records in order of position.
-pub(crate) type Records<'a> = Box<dyn Iterator<Item = Result<Record, Error>> + 'a>;
+pub(crate) type Records<'a> = Box<dyn Iterator<Item = (Position, Result<Record, Error>)> + 'a>;
 
 impl Found {
     pub(crate) fn in_memory(&self) -> Option<&Record> {
@@ -203,6 +209,13 @@ fn parse(position: quorate_segments::Position, block: Result<Bytes, ReadError>) 
 /// The position as the engine counts it. No record has a negative revision.
 fn stored(position: Position) -> quorate_segments::Position {
     quorate_segments::Position::new(position.main.0.max(0).cast_unsigned(), position.sub)
+}
+
+fn loaded(position: quorate_segments::Position) -> Position {
+    Position {
+        main: Revision(position.main.cast_signed()),
+        sub: position.sub,
+    }
 }
 
 fn unreadable(error: impl fmt::Display) -> Error {

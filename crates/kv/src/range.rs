@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 
+use crate::budget::ResponseBudget;
 use crate::index::Entry;
 use crate::store::Store;
 use crate::{
@@ -16,27 +17,6 @@ use crate::{
 
 /// A key with the numbers of one of its versions.
 pub(crate) type Chosen = (Bytes, Entry);
-
-/// The memory that a response may still take. The keyspace can be far larger than memory, and a response cannot.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ResponseBudget {
-    limit: usize,
-    spent: usize,
-}
-
-impl ResponseBudget {
-    pub(crate) fn new(limit: usize) -> Self {
-        Self { limit, spent: 0 }
-    }
-
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
-        self.spent = self.spent.saturating_add(bytes);
-        match self.spent <= self.limit {
-            true => Ok(()),
-            false => Err(Error::ResponseTooLarge { limit: self.limit }),
-        }
-    }
-}
 
 /// The keys that a range has chosen.
 #[derive(Default)]
@@ -211,14 +191,24 @@ impl Store {
         projection: Projection,
         budget: &mut ResponseBudget,
     ) -> Result<Vec<KeyValue>, Error> {
-        budget.spend(chosen.iter().map(|(key, _)| key.len() + KEY_OVERHEAD).sum())?;
-        if projection != Projection::KeysAndValues {
-            return Ok(chosen
+        let has_values = projection == Projection::KeysAndValues;
+        let size =
+            |(key, entry): &Chosen| key.len() + KEY_OVERHEAD + if has_values { entry.value_bytes } else { 0 };
+        let reservation = budget.reserve(chosen.iter().map(size).sum(), &self.response_bytes)?;
+        let mut kvs = match has_values {
+            true => self.read_values(chosen)?,
+            false => chosen
                 .iter()
                 .map(|(key, entry)| entry.to_key_only(key.clone()))
-                .collect());
+                .collect(),
+        };
+        if let Some((reservation, first)) = reservation.zip(kvs.first_mut()) {
+            reservation.tie_to(first);
         }
-        budget.spend(chosen.iter().map(|(_, entry)| entry.value_bytes).sum())?;
+        Ok(kvs)
+    }
+
+    fn read_values(&self, chosen: &[Chosen]) -> Result<Vec<KeyValue>, Error> {
         let mut kvs = Vec::with_capacity(chosen.len());
         for part in chosen.chunks(SHORT_RANGE) {
             for found in self.log.prefetch(part.iter().map(|(_, entry)| entry.position))? {
@@ -242,4 +232,4 @@ impl RevisionFilter {
 /// The number of keys that are visited in some 0.1 ms.
 const SHORT_RANGE: usize = 512;
 /// The memory that a key takes on its way into a response, besides its bytes and its value.
-const KEY_OVERHEAD: usize = size_of::<Chosen>() + size_of::<KeyValue>();
+pub(crate) const KEY_OVERHEAD: usize = size_of::<Chosen>() + size_of::<KeyValue>();

@@ -2,8 +2,11 @@
 
 use std::sync::{Arc, Weak};
 
+use crate::range::KEY_OVERHEAD;
 use crate::store::Store;
-use crate::{Error, HistoryBatch, HistoryLimits, KeyRanges, Keyspace, Range, RangeResponse, Revision};
+use crate::{
+    DeleteRange, Error, HistoryBatch, HistoryLimits, KeyRanges, Keyspace, Range, RangeResponse, Revision,
+};
 
 /// The keys and their history as they were at one moment. It costs the same at any size, and any thread can use it.
 ///
@@ -14,6 +17,17 @@ pub struct Reader {
     pub(crate) store: Store,
     /// Tells the keyspace that the reader is of from all others.
     keyspace: Weak<()>,
+}
+
+/// The memory that deleting keys takes, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeletionCost {
+    /// The number of keys.
+    pub keys: usize,
+    /// The memory of their tombstones and changes, until the watchers have them.
+    pub revision_bytes: usize,
+    /// The memory of the previous values that the client has asked for.
+    pub response_bytes: usize,
 }
 
 impl Keyspace {
@@ -56,12 +70,31 @@ impl Reader {
         self.store.history(keys, from, limits)
     }
 
+    /// Adds up the cost of deletions. No file is read.
+    #[must_use]
+    pub fn deletion_cost(&self, deletions: &[&DeleteRange]) -> DeletionCost {
+        let mut cost = DeletionCost::default();
+        for delete in deletions {
+            let mut keys = self.store.index.keys(&delete.keys, Revision::NEWEST);
+            while let Some(entry) = keys.next_alive() {
+                cost.keys += 1;
+                cost.revision_bytes += DELETION_OVERHEAD + 2 * keys.key().len();
+                if delete.prev_kv {
+                    cost.response_bytes += KEY_OVERHEAD + keys.key().len() + entry.value_bytes;
+                }
+            }
+        }
+        cost
+    }
+
     /// True if a backup or a checksum with this handle was begun on the reader's keyspace.
     pub(crate) fn is_of(&self, handle: &Arc<()>) -> bool {
         self.keyspace.as_ptr() == Arc::as_ptr(handle)
     }
 }
 
+/// The memory that the deletion of a key takes besides two copies of the key.
+const DELETION_OVERHEAD: usize = 440;
 /// The reason why the methods of [`Keyspace`] that return no [`Error`] need not expect one.
 pub(crate) const IN_MEMORY: &str =
     "a keyspace in memory can read every record; one on `Storage` is read by a `Reader`";

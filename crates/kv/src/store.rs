@@ -4,6 +4,7 @@
 //! - The current revision is that of the last write that changed something.
 //! - The result of a read depends on the compacted revision, never on how many versions were already removed.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -21,6 +22,8 @@ pub(crate) struct Store {
     pub(crate) log: RevisionLog,
     /// A handle that all clones with this compacted revision share.
     readers: Arc<()>,
+    /// The bytes of the large responses of all clones that are still in memory.
+    pub(crate) response_bytes: Arc<AtomicUsize>,
     revision: Revision,
     compacted: Revision,
     size: StoreSize,
@@ -82,6 +85,7 @@ impl Store {
             index: KeyIndex::default(),
             log,
             readers: Arc::default(),
+            response_bytes: Arc::default(),
             revision: Revision::FIRST,
             compacted: Revision::NOTHING_COMPACTED,
             size: StoreSize::default(),
@@ -197,9 +201,15 @@ impl Store {
         };
         let mut budget = *limits;
         let mut counted = from.prev();
-        for record in self.log.between(Position::start_of(from), self.revision)? {
+        for (position, record) in self.log.between(Position::start_of(from), self.revision)? {
+            let revision = position.main;
+            // The revisions before a damaged one are delivered. So an error always concerns `from` itself.
+            if record.is_err() && revision > from {
+                batch.changes.retain(|change| change.revision() < revision);
+                batch.through = revision.prev();
+                break;
+            }
             let record = record?;
-            let revision = record.revision();
             // A revision counts from its first wanted change. Before that, the batch can still end in front
             // of it.
             let begins = revision > counted;

@@ -112,7 +112,7 @@ mod tests {
             .log
             .between(Position::FIRST, Revision::NEWEST)
             .unwrap();
-        let left: Vec<i64> = left.map(|record| record.unwrap().revision().0).collect();
+        let left: Vec<i64> = left.map(|(_, record)| record.unwrap().revision().0).collect();
         assert_eq!(left.len(), keyspace.size().versions);
         left
     }

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 
+use crate::budget::ResponseBudget;
 use crate::index::Entry;
 use crate::lease::Leases;
-use crate::range::{Chosen, ResponseBudget};
+use crate::range::Chosen;
 use crate::record::{NewVersion, Position, Record};
 use crate::store::Store;
 use crate::{

@@ -110,7 +110,8 @@ impl Node {
         command
             .check(&self.limits)
             .map_err(|error| translate::refused(&error))?;
-        if self.shared.has_many_keys() && !deleted_ranges(&command).is_empty() {
+        if !self.shared.memory.fits_any_deletion(self.shared.bytes()) && !deleted_ranges(&command).is_empty()
+        {
             // Boxed, so that the future of every put does not grow by this rare case.
             Box::pin(self.check_deletions(&caller, &command)).await?;
         }

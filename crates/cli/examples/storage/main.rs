@@ -88,11 +88,11 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
         format!("{} in two versions, {} in all", data.count, megabytes(2 * live)),
     );
     let leader = members.leader().await?;
-    data.fill(&leader, 1, (8, 16)).await?;
+    data.fill(&leader, 1, (64, 1)).await?;
     let first = leader.revision(Consistency::Linearizable).await?;
     row(
         "written",
-        format!("{:.0}/s", data.fill(&leader, 2, (8, 16)).await?),
+        format!("{:.0}/s", data.fill(&leader, 2, (64, 1)).await?),
     );
     row("disk", share(members.disk_bytes(), 2 * live));
     row(

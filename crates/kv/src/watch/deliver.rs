@@ -6,7 +6,7 @@ use super::hub::WatchHub;
 use super::index::WatchIndex;
 use super::outputs::SharedEvent;
 use super::stream::{EventResponse, Stream, Watcher, WatcherState};
-use super::{WatchConfig, WatcherKey};
+use super::{CancelCause, WatchConfig, WatcherKey};
 use crate::{Change, Event, Revision};
 
 impl WatchHub {
@@ -45,6 +45,9 @@ impl WatchHub {
         if events.is_empty() {
             return;
         }
+        let too_large = first_above(&events, self.max_previous_bytes);
+        let through = too_large.map_or(through, Revision::prev);
+        events.retain(|shared| too_large.is_none_or(|end| shared.event.revision() < end));
         watcher.had_events = true;
         let mut responses = Responses {
             watcher,
@@ -59,8 +62,17 @@ impl WatchHub {
                 watcher.next = next;
             }
             self.move_to(serial, WatcherState::Parked);
+        } else if let Some(compacted) = too_large.map(Revision::next) {
+            self.end(serial, CancelCause::Compacted { compacted });
         }
     }
+}
+
+/// The first revision whose previous values in files have more than `limit` bytes.
+fn first_above(events: &[SharedEvent], limit: usize) -> Option<Revision> {
+    let mut revisions = events.chunk_by(|a, b| a.event.revision() == b.event.revision());
+    let large = revisions.find(|events| events.iter().map(SharedEvent::unread_bytes).sum::<usize>() > limit);
+    large.map(|events| events[0].event.revision())
 }
 
 /// Finds the watchers of each change. Returns, for each watcher, the indexes of its changes in order.

@@ -20,6 +20,7 @@ use crate::reader::IN_MEMORY;
 /// watchers. Whenever its waker is called, the task sends what [`Self::poll`] returns.
 pub struct WatchHub {
     pub(super) config: WatchConfig,
+    pub(super) max_previous_bytes: usize,
     /// The last revision that was published.
     pub(super) revision: Revision,
     pub(super) streams: BTreeMap<StreamId, Stream>,
@@ -46,6 +47,7 @@ impl WatchHub {
     pub fn new(config: WatchConfig, revision: Revision, catch_up_waker: Waker) -> Self {
         Self {
             config,
+            max_previous_bytes: usize::MAX,
             revision,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
@@ -58,6 +60,16 @@ impl WatchHub {
             next_progress: None,
             last_stream: StreamId(0),
             last_serial: WatcherKey(0),
+        }
+    }
+
+    /// Bounds the previous values that are read from files for one revision. A watcher that needs more is canceled as
+    /// if that revision were compacted, which tells its client to list the keys again.
+    #[must_use]
+    pub fn with_max_previous_bytes(self, max_previous_bytes: usize) -> Self {
+        Self {
+            max_previous_bytes,
+            ..self
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::WatchOutput;
 use super::stream::{event_size, previous_size};
-use crate::range::ResponseBudget;
+use crate::budget::ResponseBudget;
 use crate::{Change, Error, Event};
 
 /// The event of one change, which all its watchers share.
@@ -42,7 +42,12 @@ impl SharedEvent {
 
     /// The size of the complete event in bytes.
     pub(super) fn size(&self) -> usize {
-        event_size(&self.event) + self.unread.as_ref().map_or(0, |unread| unread.bytes)
+        event_size(&self.event) + self.unread_bytes()
+    }
+
+    /// The part of that size which is in a file.
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.unread.as_ref().map_or(0, |unread| unread.bytes)
     }
 }
 

@@ -136,6 +136,72 @@ fn a_response_is_bounded_and_the_first_of_many_keys_fit_in_any_order() {
 }
 
 #[test]
+fn large_responses_share_their_memory_and_small_ones_pass() {
+    let mut files = Files::new();
+    files.storage.response_bytes = 100_000;
+    let (mut keyspace, large) = (files.keyspace(), Range::new(single("large")));
+    put(&mut keyspace, "large", &"x".repeat(99_750));
+    put(&mut keyspace, "small", "x");
+    let held = [(); 2].map(|()| keyspace.range(&large).unwrap());
+    assert_eq!(keyspace.range(&large), Err(Error::TooManyResponses));
+    assert!(get(&keyspace, "small").is_some());
+    drop(held);
+    assert_eq!(get(&keyspace, "large").unwrap().key, "large");
+}
+
+#[test]
+fn a_watcher_whose_previous_values_do_not_fit_is_told_to_list_again() {
+    let mut keyspace = damaged();
+    let (hub, stream) = watch(keyspace.revision(), true);
+    let mut hub = hub.with_max_previous_bytes(100);
+    let changes = [put_command("c", ""), delete_command(KeyRange::all())]
+        .map(|command| keyspace.apply(command).changes);
+    hub.publish(&changes.concat(), keyspace.revision());
+    assert!(matches!(
+        hub.poll(stream)[1..],
+        [
+            WatchOutput::Events {
+                revision: Revision(4),
+                ..
+            },
+            WatchOutput::Canceled {
+                cause: CancelCause::Compacted {
+                    compacted: Revision(6)
+                },
+                ..
+            },
+        ]
+    ));
+}
+
+#[test]
+fn history_ends_before_damage_and_a_backup_skips_it_only_if_told() {
+    let keyspace = damaged();
+    let (reader, all) = (keyspace.reader(), KeyRanges::from_iter([&KeyRange::all()]));
+    let through = |from| {
+        Some(
+            reader
+                .history(&all, Revision(from), &HistoryLimits::default())
+                .ok()?
+                .through
+                .0,
+        )
+    };
+    assert_eq!([1, 2, 3].map(through), [Some(1), None, Some(3)]);
+    let (mut backup, limits) = (
+        keyspace.begin_backup(),
+        BackupLimits {
+            bytes: 1000,
+            scanned: 10,
+        },
+    );
+    assert!(reader.backup_batch(&mut backup.clone(), limits).is_err());
+    backup.skip_unreadable();
+    let batch = reader.backup_batch(&mut backup, limits).unwrap().unwrap();
+    assert_eq!((batch.versions.len(), backup.skipped()), (1, 1));
+}
+
+#[test]
 fn an_index_without_its_segments_is_refused() {
     let chunks = index_snapshot(&mut damaged());
     for refused in [Files::new().restore(chunks.clone()), restore(chunks)] {

@@ -92,19 +92,23 @@ pub(crate) async fn remove_compacted(node: Arc<Node>) {
     }
 }
 
-/// Removes compacted history without pauses, except for what a backup or a read still needs.
+/// Removes compacted history without pauses, except for what a backup or a hash still needs.
 pub(crate) async fn finish_removal(node: &Node) -> Result<(), Status> {
-    while answer!(node.read_local(Query::RemoveCompacted).await?, DeferredWork) == DeferredWork::Left {}
-    Ok(())
+    let mut pauses = 0..PAUSES_FOR_READS;
+    loop {
+        match answer!(node.read_local(Query::RemoveCompacted).await?, DeferredWork) {
+            DeferredWork::Left => {}
+            DeferredWork::Blocked if pauses.next().is_some() => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
+            DeferredWork::Blocked | DeferredWork::Done => return Ok(()),
+        }
+    }
 }
 
 /// Sends history to the watchers that need it, until the replica stops.
 pub(crate) async fn catch_up_watchers(node: Arc<Node>) {
     while let Ok(answer) = node.read_local(Query::CatchUp).await {
-        match answer!(answer, DeferredWork) {
-            DeferredWork::Left => {}
-            DeferredWork::Blocked => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
-            DeferredWork::Done => node.shared().catch_ups.notified().await,
+        if answer!(answer, DeferredWork) == DeferredWork::Done {
+            node.shared().catch_ups.notified().await;
         }
     }
 }
@@ -127,3 +131,5 @@ const MIN_TICK: Duration = Duration::from_millis(10);
 /// The pause between two steps of a removal while clients write. Removing still outruns them.
 const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(20);
 const PAUSE_WHEN_BLOCKED: Duration = Duration::from_millis(100);
+/// The pauses within which the reads from before a compaction end.
+const PAUSES_FOR_READS: u32 = 10;

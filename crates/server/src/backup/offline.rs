@@ -48,6 +48,7 @@ pub struct OfflineState {
     members: Vec<Member>,
     last: EntryId,
     uncommitted: u64,
+    losses: Losses,
     notes: Vec<String>,
 }
 
@@ -67,14 +68,6 @@ pub enum OfflineStateError {
         /// The path of the directory.
         directory: PathBuf,
         /// The missing part, and the reason.
-        what: String,
-    },
-    /// A command of the log depends on a value that is damaged.
-    #[error("{}: {what}; take another member's directory", directory.display())]
-    Unreadable {
-        /// The path of the directory.
-        directory: PathBuf,
-        /// The damage.
         what: String,
     },
     /// The directory belongs to a witness, which keeps no data.
@@ -180,12 +173,17 @@ impl OfflineState {
     fn versions(&self, backup: &Backup) -> impl FnMut() -> Result<Vec<Version>, Status> {
         let mut backup = backup.clone();
         backup.rewind();
+        if self.losses == Losses::Accepted {
+            backup.skip_unreadable();
+        }
         let mut is_done = false;
         move || {
             while !is_done {
                 let batch = self.keyspace.reader().backup_batch(&mut backup, LIMITS);
                 let batch = batch.map_err(|error| {
-                    Status::data_loss(format!("{error}; take another member's directory"))
+                    Status::data_loss(format!(
+                        "{error}; take another member's directory, or add --partial"
+                    ))
                 })?;
                 let batch = batch.ok_or_else(|| Status::internal("the backup is of another keyspace"))?;
                 is_done = batch.is_last;
@@ -229,8 +227,16 @@ impl Replay<'_> {
             let (last, committed) = (place.last.index, committed);
             self.lose(format!("entries {} to {committed} are missing", last.next()))?;
         }
+        if self.losses == Losses::Accepted
+            && let count @ 1.. = unreadable_versions(&place.keyspace)
+        {
+            self.notes.push(format!(
+                "{count} damaged versions are left out: their keys have an earlier value, or are missing"
+            ));
+        }
         let members = members(&place.configuration, place.keyspace.members(), None);
         Ok(OfflineState {
+            losses: self.losses,
             members,
             last: place.last,
             uncommitted: place.last.index.0.saturating_sub(committed.0),
@@ -305,7 +311,11 @@ impl Replay<'_> {
                 Err(error) => return self.lose(format!("the log ends early: {error}")),
             };
             for entry in entries {
-                self.apply(place, entry)?;
+                match self.apply(place, entry) {
+                    // The revision of that command was not finished, so no backup sees a part of it.
+                    Err(OfflineStateError::Incomplete { what, .. }) => return self.lose(what),
+                    applied => applied?,
+                }
             }
         }
         Ok(())
@@ -326,7 +336,7 @@ impl Replay<'_> {
                 if let Err(error @ quorate_kv::Error::StorageFailed(_)) =
                     place.keyspace.apply(proposal).result
                 {
-                    return Err(OfflineStateError::Unreadable {
+                    return Err(OfflineStateError::Incomplete {
                         directory: self.path.to_owned(),
                         what: error.to_string(),
                     });
@@ -373,6 +383,13 @@ impl Unread {
     fn damaged(error: impl fmt::Display) -> Unread {
         Unread::Damaged(error.to_string())
     }
+}
+
+fn unreadable_versions(keyspace: &Keyspace) -> usize {
+    let (reader, mut backup) = (keyspace.reader(), keyspace.begin_backup());
+    backup.skip_unreadable();
+    while matches!(reader.backup_batch(&mut backup, LIMITS), Ok(Some(batch)) if !batch.is_last) {}
+    backup.skipped()
 }
 
 /// The members of a cluster, as published by themselves or else as named in the log. `scheme` is that of the

@@ -13,6 +13,7 @@ use tokio::time::MissedTickBehavior;
 use super::latencies::{CallLatencies, Summary};
 use super::revision_times::RevisionTimes;
 use crate::bool_channel::raised;
+use crate::keyspace::query::Query;
 use crate::node::Node;
 
 /// The recent past of a member. Its times count from the start of the member.
@@ -30,6 +31,8 @@ struct Past {
     revisions: RevisionTimes,
     /// The commit index at the previous sample.
     committed: u64,
+    /// The last sample, if this member was in touch with the cluster at all samples since it was confirmed to be current.
+    in_touch: Option<Duration>,
 }
 
 struct Leadership {
@@ -57,6 +60,17 @@ impl Recorder {
             tokio::select! {
                 _ = ticks.tick() => self.sample(&node),
                 () = raised(&mut stop) => return,
+            }
+            // A member that was away knows of a leader long before it knows the cluster's revision.
+            let is_unconfirmed =
+                self.past.lock().in_touch.is_none() && node.has_leader() && !node.is_witness();
+            if is_unconfirmed
+                && let Ok(Ok(_)) =
+                    tokio::time::timeout(CONFIRM_WITHIN, node.replica().read(Query::Nothing)).await
+            {
+                let (now, mut past) = (self.started.elapsed(), self.past.lock());
+                past.in_touch = Some(now);
+                past.revisions.note(now, node.header_now().revision);
             }
         }
     }
@@ -124,7 +138,12 @@ impl Recorder {
             );
         }
         let keeps_up = raft.applied_index.0 >= std::mem::replace(&mut past.committed, raft.commit_index.0);
-        if leader.is_some() && node.is_current() && keeps_up && !node.is_witness() {
+        let is_steady = leader.is_some() && !is_news && keeps_up;
+        past.in_touch = past
+            .in_touch
+            .filter(|last| is_steady && now - *last < LONGEST_GAP)
+            .map(|_| now);
+        if past.in_touch.is_some() {
             past.revisions.note(now, node.header_now().revision);
         }
     }
@@ -139,3 +158,6 @@ fn push<T>(queue: &mut VecDeque<T>, item: T, capacity: usize) {
 
 const LOAD_SECONDS: usize = 15 * 60;
 const MAX_LEADERS: usize = 50;
+const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
+/// A longer time between two samples means that the process was paused.
+const LONGEST_GAP: Duration = Duration::from_secs(3);

@@ -9,7 +9,7 @@ use quorate_kv::{
     Action, Caller, CatchUp, Command, Compacted, Error, HistoryLimits, LeaseId, Range, ReadTxn, Reader,
 };
 
-use super::deletions::count_deleted;
+use super::deletions::deleted_ranges;
 use super::machine::{BackupView, KvMachine, Shared};
 use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
 use crate::auth::{answer_auth, permit_leases};
@@ -23,7 +23,7 @@ impl KvMachine {
             Query::Nothing => Answer::Nothing,
             Query::Range(caller, range) => self.range(&caller, range),
             Query::Txn(caller, txn) => self.read_txn(&caller, txn),
-            Query::CountDeleted(caller, command) => self.count_deleted(&caller, command),
+            Query::DeletionCost(caller, command) => self.deletion_cost(&caller, command),
             Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
             Query::HashSome(mut hashing) => self.later(move |reader| {
                 let step = reader.hash_step(&mut hashing, HASHED_AT_ONCE);
@@ -91,10 +91,12 @@ impl KvMachine {
         }
     }
 
-    fn count_deleted(&self, caller: &Caller, command: Box<Command>) -> Answer {
+    fn deletion_cost(&self, caller: &Caller, command: Box<Command>) -> Answer {
         match self.keyspace.permit(caller, Action::Apply(&command)) {
-            Ok(()) => self.later(move |reader| Answer::CountDeleted(Ok(count_deleted(reader, &command)))),
-            Err(error) => Answer::CountDeleted(Err(error)),
+            Ok(()) => self.later(move |reader| {
+                Answer::DeletionCost(Ok(reader.deletion_cost(&deleted_ranges(&command))))
+            }),
+            Err(error) => Answer::DeletionCost(Err(error)),
         }
     }
 
@@ -174,10 +176,11 @@ fn send_history(shared: &Shared, reader: &Reader, request: CatchUp) -> Answer {
         Ok(batch) => Ok(batch),
         Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
         Err(error) => {
-            // The storage engine has logged the damage. The watchers must not skip it, so they wait for its repair.
-            tracing::debug!(%error, "watchers wait for history");
-            shared.watches.lock().retry_catch_up(request);
-            return Answer::DeferredWork(DeferredWork::Blocked);
+            // No member has this revision, and watchers must not skip it. Their clients list again, as after a compaction.
+            tracing::warn!(%error, "the watchers that need this history are canceled");
+            Err(Compacted {
+                compacted: request.from().next(),
+            })
         }
     };
     shared.watches.lock().catch_up(request, history);

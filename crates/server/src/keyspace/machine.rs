@@ -42,8 +42,7 @@ pub(crate) struct Shared {
     bytes: AtomicUsize,
     /// The memory of its index.
     index_bytes: AtomicUsize,
-    /// The number of its keys.
-    keys: AtomicUsize,
+
     pub(crate) memory: Memory,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
@@ -61,14 +60,17 @@ impl Shared {
         let waker = Arc::clone(&catch_ups);
         let catch_up_waker: Waker = Arc::new(move || waker.notify_one());
         Shared {
-            watches: Mutex::new(WatchHub::new(config, Revision::FIRST, catch_up_waker)),
+            watches: Mutex::new(
+                WatchHub::new(config, Revision::FIRST, catch_up_waker)
+                    .with_max_previous_bytes(memory.response_bytes()),
+            ),
             leases: Mutex::new(LeaseClock::new()),
             sessions: Mutex::new(TokenTable::new(token_ttl)),
             auth: watch::Sender::new(Keyspace::new().auth().status()),
             revision: AtomicI64::new(Revision::FIRST.0),
             bytes: AtomicUsize::new(0),
             index_bytes: AtomicUsize::new(0),
-            keys: AtomicUsize::new(0),
+
             memory,
             announced: Arc::default(),
             catch_ups,
@@ -90,11 +92,6 @@ impl Shared {
     /// The memory that the index and the leases take after the last batch, in bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.index_bytes.load(Ordering::Relaxed) as u64
-    }
-
-    /// True if there are more keys than one request may delete.
-    pub(crate) fn has_many_keys(&self) -> bool {
-        self.keys.load(Ordering::Relaxed) > self.memory.deleted_keys()
     }
 
     /// The authentication state after the last batch: whether it is on, and the revision of users and roles.
@@ -170,9 +167,6 @@ impl KvMachine {
         self.shared
             .index_bytes
             .store(self.keyspace.index_bytes(), Ordering::Relaxed);
-        self.shared
-            .keys
-            .store(self.keyspace.size().keys, Ordering::Relaxed);
     }
 
     /// Revokes tokens before the new state is published: whoever sees the new state must not find a token
@@ -242,6 +236,11 @@ impl Machine for KvMachine {
         self.changes.extend(changes);
         self.lease_events.extend(leases);
         self.session_events.extend(sessions);
+        // A few bytes of log can delete very many keys, so the size of a batch does not bound its changes.
+        if self.changes.len() > MOST_CHANGES {
+            self.batch_applied();
+            self.changes.shrink_to(MOST_CHANGES);
+        }
         Ok(Outcome { revision, result })
     }
 
@@ -361,3 +360,5 @@ pub(crate) struct Outcome {
 
 /// The bytes of a chunk of a whole snapshot.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The number of changes from which they are published in the middle of a batch.
+const MOST_CHANGES: usize = 10_000;

@@ -32,9 +32,15 @@ impl Memory {
         self.part(8).max(16 << 20)
     }
 
-    /// The most keys that one request may delete. Each takes some 500 bytes until its watchers have it.
-    pub(crate) fn deleted_keys(self) -> usize {
-        self.part(4 * 500)
+    /// The most memory for the deletions of one request.
+    pub(crate) fn deletion_bytes(self) -> usize {
+        self.part(4)
+    }
+
+    /// True if a keyspace of this size can be deleted and returned as a whole.
+    pub(crate) fn fits_any_deletion(self, bytes: u64) -> bool {
+        // Deleting a key takes at most four times its counted size, and returning it twice.
+        bytes <= self.0 / 16
     }
 
     /// The sizes of the storage engine.

@@ -86,7 +86,7 @@ impl Meter {
                 applied.count_read_txn(took, txn.as_ref().ok());
                 "read-only txn"
             }
-            Answer::Later(_) | Answer::CountDeleted(_) => return,
+            Answer::Later(_) | Answer::DeletionCost(_) => return,
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::Auth(_) => return,
             Answer::Members(_)
             | Answer::Alarms(_)

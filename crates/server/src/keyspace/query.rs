@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use quorate::segments::Usage;
 use quorate_kv::{
-    Alarm, Backup, BackupBatch, BackupLimits, Caller, Command, Error, HashProgress, HashStep, KeyRange,
-    LeaseId, Member, Page, PageRequest, Range, RangeResponse, ReadTxn, Resource, Revision, TxnResponse,
+    Alarm, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress, HashStep,
+    KeyRange, LeaseId, Member, Page, PageRequest, Range, RangeResponse, ReadTxn, Resource, Revision,
+    TxnResponse,
 };
 
 use crate::auth::{AuthAnswer, AuthQuestion};
@@ -18,8 +19,8 @@ pub(crate) enum Query {
     Range(Caller, Range),
     /// Runs a read-only transaction on behalf of a caller.
     Txn(Caller, ReadTxn),
-    /// Counts the keys in the ranges that a command may delete, for a caller who may propose it.
-    CountDeleted(Caller, Box<Command>),
+    /// Adds up the cost of the ranges that a command may delete, for a caller who may propose it.
+    DeletionCost(Caller, Box<Command>),
     /// Begins to hash the keyspace at a revision; `None` means the current one.
     BeginHash(Option<Revision>),
     /// Does one step of such a hash.
@@ -59,7 +60,7 @@ pub(crate) enum Answer {
     Nothing,
     Range(Result<RangeResponse, Error>),
     Txn(Result<TxnResponse, Error>),
-    CountDeleted(Result<usize, Error>),
+    DeletionCost(Result<DeletionCost, Error>),
     BeginHash(Result<HashProgress, Error>),
     HashSome((Revision, HashProgress, Result<HashStep, Error>)),
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
@@ -105,7 +106,7 @@ pub(crate) struct KeyspaceStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeferredWork {
     Left,
-    /// More is left, but it has to wait: for a reader of old history, or for a repair.
+    /// More is left, but it has to wait for a reader of old history.
     Blocked,
     Done,
 }

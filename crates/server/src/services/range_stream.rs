@@ -209,5 +209,5 @@ fn piece(response: pb::RangeResponse) -> RangeStreamResponse {
 }
 
 const FIRST_KEYS: usize = 10;
-/// An upper limit for one part, because no command is applied while it is read.
+/// An upper limit for one part, so that short keys make no huge message either.
 const MAX_KEYS: usize = 10_240;

@@ -128,10 +128,10 @@ impl Watching {
 
     async fn fetch(&mut self) -> Result<(), Status> {
         let outputs = self.node.shared().watches.lock().take(self.stream);
-        let most = self.node.shared().memory.response_bytes();
+
         let outputs = match outputs.is_in_memory() {
-            true => outputs.read(most),
-            false => self.node.read_files(move || outputs.read(most)).await?,
+            true => outputs.read(usize::MAX),
+            false => self.node.read_files(move || outputs.read(usize::MAX)).await?,
         };
         for output in outputs.map_err(|error| translate::refused(&error))? {
             let reason = self.watched.observe(&output);

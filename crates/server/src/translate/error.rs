@@ -46,6 +46,7 @@ pub(crate) fn refused(error: &Error) -> Status {
         Error::ResponseTooLarge { .. } => Status::resource_exhausted(format!(
             "quorate: {error}; ask for fewer keys at once, with a limit"
         )),
+        Error::TooManyResponses => EtcdError::RequestTooManyRequests.into(),
         // Not a code on which clients repeat a write.
         Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
         other => Status::unknown(format!("etcdserver: {other}")),

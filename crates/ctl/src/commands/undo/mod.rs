@@ -88,12 +88,15 @@ impl Undo {
             ));
         }
         self.confirm()?;
-        let revision = match plan.transactions {
-            1 => self.write(client, &plan.last, current).await?,
+        let (before, revision) = match plan.transactions {
+            1 => self
+                .write(client, &plan.last, current)
+                .await
+                .map(|revision| (revision - 1, revision))?,
             _ => self.write_in_parts(client, &scope, plan.changes).await?,
         };
         say(&format!(
-            "Undone at revision {revision}. To take it back, undo with --to {current}."
+            "Undone at revision {revision}. To take it back, undo with --to {before}."
         ))
     }
 
@@ -147,23 +150,32 @@ impl Undo {
         }
     }
 
-    async fn write_in_parts(&self, client: &Client, scope: &Scope, total: usize) -> Result<i64, Failure> {
-        let (mut written, mut revision) = (0, scope.current);
+    /// Returns the revision before the first part, and that of the last.
+    async fn write_in_parts(
+        &self,
+        client: &Client,
+        scope: &Scope,
+        total: usize,
+    ) -> Result<(i64, i64), Failure> {
+        let (mut written, mut before, mut revision) = (0, scope.current, scope.current);
         let writing = async {
             let mut changes = Changes::open(client, scope).await?;
             while let Some(batch) = changes.next_batch(self.limits).await? {
                 revision = self.write(client, &batch, scope.current).await?;
+                if written == 0 {
+                    before = revision - 1;
+                }
                 written += batch.len();
                 say(&format!("Wrote {written} of {total} changes."))?;
             }
-            Ok(revision)
+            Ok((before, revision))
         };
         writing.await.map_err(|failure: Failure| {
-            let Scope { target, current, .. } = scope;
+            let target = scope.target;
             failure.within(|reason| {
                 format!(
                     "{reason}. Before that, {written} of {total} changes were written: --to {target} continues, \
-                     and --to {current} takes them back"
+                     and --to {before} takes them back"
                 )
             })
         })

@@ -82,15 +82,16 @@ export const Field = ({ label, ...input }) =>
 
 /** A button that opens a dialog, whose form runs `action`. */
 export function Ask({ label, title = label, verb = label, danger, action, children }) {
+  // The action is the one of the moment at which the dialog opened, whatever the page has loaded since.
   const [open, setOpen] = useState(false);
   const dialog = useRef();
   useLayoutEffect(() => dialog.current?.showModal(), [open]);
   const close = () => dialog.current?.close();
-  return html`<button type="button" title=${title} onClick=${() => setOpen(true)}>${label}</button>
+  return html`<button type="button" title=${title} onClick=${() => setOpen({ action })}>${label}</button>
     ${
       open &&
       html`<dialog ref=${dialog} aria-label=${title} onClose=${() => setOpen(false)}>
-      <${Form} class="stack" action=${(fields) => action(fields).then(close)}>
+      <${Form} class="stack" action=${(fields) => open.action(fields).then(close)}>
         <h2>${title}</h2>
         ${children}
         <div class="row end">
