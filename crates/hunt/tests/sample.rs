@@ -47,6 +47,18 @@ sample! {
     joint_members_that_count_by_half_are_found M71;
     campaigns_on_a_mere_report_are_found M73;
     commands_taken_for_their_equals_are_found M81;
+    skipped_commands_are_found M85;
+    rights_lost_with_a_snapshot_are_found M87;
+    listed_segments_that_are_removed_are_found M88;
+    early_reports_of_progress_are_found M89;
+    repeated_events_are_found M91;
+    deletions_lost_in_a_compaction_are_found M94;
+    events_before_the_start_of_a_watch_are_found M97;
+    segments_without_a_sync_are_found M99;
+    split_revisions_are_found M103;
+    watchers_canceled_without_reason_are_found M104;
+    segments_that_stay_for_ever_are_found M105;
+    wrong_epochs_of_leases_are_found M106;
 }
 
 /// Looks for a bug with the exhaustive model, which starts from a log that is about to be fetched. Random runs

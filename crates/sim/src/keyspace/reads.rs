@@ -2,8 +2,8 @@
 //! compactions, rewritten segments and a received snapshot by then.
 
 use quorate_kv::{
-    Access, Action, CatchUp, Compacted, Error, HashKv, HistoryLimits, KeyRange, Projection, Range, Reader,
-    Revision,
+    Access, Action, CatchUp, Compacted, Error, HashKv, HashProgress, HashStep, HistoryLimits, KeyRange,
+    Projection, Range, Reader, Revision,
 };
 use quorate_raft::Index;
 
@@ -14,6 +14,8 @@ use crate::marks::{Mark, Marks};
 pub(super) enum Read {
     Range(Reader, Index, Range),
     History(Reader, CatchUp, HistoryLimits),
+    /// A checksum of the state, and the result that it gave when it was begun.
+    Hash(HashProgress, HashStep),
 }
 
 impl Member {
@@ -35,6 +37,19 @@ impl Member {
             .check_readable(range.at)
             .map(|()| model.range(&range, state.revision));
         self.check_answer(&range, &Ok(response), &expected)
+    }
+
+    /// Begins a checksum, which must not depend on anything that happens until it is finished.
+    pub(crate) fn begin_hash(&mut self) -> Result<(), Violation> {
+        let (reader, mut hashing) = (self.keyspace.reader(), self.keyspace.begin_state_hash());
+        let begun = reader
+            .hash_step(&mut hashing, 1_000)
+            .and_then(|_| finish_hash(&reader, self.keyspace.begin_state_hash()));
+        match begun {
+            Ok(expected) => self.reads.push(Read::Hash(hashing, expected)),
+            Err(error) => self.check_unreadable(&error)?,
+        }
+        Ok(())
     }
 
     /// Begins to read history, if watchers need any.
@@ -61,6 +76,10 @@ impl Member {
         for read in std::mem::take(&mut self.reads) {
             match read {
                 _ if !is_due() => self.reads.push(read),
+                Read::Hash(hashing, expected) => match finish_hash(&self.keyspace.reader(), hashing) {
+                    Ok(HashStep::Replaced) => {}
+                    found => self.check_answer(&"a checksum in steps", &found, &Ok(expected))?,
+                },
                 Read::Range(reader, index, range) => {
                     let state = model.at(index);
                     if state.revision < self.keyspace.compacted() {
@@ -122,5 +141,14 @@ impl Member {
         let expected = Ok(model.events(from.next(), state.revision).to_vec());
         self.same(Invariant::EqualByRevision, &"history", &events, &expected)?;
         Ok(self.keyspace.state_hash())
+    }
+}
+
+fn finish_hash(reader: &Reader, mut hashing: HashProgress) -> Result<HashStep, Error> {
+    loop {
+        let step = reader.hash_step(&mut hashing, usize::MAX)?;
+        if step != HashStep::Left {
+            return Ok(step);
+        }
     }
 }

@@ -112,6 +112,8 @@ impl Workload {
                 success: (0..self.rng.between(1, 8)).map(|_| self.op(model)).collect(),
                 failure: (0..self.rng.below(3)).map(|_| self.op(model)).collect(),
             }),
+            // Larger than a small segment, even when it is packed.
+            19 if self.one_in(5) => Command::Put(Put::new(self.key(), self.value(600))),
             _ => Command::Put(self.put()),
         }
     }
@@ -169,7 +171,8 @@ impl Workload {
     }
 
     fn put(&mut self) -> Put {
-        let mut put = Put::new(self.key(), self.value());
+        let fields = self.rng.below(12);
+        let mut put = Put::new(self.key(), self.value(fields));
         put.prev_kv = self.one_in(5);
         match self.rng.below(40) {
             0 => put.value = Assign::Keep,
@@ -191,9 +194,8 @@ impl Workload {
         }
     }
 
-    /// A value that packs to about a third. A few are empty, and a few are larger than a segment.
-    fn value(&mut self) -> Vec<u8> {
-        let fields = if self.one_in(400) { 600 } else { self.rng.below(12) };
+    /// A value that packs to about a third.
+    fn value(&mut self, fields: u64) -> Vec<u8> {
         let mut value = Vec::new();
         for _ in 0..fields {
             value.extend_from_slice(b", \"resourceVersion\": ");

@@ -122,7 +122,7 @@ pub enum Start {
     /// term 2. The second has an entry of term 3 in that place. So the third, if it loses its leader, fetches the
     /// second's log.
     LogToFetch,
-    /// Likewise with two entries of term 2, but the third node's answer about the last one still waits for its disk.
+    /// Likewise with three entries of term 2, but the third node's answer about the last one still waits for its disk.
     /// That disk makes all waiting writes durable at once.
     AnswerWaits,
 }

@@ -14,14 +14,20 @@ pub(super) fn log_to_fetch() -> (Vec<Machine>, Vec<Envelope>) {
 
 /// The state [`super::Start::AnswerWaits`].
 pub(super) fn answer_waits() -> (Vec<Machine>, Vec<Envelope>) {
-    let (mut machines, sent) = replicate_until(&[1, 2, 2], |machines| {
-        machines[place(FOLLOWER)].facts().log.len() == 3
+    let (mut machines, sent) = replicate_until(&[1, 2, 2, 2], |machines| {
+        machines[place(FOLLOWER)].facts().log.len() == 4
     });
+    // A node whose disk has been silent for an election timeout does not campaign. So one sync ends just before.
+    let mut sent = VecDeque::from(sent);
+    for event in [NodeEvent::Heartbeat, NodeEvent::Heartbeat, NodeEvent::Persist] {
+        happens(&mut machines, FOLLOWER, &event, &mut sent);
+    }
     machines[place(FOLLOWER)].syncs_all = true;
-    (machines, sent)
+    (machines, sent.into())
 }
 
-/// Elects the first node, whose entries are of `terms`, and lets it send them to the third.
+/// Elects the first node, whose entries are of `terms`, and lets it send them to the third. That one's disk is
+/// slow after the second entry.
 fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Machine>, Vec<Envelope>) {
     let mut machines = vec![
         Machine::with_log(LEADER, 3, 3, terms),
@@ -32,7 +38,8 @@ fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Ma
     happens(&mut machines, LEADER, &NodeEvent::Timeout, &mut sent);
     while !is_reached(&machines) {
         for node in [LEADER, FOLLOWER] {
-            while machines[place(node)].facts().pending > 0 {
+            let is_slow = node == FOLLOWER && machines[place(node)].facts().log.len() > 2;
+            while !is_slow && machines[place(node)].facts().pending > 0 {
                 happens(&mut machines, node, &NodeEvent::Persist, &mut sent);
             }
         }

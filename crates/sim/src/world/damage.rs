@@ -75,7 +75,7 @@ impl World {
     pub(super) fn rot(&mut self, struck: NodeId, lasts: Duration, rng: &mut Rng) {
         let node = self.damage.rotting.unwrap_or(struck);
         let disk = self.servers[&node].disk.clone();
-        let is_snapshot = rng.below(8) == 0;
+        let is_snapshot = rng.below(16) == 0;
         let Some((path, length)) =
             any_file(&disk, if is_snapshot { SNAPSHOTS_DIR } else { SEGMENTS_DIR }, rng)
         else {
@@ -91,7 +91,7 @@ impl World {
         };
         let offset = length - 1 - rng.below(reach);
         let shown = path.display();
-        if is_snapshot || rng.below(4) > 0 {
+        if is_snapshot || rng.below(6) > 0 {
             self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
             disk.flip(&path, offset, 1 << rng.below(8))
                 .expect("the file has that byte");

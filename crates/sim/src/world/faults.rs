@@ -142,7 +142,7 @@ impl World {
                         .after(after, ScheduledEvent::SecondOperator(self.strikes));
                 }
             }
-            Fault::Rot => self.rot(node, lasts, rng),
+            Fault::Rot => (0..rng.log_between(1, 6)).for_each(|_| self.rot(node, lasts, rng)),
             Fault::BrokenStep => self.break_a_step(lasts, rng),
             Fault::LostDirectory => self.lose_directory(node),
             Fault::OldCopy => self.copy_directory(node, lasts, rng),

@@ -119,6 +119,9 @@ impl World {
         if rng.below(4) == 0 {
             member.begin_range(&run.model, &mut run.workload)?;
         }
+        if rng.below(300) == 0 {
+            member.begin_hash()?;
+        }
         member.begin_catch_up(*rng.pick(&[1, 4, 20]));
         member.finish_reads(&run.model, marks, &mut || rng.below(run.read_delay) == 0)?;
         member.keyspace.compact_step(*rng.pick(&[1, 10, 40, 1_000]));
