@@ -146,27 +146,7 @@ fn draw_faults(rng: &mut Rng, kind: Kind) -> BTreeSet<Fault> {
             &[Fault::Crash, Fault::Drop, Fault::Transfer, Fault::Comeback],
         ),
         Kind::Fetch => half_and(rng, &Fault::PARTIAL, &[Fault::Crash]),
-        Kind::Keyspace => {
-            let often = [
-                Fault::Rot,
-                Fault::BrokenStep,
-                Fault::Crash,
-                Fault::PowerLoss,
-                Fault::Blackhole,
-                Fault::BrokenSnapshot,
-            ];
-            let more = [
-                Fault::DiskFull,
-                Fault::DiskStall,
-                Fault::RestartLoop,
-                Fault::Isolate,
-                Fault::SlowNode,
-                Fault::Duplicate,
-                Fault::Transfer,
-                Fault::Reconfigure,
-            ];
-            half_and(rng, &often, &more)
-        }
+        Kind::Keyspace => draw_storage_faults(rng),
         Kind::Membership => {
             let more = [
                 Fault::Crash,
@@ -207,6 +187,28 @@ fn draw_faults(rng: &mut Rng, kind: Kind) -> BTreeSet<Fault> {
             &[Fault::SlowTail, Fault::Pause, Fault::Crash],
         ),
     }
+}
+
+fn draw_storage_faults(rng: &mut Rng) -> BTreeSet<Fault> {
+    let often = [
+        Fault::Rot,
+        Fault::BrokenStep,
+        Fault::Crash,
+        Fault::PowerLoss,
+        Fault::Blackhole,
+        Fault::BrokenSnapshot,
+    ];
+    let more = [
+        Fault::DiskFull,
+        Fault::DiskStall,
+        Fault::RestartLoop,
+        Fault::Isolate,
+        Fault::SlowNode,
+        Fault::Duplicate,
+        Fault::Transfer,
+        Fault::Reconfigure,
+    ];
+    half_and(rng, &often, &more)
 }
 
 /// At least one of `faults` and about half of the rest, and each of `more` with a chance of one in four.

@@ -376,6 +376,7 @@ impl Default for Marks {
 }
 
 impl fmt::Display for Mark {
+    #[expect(clippy::too_many_lines, reason = "a line for each mark")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::LeaderReplaced => "leader-replaced",

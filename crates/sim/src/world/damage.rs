@@ -143,6 +143,10 @@ impl World {
     }
 
     /// Stops a node that cannot apply, and checks that it has reason to.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "a new kind of failure has no excuse"
+    )]
     pub(super) fn apply_failed(&mut self, node: NodeId, error: &ApplyFailure) -> Result<(), Violation> {
         let detail = format!("{node} cannot apply: {error}");
         let has_missed = self

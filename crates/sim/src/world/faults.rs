@@ -92,6 +92,7 @@ impl World {
         self.befall(strike, rng)
     }
 
+    #[expect(clippy::too_many_lines, reason = "an arm for each fault")]
     fn befall(&mut self, strike: Strike, rng: &mut Rng) -> Result<(), Violation> {
         let Strike { fault, node, lasts } = strike;
         let (nodes, until) = (&self.everyone()[..], self.now() + lasts);
