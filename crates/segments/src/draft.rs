@@ -99,7 +99,7 @@ impl Draft {
         }
         self.unsynced += batch.bytes.len() as u64;
         if self.unsynced >= SYNC_EVERY {
-            // In pieces, so that no sync has a whole segment to write.
+            // In pieces, because a sync of the log on the same disk waits for this one.
             self.sync()?;
         }
         Ok(())
@@ -172,6 +172,6 @@ impl Draft {
 }
 
 const MAX_GROWTH: u64 = 4 << 20;
-const SYNC_EVERY: u64 = 4 << 20;
+const SYNC_EVERY: u64 = 1 << 20;
 /// The most bytes that a record takes in the table: numbers of 65, 32 and 32 bits.
 const MAX_TABLE_ENTRY: usize = 20;

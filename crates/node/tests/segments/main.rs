@@ -91,6 +91,26 @@ fn a_crash_while_snapshots_free_the_disk_loses_nothing() {
 }
 
 #[test]
+fn a_start_makes_a_renamed_snapshot_durable_before_it_removes_segments() {
+    let mut member = Member::with(&[(400, 4)]);
+    while member.records.reclaim(3000, Load::Idle).unwrap() {}
+    // The first sync is that of the segments' names. The second follows the rename.
+    member
+        .snapshot_during(|member| {
+            member.disk.fail_nth(DiskOp::SyncDir, 2);
+            Ok(())
+        })
+        .unwrap_err();
+    let files = member.files().len();
+    member.disk.kill_process();
+    let member = Member::open(member.disk, 1).unwrap();
+    while member.records.reclaim(3000, Load::Idle).unwrap() {}
+    assert!(member.files().len() < files);
+    member.disk.sync_dir(Path::new("segments")).unwrap();
+    assert_eq!(numbers(&member.restart().segments()).len(), 100);
+}
+
+#[test]
 fn a_crash_during_a_transfer_leaves_the_old_state_or_the_new() {
     let sender = Member::with(&HISTORY[..3]);
     crash_everywhere(|member| member.receive(&sender, ALL).and_then(|_| member.idle()));
