@@ -31,6 +31,8 @@ pub(crate) struct Member {
     pub(super) reads: Vec<Read>,
     /// The index at which the state was last compared with the model.
     pub(super) index: Index,
+    /// The revisions that watchers needed while they were damaged and no member sent them.
+    pub(super) unreadable: Vec<Revision>,
     storage: Option<Storage>,
     leases: LeaseClock,
     changes: Vec<Change>,
@@ -49,6 +51,7 @@ impl Member {
             hub: WatchHub::new(sizes.watches, Revision::FIRST, Arc::new(|| {})),
             reads: Vec::new(),
             index: Index::ZERO,
+            unreadable: Vec::new(),
             storage: None,
             leases: LeaseClock::new(),
             changes: Vec::new(),

@@ -98,7 +98,10 @@ impl Member {
                         }
                         Err(error) => {
                             self.check_unreadable(&error)?;
-                            self.hub.retry_catch_up(request);
+                            // As in the server: watchers must not skip the revision, so their clients have to list again.
+                            let compacted = request.from().next();
+                            self.unreadable.push(request.from());
+                            self.hub.catch_up(request, Err(Compacted { compacted }));
                         }
                     }
                 }

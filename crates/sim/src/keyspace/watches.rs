@@ -158,7 +158,9 @@ impl WatchClient {
                 self.watchers.remove(&id);
                 if let CancelCause::Compacted { compacted } = cause {
                     marks.reach(Mark::WatchCompacted);
-                    let is_true = next < compacted && compacted <= model.at(member.index).compacted;
+                    let is_gone = compacted <= model.at(member.index).compacted
+                        || member.unreadable.contains(&compacted.prev());
+                    let is_true = next < compacted && is_gone;
                     require(is_true, Invariant::WatchResumable, || {
                         format!(
                             "watcher {id} needs revision {next}, and is canceled for a compaction at {compacted}"
