@@ -307,6 +307,16 @@ fn a_directory_whose_log_was_taken_away_is_refused() {
 }
 
 #[test]
+fn a_snapshot_that_overtakes_the_first_sync_of_the_log_is_no_lost_log() {
+    let disk = MemDisk::new();
+    let (mut storage, _) = open(&disk);
+    storage.append(&[write(1, vec![command(1, 1)])]).unwrap();
+    storage.snapshots().create(&meta(1, 1)).unwrap().finish().unwrap();
+    disk.lose_unsynced();
+    assert_eq!(open(&disk).1.stored.last, id(1, 1));
+}
+
+#[test]
 fn a_reset_survives_and_the_log_goes_on_after_it() {
     let disk = MemDisk::new();
     let mut storage = with_entries(&disk, 3);

@@ -54,7 +54,13 @@ pub(super) fn recover(
             let terms = log.terms.iter().copied().map(entry_id).collect();
             (entry_id(log.base), terms, entry_id(log.last))
         }
-        (None, Verdict::Keep) => (EntryId::ZERO, Vec::new(), EntryId::ZERO),
+        (None, Verdict::Keep) => {
+            // A snapshot can become durable before the first write. A log without any record would count as lost then.
+            let (group, body) = (group.0, stored::encode_hard_state(&hard_state));
+            wal.append(&[quorate_wal::Record::State { group, body }])?;
+            wal.sync()?;
+            (EntryId::ZERO, Vec::new(), EntryId::ZERO)
+        }
         (_, Verdict::Reset) => {
             wal.append(&[reset_to(group, snapshot.id)])?;
             wal.sync()?;
