@@ -86,6 +86,11 @@ impl Follower {
         self.leader
     }
 
+    /// The ticks that it has waited, and those after which it campaigns.
+    pub(crate) fn timer(&self) -> (u32, u32) {
+        (self.elapsed, self.timeout)
+    }
+
     /// True if it heard of a leader so recently that no other should be elected (thesis §4.2.3).
     pub(crate) fn protects_leader(&self, core: &Core) -> bool {
         self.leader.is_some() && self.elapsed < core.config.election_ticks

@@ -210,6 +210,17 @@ impl Node {
         self.core.promise.made()
     }
 
+    /// The ticks that the node has waited for a leader, and those after which it campaigns; `None` if it leads.
+    #[must_use]
+    pub fn election_timer(&self) -> Option<(u32, u32)> {
+        match &self.role {
+            Role::Follower(follower) => Some(follower.timer()),
+            Role::PreCandidate(candidate) => Some(candidate.timer()),
+            Role::Candidate(candidate) => Some(candidate.timer()),
+            Role::Leader(_) => None,
+        }
+    }
+
     /// The term of the entry at `index`; `None` if the log does not contain that entry, or not any more.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {

@@ -119,6 +119,11 @@ impl PreCandidate {
         }
     }
 
+    /// The ticks that it has waited, and those after which it campaigns again.
+    pub(crate) fn timer(&self) -> (u32, u32) {
+        (self.elapsed, self.timeout)
+    }
+
     /// Restarts the wait for the next attempt, because the log that this node asked for is arriving.
     pub(crate) fn rest(&mut self) {
         self.elapsed = 0;
@@ -173,6 +178,11 @@ impl Candidate {
             elapsed: 0,
             timeout: core.draw_election_timeout(),
         }
+    }
+
+    /// The ticks that it has waited, and those after which it campaigns again.
+    pub(crate) fn timer(&self) -> (u32, u32) {
+        (self.elapsed, self.timeout)
     }
 
     /// Paper §5.2: nobody may have won, as when the votes were split. After a random time it tries again.
