@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 /// Each crate of the workspace, with those that it may depend on.
-const ALLOWED: [(&str, &[&str]); 18] = [
+const ALLOWED: [(&str, &[&str]); 19] = [
     ("quorate-mutants", &[]),
     ("quorate-raft", &[]),
     ("quorate-wal", &[]),
@@ -31,6 +31,10 @@ const ALLOWED: [(&str, &[&str]); 18] = [
         ],
     ),
     ("quorate-sim", &["quorate-node", "quorate-raft", "quorate-wal"]),
+    (
+        "quorate-lab",
+        &["quorate-node", "quorate-raft", "quorate-wal", "quorate-kv"],
+    ),
     ("quorate-hunt", &["quorate-sim", "quorate-mutants"]),
     (
         "quorate-server",
@@ -46,7 +50,13 @@ const ALLOWED: [(&str, &[&str]); 18] = [
     ("quorate-ctl", &["quorate-etcd-api", "quorate-tls"]),
     (
         "quorate-cli",
-        &["quorate-ctl", "quorate-server", "quorate-sim", "quorate-etcd-api"],
+        &[
+            "quorate-ctl",
+            "quorate-server",
+            "quorate-sim",
+            "quorate-lab",
+            "quorate-etcd-api",
+        ],
     ),
     ("quorate-diff", &["quorate-etcd-api"]),
     ("xtask", &["quorate-mutants"]),

@@ -5,10 +5,13 @@
 //! - `mutants` looks for the deliberate bugs with the simulator, in a copy of the workspace that has them. `mutants
 //!   --help` lists the options; `mutants check | edit | save | sample` take care of the bugs themselves.
 //! - `mutations REPORT` updates the table in `docs/internals/mutations.md` from a report of `mutants --output json`.
+//! - `lab` builds the WebAssembly of the laboratory and its links to the code. `lab replay URL` runs a URL that
+//!   switches a rule off, natively.
 //! - `arrows` fails if a crate depends on another one and `ARCHITECTURE.md` does not allow it.
 
 mod arrows;
 mod codegen;
+mod lab;
 mod mutants;
 mod mutations;
 
@@ -17,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo run -p xtask -- codegen [--check] | arrows | mutations REPORT
+       cargo run -p xtask -- lab [--into FOLDER | replay URL]
        cargo run -p xtask -- mutants [check | edit | save | sample | OPTIONS OF THE SEARCH]";
 
 fn main() -> ExitCode {
@@ -27,6 +31,7 @@ fn main() -> ExitCode {
         ["codegen", "--check"] => codegen::check(&root()),
         ["mutants", rest @ ..] => mutants::run(&root(), rest),
         ["mutations", report] => mutations::write(&root(), Path::new(report)),
+        ["lab", rest @ ..] => lab::run(&root(), rest),
         ["arrows"] => arrows::check(&root()),
         _ => Err(anyhow::anyhow!(USAGE)),
     };

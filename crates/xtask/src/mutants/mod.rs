@@ -38,21 +38,25 @@ fn mutated(root: &Path) -> Result<Mutated> {
 }
 
 /// Runs Cargo in a copy with all bugs.
-fn cargo(root: &Path, command: &[&str], arguments: &[&str]) -> Result<()> {
+pub(crate) fn cargo(root: &Path, command: &[&str], arguments: &[&str]) -> Result<()> {
+    let status = cargo_in_copy(root, command)?.arg("--").args(arguments).status()?;
+    ensure!(status.success(), "cargo {}: {status}", command[0]);
+    Ok(())
+}
+
+/// Makes a copy with all bugs, and prepares a command of Cargo for it.
+pub(crate) fn cargo_in_copy(root: &Path, command: &[&str]) -> Result<Command> {
     let target = target(root)?;
     let copy = target.join("mutated");
     mutated(root)?.write(&copy)?;
-    let status = Command::new(env!("CARGO"))
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo
         .args(command)
         .arg("--manifest-path")
         .arg(copy.join("Cargo.toml"))
         .arg("--target-dir")
-        .arg(target)
-        .arg("--")
-        .args(arguments)
-        .status()?;
-    ensure!(status.success(), "cargo {}: {status}", command[0]);
-    Ok(())
+        .arg(target);
+    Ok(cargo)
 }
 
 /// Makes a copy in which a person changes the bugs.
@@ -111,7 +115,7 @@ fn edited(root: &Path) -> Result<PathBuf> {
     Ok(target(root)?.join("mutated-by-hand"))
 }
 
-fn target(root: &Path) -> Result<PathBuf> {
+pub(crate) fn target(root: &Path) -> Result<PathBuf> {
     let metadata = arrows::metadata(root)?;
     let target = metadata["target_directory"].as_str();
     Ok(target.context("cargo metadata names no target directory")?.into())

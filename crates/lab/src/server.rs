@@ -1,0 +1,276 @@
+//! One machine: a disk, a clock, and perhaps a process made of the production driver, storage and applier.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_kv::Proposal;
+use quorate_node::apply::Applier;
+use quorate_node::codec::{Incarnation, frame::ClusterId};
+use quorate_node::driver::InputOf;
+use quorate_node::storage::{Identity, KnownPeers, Opened, Options, Storage};
+use quorate_node::{Driver, DriverInput, SnapshotPolicy};
+use quorate_raft::{
+    Config, Configuration, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, Node, NodeId,
+    Session, SnapshotMeta, Write,
+};
+use quorate_wal::MemDisk;
+
+use crate::client::Caller;
+use crate::command::Stop;
+use crate::machine::Store;
+use crate::ports::Queues;
+use crate::rng::Rng;
+use crate::{Error, Millis};
+
+pub(crate) struct Server {
+    pub(crate) id: NodeId,
+    pub(crate) process: Option<Box<Process>>,
+    /// A copy of the log for the picture: that of the process, or without one that of the disk.
+    pub(crate) log: Vec<Entry>,
+    /// The state of the disk while no process runs.
+    pub(crate) at_rest: AtRest,
+    pub(crate) sync_time: Millis,
+    pub(crate) clock_percent: u64,
+    /// The moment at which a removed member leaves the picture.
+    pub(crate) retires: Option<Millis>,
+    disk: MemDisk,
+    first_members: Configuration,
+    rng: Rng,
+}
+
+#[derive(Default)]
+pub(crate) struct AtRest {
+    pub(crate) cause: &'static str,
+    pub(crate) hard_state: HardState,
+    pub(crate) base: Index,
+    pub(crate) committed: Index,
+    pub(crate) durable: Index,
+}
+
+pub(crate) struct Process {
+    pub(crate) driver: Driver<Queues>,
+    pub(crate) storage: Storage,
+    pub(crate) applier: Applier<Store, Caller>,
+    pub(crate) peers: KnownPeers,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) next_tick: Millis,
+    pub(crate) syncing_since: Option<Millis>,
+    /// The index of the newest snapshot.
+    pub(crate) snapshot: Index,
+    /// True if the process got an input since its driver was last flushed.
+    pub(crate) is_busy: bool,
+}
+
+impl Server {
+    pub(crate) fn new(id: NodeId, seed: u64, first_members: Configuration) -> Self {
+        Self {
+            id,
+            process: None,
+            log: Vec::new(),
+            at_rest: AtRest::default(),
+            sync_time: SYNC_TIME,
+            clock_percent: 100,
+            retires: None,
+            disk: MemDisk::new(),
+            first_members,
+            rng: Rng::new(seed, id.0),
+        }
+    }
+
+    pub(crate) fn start(&mut self, now: Millis, limits: Limits) -> Result<(), Error> {
+        let (storage, opened) = self.open(self.disk.clone())?;
+        let config = Config {
+            id: self.id,
+            group: GROUP,
+            kind: MemberKind::Full,
+            session: Session(self.rng.next() >> 32),
+            seed: self.rng.next(),
+            election_ticks: ELECTION_TICKS,
+            heartbeat_ticks: HEARTBEAT_TICKS,
+            leases: None,
+            limits,
+        };
+        let snapshot = opened.stored.snapshot.clone();
+        let node = Node::restarted(config, opened.stored, opened.committed)?;
+        self.process = Some(Box::new(Process {
+            driver: Driver::new(node.with_unique_commands(Proposal::has_nonce), Queues::default()),
+            applier: Applier::new(
+                Store::new(),
+                storage.snapshots(),
+                &snapshot,
+                SnapshotPolicy::default(),
+            )?,
+            storage,
+            peers: KnownPeers::open(Arc::new(self.disk.clone()), &self.id.to_string())?,
+            incarnation: opened.identity.incarnation,
+            next_tick: now + 1 + self.rng.below(TICK),
+            syncing_since: None,
+            snapshot: snapshot.id.index,
+            is_busy: true,
+        }));
+        Ok(())
+    }
+
+    /// Ends the process. Returns the entries that the log has lost by it.
+    pub(crate) fn stop(&mut self, how: Stop) -> Result<Vec<EntryId>, Error> {
+        let durable = self
+            .node()
+            .map_or(self.at_rest.durable, |node| node.status().durable_index);
+        self.process = None;
+        match how {
+            Stop::Kill => self.disk.kill_process(),
+            Stop::Unplug => self.disk.lose_unsynced(),
+            Stop::Tear => self.disk.crash(&mut || self.rng.next()),
+            Stop::Wipe => (self.disk, self.first_members) = (MemDisk::new(), Configuration::unknown()),
+        }
+        let before = std::mem::take(&mut self.log);
+        // This stays if recovery refuses the disk.
+        self.at_rest.cause = "damaged";
+        // On a copy, because recovery repairs and syncs what it finds.
+        let (
+            _,
+            Opened {
+                stored, committed, ..
+            },
+        ) = self.open(self.disk.fork())?;
+        let (cause, durable) = match how {
+            Stop::Kill => ("killed", durable),
+            Stop::Unplug | Stop::Tear => ("no power", stored.last.index),
+            Stop::Wipe => ("empty disk", Index::ZERO),
+        };
+        let base = stored.base.index;
+        self.at_rest = AtRest {
+            cause,
+            hard_state: stored.hard_state,
+            base,
+            committed,
+            durable,
+        };
+        let is_lost =
+            |id: &EntryId| id.index > base && self.entry(id.index).is_none_or(|entry| entry.id != *id);
+        Ok(before.iter().map(|entry| entry.id).filter(is_lost).collect())
+    }
+
+    pub(crate) fn node(&self) -> Option<&Node> {
+        self.process.as_ref().map(|process| process.driver.node())
+    }
+
+    pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
+        let offset = index.0.checked_sub(self.log.first()?.id.index.0)?;
+        self.log.get(usize::try_from(offset).ok()?)
+    }
+
+    /// The length of a tick by this machine's clock.
+    pub(crate) fn tick_time(&self) -> Millis {
+        TICK * 100 / self.clock_percent
+    }
+
+    pub(crate) fn sync_ends(&self) -> Option<Millis> {
+        Some(self.process.as_ref()?.syncing_since? + self.sync_time)
+    }
+
+    /// Brings the copy of the log up to date.
+    pub(crate) fn show(&mut self, write: Write) {
+        let Some(process) = &self.process else { return };
+        if write.reset.is_some() {
+            self.log.clear();
+        }
+        if let Some(first) = write.entries.first() {
+            let node = process.driver.node();
+            self.log
+                .truncate(self.log.partition_point(|entry| entry.id.index < first.id.index));
+            let compacted = self
+                .log
+                .iter()
+                .take_while(|entry| node.term_at(entry.id.index).is_none())
+                .count();
+            self.log.drain(..compacted);
+        }
+        self.log.extend(write.entries);
+    }
+
+    /// Recovers the storage on `disk`, and reads its log into the copy.
+    fn open(&mut self, disk: MemDisk) -> Result<(Storage, Opened), Error> {
+        let name = u128::from(self.rng.next());
+        let options = Options {
+            directory: self.id.to_string(),
+            identity: Identity {
+                cluster: ClusterId(1),
+                node: self.id,
+                incarnation: Incarnation(name),
+            },
+            group: GROUP,
+            configuration: self.first_members.clone(),
+            wal: quorate_wal::Options {
+                segment_bytes: SEGMENT_BYTES,
+                ..quorate_wal::Options::new(name)
+            },
+        };
+        let (storage, opened) = Storage::open(Arc::new(disk), options)?;
+        self.log.clear();
+        let (mut next, last) = (opened.stored.base.index.next(), opened.stored.last.index);
+        while next <= last {
+            for entry in storage.reader().entries(next, last, SEGMENT_BYTES)? {
+                next = entry.id.index.next();
+                self.log.push(entry);
+            }
+        }
+        Ok((storage, opened))
+    }
+}
+
+impl Process {
+    pub(crate) fn give(&mut self, input: InputOf<Queues>) {
+        self.driver.handle(input);
+        self.is_busy = true;
+    }
+
+    /// Appends the writes that wait and begins their sync, unless one is under way.
+    pub(crate) fn begin_sync(&mut self, now: Millis) -> Result<(), Error> {
+        if self.syncing_since.is_some() {
+            return Ok(());
+        }
+        let backlog = &mut self.driver.ports_mut().backlog;
+        backlog.try_compact(&mut self.storage)?;
+        if !backlog.is_empty() && !backlog.append(&mut self.storage)?.is_empty() {
+            self.syncing_since = Some(now);
+        }
+        Ok(())
+    }
+
+    /// Saves a snapshot, if anything was applied since the last one. It takes no virtual time.
+    pub(crate) fn save_snapshot(&mut self) -> Result<Option<EntryId>, Error> {
+        let Some(meta) = self.applier.begin_snapshot() else {
+            return Ok(None);
+        };
+        let mut chunks = Vec::new();
+        while let Some(chunk) = self.applier.snapshot_chunk(CHUNK_BYTES)? {
+            chunks.push(chunk);
+        }
+        self.applier.snapshot_ended();
+        self.store_snapshot(&meta, &chunks)?;
+        self.storage.snapshots().prune()?;
+        let id = meta.id;
+        self.snapshot = id.index;
+        self.give(DriverInput::SnapshotSaved(meta));
+        Ok(Some(id))
+    }
+
+    pub(crate) fn store_snapshot(&self, meta: &SnapshotMeta, chunks: &[Bytes]) -> Result<(), Error> {
+        let snapshots = self.storage.snapshots();
+        if !snapshots.ids()?.contains(&meta.id) {
+            let mut writer = snapshots.create(meta)?;
+            chunks.iter().try_for_each(|chunk| writer.write_chunk(chunk))?;
+            writer.finish()?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) const SYNC_TIME: Millis = 40;
+const TICK: Millis = 50;
+const ELECTION_TICKS: u32 = 20;
+const HEARTBEAT_TICKS: u32 = 6;
+const GROUP: GroupId = GroupId(1);
+const SEGMENT_BYTES: u64 = 32 << 10;
+const CHUNK_BYTES: usize = 16 << 10;

@@ -1,0 +1,131 @@
+// The bars at the top and the bottom, their dialogs, and the keyboard.
+
+import { $, button, h, prose, redraw, remembered, seconds, set, setText, showDialog, termClass } from "./dom.js";
+
+const KEYS = [
+  ["Space", "Play or pause."],
+  ["← →", "Go to the previous or the next event; with Shift, by a second."],
+  ["1 to 9", "Select a node."],
+  ["Tab, Enter", "Reach links and, while paused, messages."],
+  ["/", "Go to the console."],
+  ["G", "Go to the guide."],
+  ["Escape", "Deselect, or leave the console."],
+];
+let elections = [];
+
+export function setUpControls(player) {
+  $("play").onclick = () => player.toggle();
+  $("back").onclick = () => player.travel((timeline) => timeline.stepBack());
+  $("next").onclick = () => player.travel((timeline) => timeline.advance(after(player, 1000), "event"));
+  $("time").oninput = () => player.travel((timeline) => timeline.seek($("time").valueAsNumber));
+  $("speed").onchange = () => (player.speed = Number($("speed").value));
+  $("speed").onchange();
+  $("open-lessons").onclick = () => showMenu(player, "Lessons", ({ bug }) => !bug);
+  $("open-levels").onclick = () => showMenu(player, "Break Raft yourself", ({ bug }) => bug);
+  $("open-help").onclick = () => showHelp(player);
+  $("open-share").onclick = () => showShare(player);
+  document.addEventListener("keydown", (event) => onKey(player, event));
+
+  const { style } = document.documentElement;
+  style.colorScheme = remembered("theme") ?? "";
+  $("theme").onclick = () => {
+    const isDark = style.colorScheme
+      ? style.colorScheme === "dark"
+      : matchMedia("(prefers-color-scheme: dark)").matches;
+    style.colorScheme = remembered("theme", isDark ? "light" : "dark");
+  };
+}
+
+export function drawControls({ timeline: { now, end }, playing, state, lesson }) {
+  setText($("play"), playing ? "Pause" : "Play");
+  setText($("clock"), seconds(now));
+  set($("time"), { max: end, "aria-valuetext": seconds(now) });
+  $("time").value = now;
+  // The past knows nothing of later terms, but the bar keeps showing them.
+  if (now === end) elections = state.elections;
+  const starts = [[0, 0], ...elections];
+  redraw($("terms"), elections, () => starts.map(([, term]) => h("i", { class: termClass(term) })));
+  starts.forEach(([time], place) => {
+    $("terms").children[place].style.flexGrow = (starts[place + 1]?.[0] ?? end + 1) - time;
+  });
+  const mode = lesson ? (lesson.bug ? "levels" : "lessons") : "sandbox";
+  for (const name of ["lessons", "levels", "sandbox"]) set($(`open-${name}`), { "aria-current": name === mode });
+}
+
+const after = (player, millis) => Math.max(0, Math.min(player.catalog.maxTime, player.timeline.now + millis));
+
+function onKey(player, event) {
+  const { key, target } = event;
+  if (event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || $("dialog").open) return;
+  if (key === "Escape") {
+    target.blur();
+    return player.select({});
+  }
+  if (target.matches("input:not(#time), select") || (key === " " && target.matches("button"))) return;
+  const direction = { ArrowLeft: -1, ArrowRight: 1 }[key];
+  if (direction && event.shiftKey) player.travel((timeline) => timeline.seek(after(player, 1000 * direction)));
+  else if (direction) $(direction < 0 ? "back" : "next").click();
+  else if (key === " ") $("play").click();
+  else if (key === "/") $("line").focus();
+  else if (key === "?") showHelp(player);
+  else if (key.toLowerCase() === "g") ($("guide").querySelector(".primary") ?? $("guide")).focus();
+  else if (/^[1-9]$/.test(key)) {
+    player.select({ node: Number(key) });
+    $("inspector").querySelector(".actions button").focus();
+  } else return;
+  event.preventDefault();
+}
+
+function showMenu(player, heading, belongs) {
+  const item = ({ name, title, goal, rule }) => {
+    const done = remembered(`done:${name}`) && h("span", { class: "good" }, " ✓ done");
+    const about = h("small", {}, rule ? `Switch off: ${rule}` : goal);
+    return h("li", {}, h("a", { href: `#lesson=${name}` }, h("strong", {}, title), done, about));
+  };
+  showDialog(heading, h("ol", { class: "menu" }, player.catalog.lessons.filter(belongs).map(item)));
+}
+
+export function showHelp(player) {
+  const table = (rows) =>
+    h(
+      "dl",
+      {},
+      rows.map(([term, text]) => [h("dt", {}, h("code", {}, term)), h("dd", {}, prose(text))]),
+    );
+  showDialog(
+    "Help",
+    h("h3", {}, "Keys"),
+    table(KEYS),
+    h("h3", {}, "Commands of the console"),
+    table(player.catalog.help),
+  );
+}
+
+function showShare(player) {
+  player.pause();
+  const url = new URL(player.url, location.href).href;
+  const program = player.timeline.script.bug ? "cargo run -p xtask -- lab replay" : "quorate sim replay";
+  showDialog(
+    "This moment",
+    h("p", {}, "The link holds the seed and all your moves."),
+    copyable("Link", url),
+    h("p", {}, "This command repeats the run without a browser."),
+    copyable("Replay command", `${program} '${url}'`),
+    h("p", {}, "It ends with the same hash of the trace: ", h("code", { id: "hash" }, player.motion.hash)),
+  );
+}
+
+function copyable(label, value) {
+  const field = h("input", { readonly: "", value, "aria-label": label, onfocus: () => field.select() });
+  const copy = button("Copy", async () => {
+    try {
+      await navigator.clipboard.writeText(value);
+      copy.textContent = "Copied";
+    } catch {
+      // The clipboard needs HTTPS and a permission.
+      field.focus();
+      copy.textContent = "Press Ctrl-C";
+    }
+  });
+  return h("div", { class: "row" }, field, copy);
+}

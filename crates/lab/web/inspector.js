@@ -1,0 +1,96 @@
+// The selected node, link or message: its facts, and a button for each command that applies to it.
+
+import { $, button, h, redraw, set } from "./dom.js";
+
+// Facts change often. The buttons are apart from them, so that no click is lost.
+const [heading, facts, actions] = [h("h2", {}), h("div", { class: "facts" }), h("div", { class: "actions" })];
+
+export function drawInspector(player) {
+  if (!heading.isConnected) $("inspector").append(heading, actions, facts);
+  const selected = ofNode(player) ?? ofLink(player) ?? ofPacket(player);
+  const { title, lines, commands } = selected ?? ofCluster(player);
+  set($("inspector"), { class: selected ? "panel open" : "panel" });
+  redraw(heading, title, () => [title, selected && button("✕", () => player.select({}), { "aria-label": "Deselect" })]);
+  redraw(facts, lines, () => lines.map((line) => line && h("p", {}, line)));
+  redraw(actions, commands, () =>
+    commands.filter(Boolean).map(([label, line]) => button(label, () => player.command(line), { title: line })),
+  );
+}
+
+const nextValue = ({ timeline }) => 1 + timeline.script.commands.filter(([, line]) => line.includes("put x")).length;
+
+function ofCluster(player) {
+  const { state } = player;
+  return {
+    title: "Cluster",
+    lines: ["Select a node, a link or a message to act on it.", `Writes answered with OK: ${state.acknowledged}`],
+    commands: [
+      ["Write x", `put x ${nextValue(player)}`],
+      ["Read x", "get x"],
+      ["Add a member", "add"],
+      state.load ? ["Stop load", "load 0"] : ["Start load", "load 5"],
+      state.chaos ? ["Stop chaos", "chaos off"] : ["Start chaos", "chaos on"],
+      ["Repair all links", "heal"],
+    ],
+  };
+}
+
+function ofNode(player) {
+  const { state, selection } = player;
+  const node = state.nodes.find(({ id }) => id === selection.node);
+  if (!node) return null;
+  const name = `n${node.id}`;
+  const cuts = state.cuts.filter((cut) => cut.includes(node.id)).length;
+  const follows = node.up && node.role !== "leader";
+  return {
+    title: `Node ${name}`,
+    lines: [
+      `On disk up to entry ${node.durable}, committed up to ${node.commit}`,
+      node.matches.length > 0 && `Confirmed: ${node.matches.map(([id, index]) => `n${id} up to ${index}`).join(", ")}`,
+      node.up && `Keys: ${node.keys}`,
+      node.members,
+    ],
+    commands: [
+      node.up ? ["Kill", `kill ${name}`] : ["Start", `start ${name}`],
+      (node.up || node.role === "killed") && ["Cut power", `unplug ${name}`],
+      cuts < state.nodes.length - 1 && ["Cut off", `isolate ${name}`],
+      cuts > 0 && ["Reconnect", `heal ${name}`],
+      node.up && ["Write x", `${name} put x ${nextValue(player)}`],
+      node.up && ["Read x", `${name} get x`],
+      follows && ["Time out", `timeout ${name}`],
+      follows && ["Make leader", `transfer ${name}`],
+      node.disk === 40 ? ["Slow disk", `disk ${name} 600`] : ["Normal disk", `disk ${name} 40`],
+      node.clock === 100 ? ["Slow clock", `clock ${name} 10`] : ["Normal clock", `clock ${name} 100`],
+      node.clock === 100 && ["Fast clock", `clock ${name} 400`],
+      node.up && ["Snapshot", `snapshot ${name}`],
+      ["Wipe disk", `wipe ${name}`],
+      ["Replace", `replace ${name}`],
+      ["Remove", `remove ${name}`],
+    ],
+  };
+}
+
+function ofLink({ state, selection: { link } }) {
+  if (!link) return null;
+  const ends = `n${link[0]} n${link[1]}`;
+  const isCut = state.cuts.some((cut) => `${cut}` === `${link}`);
+  return {
+    title: `Link ${ends}`,
+    lines: [isCut ? "It is cut, and loses all messages." : "It carries messages both ways."],
+    commands: [isCut ? ["Repair", `link ${ends}`] : ["Cut", `cut ${ends}`]],
+  };
+}
+
+function ofPacket({ motion, selection }) {
+  const packet = motion.packets.find(({ id }) => id === selection.packet);
+  if (!packet) return null;
+  return {
+    title: `Message ${packet.id}, n${packet.from} to n${packet.to}`,
+    lines: [`“${packet.meaning}”`, packet.text],
+    commands: [
+      ["Drop", `drop ${packet.id}`],
+      ["Delay", `delay ${packet.id} 500`],
+      ["Duplicate", `duplicate ${packet.id}`],
+    ],
+  };
+}

@@ -1,0 +1,63 @@
+// The logs of all nodes, one below the other and aligned by index.
+
+import { $, h, reconcile, redraw, set, termClass } from "./dom.js";
+
+const COLUMN_WIDTH = 52;
+const WORDS = { unsynced: "not synced", stored: "on disk, not known here as committed", committed: "committed" };
+let columns = 8;
+
+export function setUpLogs(player) {
+  set($("logs"), { role: "table", "aria-label": "Log entries by node and index" });
+  new ResizeObserver(([{ contentRect }]) => {
+    columns = Math.max(4, Math.min(24, Math.floor((contentRect.width - 40) / COLUMN_WIDTH)));
+    drawLogs(player);
+  }).observe($("logs"));
+}
+
+export function drawLogs({ state, selection }) {
+  // The window ends with the longest log, unless the selected node would then show nothing.
+  const longest = Math.max(...state.nodes.map(lastIndex));
+  const behind = state.nodes.find((node) => node.id === selection.node && lastIndex(node) <= longest - columns);
+  const first = Math.max(1, (behind ? lastIndex(behind) : longest) - columns + 1);
+  const indexes = Array.from({ length: columns }, (_, column) => first + column);
+  const createRow = () => h("div", { role: "row" });
+  reconcile(
+    $("logs"),
+    [null, ...state.nodes],
+    (node) => node?.id,
+    createRow,
+    (row, node) => {
+      set(row, { class: node?.up === false ? "down" : "" });
+      const createCell = (index) => {
+        if (!node) return h("div", { role: "columnheader" }, index || "index");
+        return index ? h("div", { role: "cell" }) : h("div", { role: "rowheader" }, `n${node.id}`);
+      };
+      reconcile(row, [0, ...indexes], String, createCell, (cell, index) => {
+        if (node && index) drawCell(cell, node, index, first);
+      });
+    },
+  );
+}
+
+const lastIndex = (node) => node.log.at(-1)?.[0] ?? node.base;
+
+function drawCell(cell, node, index, first) {
+  const entry = node.log.find(([at]) => at === index);
+  if (!entry) {
+    const text = placeholder(node, index, first);
+    set(cell, { class: index <= node.base ? "blank compacted" : "blank", title: "", "aria-label": text });
+    redraw(cell, text, () => text);
+    return;
+  }
+  const [, term, content] = entry;
+  const stage = index > node.durable ? "unsynced" : index > node.commit ? "stored" : "committed";
+  const title = `Entry ${index} of term ${term}, ${content}: ${WORDS[stage]}`;
+  set(cell, { class: `entry ${stage} ${termClass(term)}`, title, "aria-label": title });
+  redraw(cell, entry, () => [h("b", {}, content), h("small", {}, `term ${term}`)]);
+}
+
+function placeholder(node, index, first) {
+  if (index <= node.base) return "snapshot";
+  if (index <= lastIndex(node)) return "…";
+  return index === first && first > 1 ? `ends at ${lastIndex(node)}` : "";
+}

@@ -1,0 +1,66 @@
+// Loads the module, opens the run that the address names, and draws the parts of the page.
+
+import { drawConsole, drawStory, setUpConsole } from "./console.js";
+import { drawControls, setUpControls } from "./controls.js";
+import { $, h, showDialog } from "./dom.js";
+import { compile } from "./engine.js";
+import { drawGuide } from "./guide.js";
+import { drawInspector } from "./inspector.js";
+import { drawLogs, setUpLogs } from "./logs.js";
+import { Player } from "./player.js";
+import { drawMotion, drawRing, drawVerdict, setUpRing } from "./ring.js";
+
+const FIRST_RUN = "#lesson=election";
+let drawn = {};
+
+function draw(player) {
+  const { state, selection } = player;
+  if (state !== drawn.state || selection !== drawn.selection) {
+    drawn = { state, selection };
+    for (const part of [drawRing, drawVerdict, drawLogs, drawInspector, drawStory, drawConsole]) part(player);
+  }
+  for (const part of [drawMotion, drawControls, drawGuide]) part(player);
+}
+
+function openAddress(player) {
+  $("dialog").close();
+  try {
+    player.open(location.hash || FIRST_RUN);
+  } catch (error) {
+    if (!player.timeline) player.open(FIRST_RUN);
+    showDialog(
+      "This link cannot be opened",
+      h("p", {}, `${error.message}.`),
+      h("p", {}, "Check that it was copied whole."),
+    );
+  }
+}
+
+async function load(name) {
+  const response = await fetch(name);
+  if (!response.ok) throw new Error(`the server answers ${response.status} for ${name}`);
+  return response;
+}
+
+/** Tells the service worker the files of the page. Browsers allow one on HTTPS and on loopback only. */
+async function keepOffline() {
+  await navigator.serviceWorker.register("offline.js");
+  const files = performance.getEntriesByType("resource").map(({ name }) => name);
+  (await navigator.serviceWorker.ready).active.postMessage([location.pathname, ...new Set(files)]);
+}
+
+try {
+  const [module, sources] = await Promise.all([
+    load("lab.wasm.gz").then(compile),
+    load("sources.json").then((response) => response.json()),
+  ]);
+  const player = new Player(module, sources, draw);
+  for (const setUp of [setUpRing, setUpLogs, setUpControls, setUpConsole]) setUp(player);
+  openAddress(player);
+  addEventListener("hashchange", () => openAddress(player));
+  performance.mark("ready");
+  keepOffline().catch((error) => console.info("A reload will need the server.", error));
+} catch (error) {
+  $("guide").textContent =
+    `The laboratory cannot start: ${error.message}. It needs all its files and a current browser.`;
+}
