@@ -11,7 +11,7 @@
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{bench, called, dev, man, member, sim, snapshot, start};
+use crate::{bench, called, dev, lab, learn, man, member, sim, snapshot, start};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -44,6 +44,7 @@ Examples:
   quorate snapshot save backup.db                 a backup in etcd's format
   quorate ctl put hello world                     write a key, as etcdctl does
   quorate bench put --clients 100 --total 100000  measure a running cluster
+  quorate lab                                     watch Raft work, in a browser
   quorate sim run --seeds 100 --seed 1            look for bugs in simulated time";
 
 /// The commands of `quorate`.
@@ -63,6 +64,10 @@ pub(crate) enum Command {
     Bench(bench::Options),
     /// Run the simulator: the real code on simulated time, network and disks
     Sim(sim::Options),
+    /// Serve the laboratory: watch, steer and break a cluster in a browser
+    Lab(lab::Options),
+    /// Learn Raft in a terminal, step by step
+    Learn(learn::Options),
     /// Print a script that completes commands and flags in a shell
     Completion(completion::Options),
     /// Write the manual pages of all commands into a folder

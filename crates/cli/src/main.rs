@@ -11,6 +11,8 @@ mod args;
 mod bench;
 mod called;
 mod dev;
+mod lab;
+mod learn;
 mod logging;
 mod man;
 mod member;
@@ -45,6 +47,8 @@ fn main() -> ExitCode {
         },
         Command::Bench(options) => block_on(bench::run(options)),
         Command::Sim(options) => sim::run(options),
+        Command::Lab(options) => block_on(lab::run(options)),
+        Command::Learn(options) => learn::run(&options),
         Command::Completion(options) => completion::run(&options, args::definition()),
         Command::Man(options) => man::run(&options),
         Command::Help { words } => help(&words),

@@ -157,6 +157,8 @@ pub(super) fn with_file(
         | Command::Ctl(_)
         | Command::Bench(_)
         | Command::Sim(_)
+        | Command::Lab(_)
+        | Command::Learn(_)
         | Command::Completion(_)
         | Command::Man(_)
         | Command::Help { .. }

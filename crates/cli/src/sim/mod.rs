@@ -6,6 +6,7 @@
 mod many;
 mod mutants;
 mod shape;
+mod url;
 
 use crate::args::positive;
 use anyhow::bail;
@@ -16,6 +17,7 @@ use quorate_sim::{Failure, Options as Simulation, shrink};
 use shape::RunFlags;
 use std::io::{self, Write};
 use std::num::NonZeroU64;
+use url::Replayed;
 
 /// The arguments of `quorate sim`.
 #[derive(Args)]
@@ -42,11 +44,11 @@ enum Action {
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Run one seed again
+    /// Run one seed again, or a URL of the laboratory
     #[command(after_help = "Example:\n  quorate sim replay 4711 --trace")]
     Replay {
-        /// The seed to run
-        seed: u64,
+        /// The seed to run, or a URL of `quorate lab` in quotes
+        seed: Replayed,
         /// Print every event
         #[arg(long)]
         trace: bool,
@@ -98,7 +100,10 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
             &shape,
             output,
         ),
-        Action::Replay { seed, trace, shape } => replay(seed, trace, &shape),
+        Action::Replay { seed, trace, shape } => match seed {
+            Replayed::Seed(seed) => replay(seed, trace, &shape),
+            Replayed::Url(script) => url::replay(&script, trace, &shape),
+        },
         Action::Shrink { seed, runs, shape } => shrink_one(seed, runs, &shape),
         Action::Mutants(options) => mutants::run(&options),
     }

@@ -12,7 +12,7 @@ pub(super) struct RunFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: Option<u64>,
     /// Seconds, in virtual time, during which faults happen, 1 to 86400
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value_t = FAULTS_FOR, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     faults_for: u64,
     /// Kind of runs: swarm, calm, lite, one-fault, partial, membership, disk, clock or performance; all takes
     /// them in turn
@@ -62,6 +62,11 @@ impl RunFlags {
         }
     }
 
+    /// True if no flag changes the run.
+    pub(super) fn is_default(&self) -> bool {
+        self.is_unrestricted() && self.faults_for == FAULTS_FOR
+    }
+
     /// True if no flag restricts the runs. Then many of them together must reach all marks.
     pub(super) fn is_unrestricted(&self) -> bool {
         let is_whole = self.without.is_empty() && self.only.is_none();
@@ -92,3 +97,6 @@ impl FromStr for Only {
         incidents.map(|incidents| Self(Kept::Only(incidents)))
     }
 }
+
+/// The default of `--faults-for`.
+const FAULTS_FOR: u64 = 10;

@@ -1,0 +1,53 @@
+//! `quorate sim replay URL`: a run of the laboratory, natively and with the same trace.
+
+use anyhow::{bail, ensure};
+use quorate_ctl::output;
+use quorate_lab::{Bugs, Run, Script, Tracing};
+use std::str::FromStr;
+
+use super::shape::RunFlags;
+
+/// The run to replay.
+#[derive(Clone)]
+pub(super) enum Replayed {
+    Seed(u64),
+    Url(Script),
+}
+
+impl FromStr for Replayed {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        match text.parse() {
+            Ok(seed) => Ok(Self::Seed(seed)),
+            Err(_) if text.contains(['#', '=']) => Ok(Self::Url(text.parse()?)),
+            Err(error) => {
+                bail!("{error}; give a seed, or a URL of the laboratory with its part after #, in quotes")
+            }
+        }
+    }
+}
+
+/// Prints the end of the run, and before that every event if `trace`.
+pub(super) fn replay(script: &Script, trace: bool, shape: &RunFlags) -> anyhow::Result<()> {
+    ensure!(
+        shape.is_default(),
+        "a URL decides its whole run: leave out all flags but --trace"
+    );
+    let tracing = if trace { Tracing::Lines } else { Tracing::Hash };
+    let (run, refused) = Run::replay(script, Bugs::Absent, tracing)?;
+    for error in refused {
+        output::print_to_stderr(&error.to_string());
+    }
+    let printed = output::print(&format!(
+        "{}{run}{} ms, trace {:016x}\n",
+        run.trace(),
+        run.now(),
+        run.hash()
+    ));
+    match run.violations().first() {
+        // A closed pipe must not hide that the run failed.
+        Some(violation) => bail!("{} is broken: {}", violation.invariant.name(), violation.detail),
+        None => printed,
+    }
+}
