@@ -196,8 +196,10 @@ fn with_number(list: &SegmentList, at: usize, number: u64) -> Result<SegmentList
 #[test]
 fn a_list_that_ends_before_its_records_is_refused() {
     let (disk, list) = stored(RECORDS);
-    let early = with_number(&list, 24, RECORDS - 1).unwrap();
-    assert!(matches!(open(&disk, &[early]), Err(OpenError::Damaged { .. })));
+    assert!(matches!(
+        with_number(&list, 24, RECORDS - 1),
+        Err(ListError::Damaged(_))
+    ));
     let late = with_number(&list, 24, RECORDS + 1).unwrap();
     let (segments, _background) = open(&disk, &[late]).unwrap();
     assert_eq!(segments.last(), Position::new(RECORDS + 1, 0));
@@ -290,15 +292,14 @@ fn a_segment_whose_table_has_rotted_is_rewritten_in_time() {
 #[test]
 fn a_dictionary_that_has_rotted_is_restored_in_time() {
     let (disk, list) = stored(RECORDS);
-    let file = files(&disk, ".dictionary")[0].clone();
+    let file = files(&disk, ".segment")[0].clone();
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
-    let before = disk.contents(&file).unwrap();
-    disk.flip(&file, 100, 1).unwrap();
+    disk.flip(&file, in_dictionary(&disk, &file), 1).unwrap();
     for _ in 0..20 {
         background.step(1000).unwrap();
     }
+    let list = background.list().unwrap();
     disk.lose_unsynced();
-    assert!(disk.contents(&file).unwrap() == before);
     let (segments, _background) = open(&disk, &[list]).unwrap();
     assert_eq!(contents(&segments).len(), usize::try_from(RECORDS).unwrap());
 }

@@ -25,8 +25,10 @@ use crate::connection::listener;
 use crate::connection::listener::{ListenerSettings, RequestHandler};
 use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
+use crate::dashboard::{Dashboard, DashboardMode, Recorder};
 use crate::identity::{StartIdentity, StartIdentityError, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
+use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
 use crate::metrics::{Metrics, max_fds};
 use crate::node::{Node, Parts, ReplicaObserver};
@@ -129,13 +131,21 @@ impl Server {
     /// The HTTP pages are served from here on. Clients of the API may connect, but are answered only once the
     /// member is ready: see [`Server::ready`].
     pub async fn start(config: ServerConfig) -> Result<Server, StartError> {
-        match Self::open_and_serve(config.clone()).await {
+        Self::start_with_dashboard(config, DashboardMode::default()).await
+    }
+
+    /// Like [`Server::start`], with another setting of the dashboard.
+    pub async fn start_with_dashboard(
+        config: ServerConfig,
+        mode: DashboardMode,
+    ) -> Result<Server, StartError> {
+        match Self::open_and_serve(config.clone(), mode).await {
             Ok(server) => Ok(server),
             Err(error) => Err(error.with_remedy(&config).await),
         }
     }
 
-    async fn open_and_serve(config: ServerConfig) -> Result<Server, StartError> {
+    async fn open_and_serve(config: ServerConfig, mode: DashboardMode) -> Result<Server, StartError> {
         let told = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -174,11 +184,13 @@ impl Server {
         }));
         let health = HealthReporter::new();
         let own_pages = Pages::new(&node, &metrics);
+        let recorder = Recorder::new(Arc::clone(&methods.latencies));
         let surface = RequestRouter::new(
             &node,
             methods,
             HealthService::from_health_reporter(health.clone()),
             own_pages.clone(),
+            Dashboard::new(&node, mode, &recorder),
         );
         let mut server = Server {
             node,
@@ -196,6 +208,7 @@ impl Server {
             security.clients,
         );
         server.start_background_tasks(ready, leaderless);
+        server.tasks.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
     }
 
@@ -336,7 +349,12 @@ impl Server {
         }
         self.tasks.spawn(readiness::prepare(node(), own, ready));
         self.tasks.spawn(tasks::follow_leader(node(), leaderless));
-        self.tasks.spawn(tasks::tidy(node()));
+        self.tasks
+            .spawn(run_until(self.node.stop(), tasks::remove_compacted(node())));
+        self.tasks
+            .spawn(run_until(self.node.stop(), tasks::catch_up_watchers(node())));
+        self.tasks
+            .spawn(run_until(self.node.stop(), corruption::hash_states(node())));
         self.tasks.spawn(tasks::tick_watches(node()));
         self.tasks.spawn(leases::expire(node()));
         self.tasks.spawn(space::watch(node()));
@@ -370,7 +388,7 @@ fn shared(config: &ServerConfig) -> Shared {
         response_bytes: config.limits.watch_fragment_bytes(),
         progress_interval: config.watch_progress_interval,
     };
-    Shared::new(watches, config.auth.simple_ttl)
+    Shared::new(watches, config.auth.simple_ttl, Memory::of(&config.limits))
 }
 
 /// Limits the connections of one address to half of the files that the process may open, so that one address

@@ -14,17 +14,21 @@ const ALLOWED: [(&str, &[&str]); 19] = [
     ("quorate-raft", &[]),
     ("quorate-wal", &[]),
     ("quorate-segments", &["quorate-wal"]),
-    ("quorate-kv", &[]),
+    ("quorate-kv", &["quorate-segments"]),
     ("quorate-bbolt", &[]),
     ("quorate-etcd-api", &[]),
     ("quorate-tls", &[]),
     ("quorate-connections", &[]),
-    ("quorate-node", &["quorate-raft", "quorate-wal"]),
+    (
+        "quorate-node",
+        &["quorate-raft", "quorate-segments", "quorate-wal"],
+    ),
     (
         "quorate",
         &[
             "quorate-node",
             "quorate-raft",
+            "quorate-segments",
             "quorate-wal",
             "quorate-tls",
             "quorate-connections",

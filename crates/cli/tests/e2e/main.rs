@@ -18,7 +18,9 @@ mod output;
 mod secrets;
 mod snapshot;
 mod space;
+mod storage;
 mod surroundings;
+mod undo;
 mod way_back;
 
 use std::path::Path;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use super::index::WatchIndex;
 use super::stream::{Stream, Watcher, WatcherState};
 use super::{
-    CancelCause, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchRefusal, WatchSpec, WatchStart,
-    WatchStats, WatcherKey,
+    CancelCause, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchOutputs, WatchRefusal, WatchSpec,
+    WatchStart, WatchStats, WatcherKey,
 };
 use crate::Revision;
+use crate::reader::IN_MEMORY;
 
 /// All watchers of a member. The module's documentation says what they can rely on.
 ///
@@ -19,6 +20,7 @@ use crate::Revision;
 /// watchers. Whenever its waker is called, the task sends what [`Self::poll`] returns.
 pub struct WatchHub {
     pub(super) config: WatchConfig,
+    pub(super) max_previous_bytes: usize,
     /// The last revision that was published.
     pub(super) revision: Revision,
     pub(super) streams: BTreeMap<StreamId, Stream>,
@@ -45,6 +47,7 @@ impl WatchHub {
     pub fn new(config: WatchConfig, revision: Revision, catch_up_waker: Waker) -> Self {
         Self {
             config,
+            max_previous_bytes: usize::MAX,
             revision,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
@@ -57,6 +60,16 @@ impl WatchHub {
             next_progress: None,
             last_stream: StreamId(0),
             last_serial: WatcherKey(0),
+        }
+    }
+
+    /// Bounds the previous values that are read from files for one revision. A watcher that needs more is canceled as
+    /// if that revision were compacted, which tells its client to list the keys again.
+    #[must_use]
+    pub fn with_max_previous_bytes(self, max_previous_bytes: usize) -> Self {
+        Self {
+            max_previous_bytes,
+            ..self
         }
     }
 
@@ -133,9 +146,17 @@ impl WatchHub {
     }
 
     /// Returns everything that a stream has to send, in order. The waker is called again when there is more.
+    ///
+    /// # Panics
+    /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Self::take`] returns an error instead.
     pub fn poll(&mut self, stream: StreamId) -> Vec<WatchOutput> {
+        self.take(stream).read(usize::MAX).expect(IN_MEMORY)
+    }
+
+    /// As [`Self::poll`], but previous values that are in files are read afterwards, when the hub is unlocked.
+    pub fn take(&mut self, stream: StreamId) -> WatchOutputs {
         let Some(on) = self.streams.get_mut(&stream) else {
-            return Vec::new();
+            return WatchOutputs::default();
         };
         let outputs = on.take();
         // The stream has room again, so its parked watchers can continue.

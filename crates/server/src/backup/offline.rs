@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
 use quorate::{Configuration, Entry, EntryId, Index, MemberContext, NodeId, Payload};
-use quorate_kv::{Backup, BackupLimits, Keyspace, Member, MemberId, Proposal, Version};
+use quorate_kv::{Backup, BackupLimits, Keyspace, Member, MemberId, Proposal, Storage, Version};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 use tonic::Status;
@@ -48,6 +48,7 @@ pub struct OfflineState {
     members: Vec<Member>,
     last: EntryId,
     uncommitted: u64,
+    losses: Losses,
     notes: Vec<String>,
 }
 
@@ -172,10 +173,18 @@ impl OfflineState {
     fn versions(&self, backup: &Backup) -> impl FnMut() -> Result<Vec<Version>, Status> {
         let mut backup = backup.clone();
         backup.rewind();
+        if self.losses == Losses::Accepted {
+            backup.skip_unreadable();
+        }
         let mut is_done = false;
         move || {
             while !is_done {
-                let batch = self.keyspace.backup_batch(&mut backup, LIMITS);
+                let batch = self.keyspace.reader().backup_batch(&mut backup, LIMITS);
+                let batch = batch.map_err(|error| {
+                    Status::data_loss(format!(
+                        "{error}; take another member's directory, or add --partial"
+                    ))
+                })?;
                 let batch = batch.ok_or_else(|| Status::internal("the backup is of another keyspace"))?;
                 is_done = batch.is_last;
                 // A batch may be empty before the last one, but an empty one would end the file.
@@ -218,8 +227,16 @@ impl Replay<'_> {
             let (last, committed) = (place.last.index, committed);
             self.lose(format!("entries {} to {committed} are missing", last.next()))?;
         }
+        if self.losses == Losses::Accepted
+            && let count @ 1.. = unreadable_versions(&place.keyspace)
+        {
+            self.notes.push(format!(
+                "{count} damaged versions are left out: their keys have an earlier value, or are missing"
+            ));
+        }
         let members = members(&place.configuration, place.keyspace.members(), None);
         Ok(OfflineState {
+            losses: self.losses,
             members,
             last: place.last,
             uncommitted: place.last.index.0.saturating_sub(committed.0),
@@ -260,8 +277,12 @@ impl Replay<'_> {
         if chunks.peek().is_none() {
             return Err(Unread::Witness);
         }
+        let keyspace = match self.directory.segments(id).map_err(Unread::damaged)? {
+            Some(segments) => Keyspace::restore_on(Storage::new(segments), &mut chunks),
+            None => Keyspace::restore(&mut chunks),
+        };
         Ok(Place {
-            keyspace: Keyspace::restore(&mut chunks).map_err(Unread::damaged)?,
+            keyspace: keyspace.map_err(Unread::damaged)?,
             configuration: meta.configuration,
             last: id,
         })
@@ -290,7 +311,11 @@ impl Replay<'_> {
                 Err(error) => return self.lose(format!("the log ends early: {error}")),
             };
             for entry in entries {
-                self.apply(place, entry)?;
+                match self.apply(place, entry) {
+                    // The revision of that command was not finished, so no backup sees a part of it.
+                    Err(OfflineStateError::Incomplete { what, .. }) => return self.lose(what),
+                    applied => applied?,
+                }
             }
         }
         Ok(())
@@ -308,7 +333,14 @@ impl Replay<'_> {
                     id: entry.id,
                     what: error.to_string(),
                 })?;
-                place.keyspace.apply(proposal);
+                if let Err(error @ quorate_kv::Error::StorageFailed(_)) =
+                    place.keyspace.apply(proposal).result
+                {
+                    return Err(OfflineStateError::Incomplete {
+                        directory: self.path.to_owned(),
+                        what: error.to_string(),
+                    });
+                }
             }
         }
         place.last = entry.id;
@@ -351,6 +383,13 @@ impl Unread {
     fn damaged(error: impl fmt::Display) -> Unread {
         Unread::Damaged(error.to_string())
     }
+}
+
+fn unreadable_versions(keyspace: &Keyspace) -> usize {
+    let (reader, mut backup) = (keyspace.reader(), keyspace.begin_backup());
+    backup.skip_unreadable();
+    while matches!(reader.backup_batch(&mut backup, LIMITS), Ok(Some(batch)) if !batch.is_last) {}
+    backup.skipped()
 }
 
 /// The members of a cluster, as published by themselves or else as named in the log. `scheme` is that of the
