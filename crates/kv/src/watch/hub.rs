@@ -150,7 +150,7 @@ impl WatchHub {
     /// # Panics
     /// If the keyspace is on [`crate::Storage`] and a record cannot be read. [`Self::take`] returns an error instead.
     pub fn poll(&mut self, stream: StreamId) -> Vec<WatchOutput> {
-        self.take(stream).read(usize::MAX).expect(IN_MEMORY)
+        self.take(stream).read().expect(IN_MEMORY)
     }
 
     /// As [`Self::poll`], but previous values that are in files are read afterwards, when the hub is unlocked.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::WatchOutput;
 use super::stream::{event_size, previous_size};
-use crate::budget::ResponseBudget;
+
 use crate::{Change, Error, Event};
 
 /// The event of one change, which all its watchers share.
@@ -67,11 +67,11 @@ impl WatchOutputs {
         self.incomplete.is_empty()
     }
 
-    /// Returns the outputs in order, with all previous values. It reads at most `max_bytes` of them.
+    /// Returns the outputs in order, with all previous values.
     ///
     /// # Errors
-    /// [`Error::Unreadable`] and [`Error::ResponseTooLarge`]. The stream has lost events then, and must be closed.
-    pub fn read(mut self, max_bytes: usize) -> Result<Vec<WatchOutput>, Error> {
+    /// [`Error::Unreadable`]. The stream has lost events then, and must be closed.
+    pub fn read(mut self) -> Result<Vec<WatchOutput>, Error> {
         if self.is_in_memory() {
             return Ok(self.outputs);
         }
@@ -81,7 +81,6 @@ impl WatchOutputs {
             .iter()
             .map(|(event, unread)| (Arc::as_ptr(event), unread));
         let incomplete: BTreeMap<_, _> = incomplete.collect();
-        ResponseBudget::new(max_bytes).spend(incomplete.values().map(|unread| unread.bytes).sum())?;
         for output in &mut self.outputs {
             let WatchOutput::Events {
                 events,

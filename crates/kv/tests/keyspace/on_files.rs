@@ -55,7 +55,7 @@ fn a_put_reads_no_previous_value_and_only_a_watcher_that_wants_it_does() {
     for prev_kv in [false, true] {
         let (mut hub, stream) = watch(applied.revision.prev(), prev_kv);
         hub.publish(&applied.changes, applied.revision);
-        assert_eq!(hub.take(stream).read(usize::MAX).is_err(), prev_kv);
+        assert_eq!(hub.take(stream).read().is_err(), prev_kv);
     }
 }
 

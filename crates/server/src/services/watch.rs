@@ -130,8 +130,8 @@ impl Watching {
         let outputs = self.node.shared().watches.lock().take(self.stream);
 
         let outputs = match outputs.is_in_memory() {
-            true => outputs.read(usize::MAX),
-            false => self.node.read_files(move || outputs.read(usize::MAX)).await?,
+            true => outputs.read(),
+            false => self.node.read_files(move || outputs.read()).await?,
         };
         for output in outputs.map_err(|error| translate::refused(&error))? {
             let reason = self.watched.observe(&output);

@@ -49,7 +49,7 @@ pub(crate) fn refused(error: &Error) -> Status {
         Error::TooManyResponses => EtcdError::RequestTooManyRequests.into(),
         // Not a code on which clients repeat a write.
         Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
-        other => Status::unknown(format!("etcdserver: {other}")),
+        other @ (Error::StorageFailed(_) | _) => Status::unknown(format!("etcdserver: {other}")),
     }
 }
 

@@ -104,7 +104,7 @@ impl WatchClient {
 
     fn read(&mut self, member: &mut Member, model: &Model, marks: &mut Marks) -> Result<(), Violation> {
         let stream = self.stream.expect("a client connects first");
-        match std::mem::replace(&mut self.taken, member.hub.take(stream)).read(usize::MAX) {
+        match std::mem::replace(&mut self.taken, member.hub.take(stream)).read() {
             Ok(outputs) => outputs
                 .into_iter()
                 .try_for_each(|output| self.receive(output, member, model, marks)),
