@@ -54,6 +54,8 @@ async function checkModule(page, module) {
         const { url, done, broken } = await page.evaluate((lesson) => solve(lesson), lesson);
         assert.equal(done, lesson.steps.length, url);
         if (lesson.bug) assert.ok(broken.includes(lesson.breaks), url);
+        const waited = await replay(url.replace(/&do=[^&]*/, ""));
+        assert.deepEqual(waited.broken, [], "it is won without a move");
         const withRule = url.replace(/&off=\w+/, "").replace(/\d+$/, (time) => Number(time) + 5000);
         const safe = await replay(withRule);
         assert.deepEqual(safe.broken, []);

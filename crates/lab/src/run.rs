@@ -181,8 +181,15 @@ impl Run {
 
     /// True if the present step cannot be done any more, or should have been long ago.
     pub(crate) fn is_stuck(&self) -> bool {
+        let (begun, earlier) = self.beginnings[self.steps_done()];
+        let last_move = self.script.commands[earlier..].last().map(|(time, _)| *time);
+        // A reader who only watches a challenge has not gone wrong yet.
+        let since = last_move.or(self
+            .step()
+            .filter(|step| step.kind != StepKind::Challenge)
+            .map(|_| begun));
         self.step().is_some()
-            && (self.has_strayed || self.now() >= self.beginnings[self.steps_done()].0 + PATIENCE)
+            && (self.has_strayed || since.is_some_and(|since| self.now() >= since + PATIENCE))
     }
 
     fn begin_step(&mut self) {

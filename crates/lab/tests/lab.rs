@@ -67,6 +67,7 @@ fn every_lesson_reaches_its_goal_and_replays_from_its_url() {
 
 #[test]
 fn no_lesson_is_done_by_waiting() {
+    // Levels need their bugs for this: tests/browser/lab-traces.mjs.
     for lesson in Lesson::all() {
         let mut run = replay(&Script::new(Some(lesson)));
         assert_ne!(run.step().unwrap().kind, StepKind::Scene, "{}", lesson.name);

@@ -86,7 +86,7 @@ function step(player) {
       h("p", {}, h("strong", {}, challenge ? "Your turn: " : "Next: "), task),
       isHidden
         ? [
-            h("p", { class: "muted" }, "Select a node or a link, choose an action, and press Play."),
+            h("p", { class: "muted" }, "Select a node or a link, and choose an action. The page says if it needs Play."),
             button("Show me how", reveal, { class: "lead" }),
           ]
         : h(
@@ -103,7 +103,7 @@ function step(player) {
 function level(player) {
   const { lesson, state } = player;
   const isOn = !player.timeline.script.bug;
-  // The moves stay, so that the player sees what the rule makes of them.
+  // The moves up to this moment stay, so that the player sees what the rule makes of them.
   const toggle = () => player.open(isOn ? `${player.url}&off=${lesson.bug}` : player.url.replace(/&off=\w+/, ""));
   const hints = () => {
     player.showsHints = true;

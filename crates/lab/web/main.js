@@ -24,14 +24,16 @@ function draw(player) {
 
 function openAddress(player) {
   $("dialog").close();
+  const link = location.hash;
   try {
-    player.open(location.hash || FIRST_RUN);
+    player.open(link || FIRST_RUN);
   } catch (error) {
     if (!player.timeline) player.open(FIRST_RUN);
     showDialog(
       "This link cannot be opened",
       h("p", {}, `${error.message}.`),
-      h("p", {}, "Check that it was copied whole."),
+      h("p", {}, "Check that it was copied whole:"),
+      h("pre", {}, link),
     );
   }
 }

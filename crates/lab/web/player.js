@@ -114,7 +114,10 @@ export class Player {
   refresh() {
     const { engine } = this.timeline;
     const motion = engine.call("motion");
+    const steps = this.state?.beginnings.length;
     if (motion.hash !== this.motion?.hash) this.state = engine.call("state");
+    // On a small screen the panel of a node would cover the text of the next step.
+    if (!this.lesson?.bug && this.state.beginnings.length !== steps) this.selection = {};
     this.motion = motion;
     this.#draw(this);
     this.#keepUrl();

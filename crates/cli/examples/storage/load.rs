@@ -63,7 +63,7 @@ impl Data {
             }
         };
         tokio::select! {
-            failed = try_join_all((0..4).map(Noise).map(|noise| write(noise))) => drop(failed?),
+            failed = try_join_all((0..4).map(Noise).map(&write)) => drop(failed?),
             done = work => done?,
         }
         let micros = micros.into_inner();

@@ -43,7 +43,7 @@ impl RevisionTimes {
         let too_early = || {
             let known = now.saturating_sub(oldest).as_secs();
             format!(
-                "this member knows the times of revisions for the last {known}s only: give a shorter time, or a revision"
+                "this member knows the times of revisions for the last {known}s only: for an earlier moment, give a revision from the dashboard's history"
             )
         };
         let time = now.checked_sub(ago).ok_or_else(too_early)?;

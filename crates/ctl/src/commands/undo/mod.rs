@@ -127,6 +127,9 @@ impl Undo {
             say(&note)?;
         }
         say(&match plan.transactions {
+            0 if self.one_key.is_some() => {
+                "Nothing to undo for this one key. --prefix takes all keys that begin so.".to_owned()
+            }
             0 => "Nothing to undo.".to_owned(),
             1 => format!("{counts}, in one transaction."),
             several => format!("{counts}, in {several} transactions."),

@@ -51,7 +51,8 @@ export async function writeKey({ key: name, revision, lease }, value) {
   const operation =
     value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
   const conflict = revision
-    ? "Somebody changed this key meanwhile, so nothing was written. Its history shows their change."
+    ? "Somebody changed this key meanwhile, so nothing was written. Its history shows their change. " +
+      "To write over it, copy your text, cancel, and begin again."
     : "This key exists already.";
   const written = await transact({ compare, success: [operation] }, conflict);
   notify(`${value === null ? "Deleted" : "Saved"} ${printable(name)}.`, link("undo", { name, to: written - 1 }));

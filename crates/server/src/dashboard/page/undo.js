@@ -20,15 +20,22 @@ export function Undo({ query: { name, prefix = "", to }, status }) {
     async (signal) => to && planUndo({ range, to, detach, limits: status }, signal, setRead),
     [detach],
   );
-  const plan = !preview.loading && preview.data;
-  const choose = (next) => (next === to ? preview.reload() : go("undo", { ...scope, to: next }));
+  const [typed, setTyped] = useState(to);
+  // A preview of another revision than the one in the field must not be written.
+  const plan = !preview.loading && typed?.trim() === to && preview.data;
+  function choose(next) {
+    setTyped(next);
+    if (next === to) preview.reload();
+    else go("undo", { ...scope, to: next });
+  }
   return html`<h1>
     Undo changes to ${name || prefix ? html`<span class="mono">${printable(name || `${prefix}*`)}</span>` : "all keys"}
   </h1>
     <section class="card stack">
       <${Form} class="row" action=${(fields) => choose(fields.to.trim())}>
         <label for="to">Back to</label>
-        <input id="to" name="to" size="16" placeholder="revision, or 5m" defaultValue=${to} required />
+        <input id="to" name="to" size="16" placeholder="revision, or 5m" value=${typed} required
+          onInput=${(event) => setTyped(event.target.value)} />
         <button>Preview</button>
         <${Choice} options=${["1m", "5m", "15m", "1h"]} value=${to} onChange=${choose} />
       <//>
