@@ -19,7 +19,7 @@ build() (
         tar -xzf "$crate" -C "$scratch/crates" || exit
         name=$(basename "$crate" | sed -E 's/-[0-9][^-]*\.crate$//')
         case $name in
-        quorate | quorate-connections | quorate-node | quorate-raft | quorate-tls | quorate-wal)
+        quorate | quorate-connections | quorate-node | quorate-raft | quorate-segments | quorate-tls | quorate-wal)
             echo "$name = { path = \"$scratch/crates/$(basename "$crate" .crate)\" }" >>"$scratch/links/Cargo.toml"
             ;;
         esac

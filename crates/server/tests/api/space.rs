@@ -115,7 +115,15 @@ async fn a_member_that_holds_more_than_its_quota_starts_and_can_be_emptied() {
 async fn what_the_memory_has_no_room_for_is_refused() {
     let cluster = Cluster::start_with(1, |config| config.limits.memory_bytes = Some(1 << 20)).await;
     let mut client = cluster.client(0);
-    let count = fill(&mut client, "a").await;
+    let long = "x".repeat(20_000);
+    // Values are on disk, so only the keys have to fit.
+    for number in 0..100 {
+        client.kv.put(put(&number.to_string(), &long)).await.unwrap();
+    }
+    let mut count = 0;
+    while count < 52 && client.kv.put(put(&format!("{count}{long}"), "")).await.is_ok() {
+        count += 1;
+    }
     assert!((1..52).contains(&count), "{count} keys of 20 kB in 1 MiB");
     let disarm = AlarmRequest {
         action: AlarmAction::Deactivate.into(),
