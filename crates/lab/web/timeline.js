@@ -2,7 +2,7 @@
 
 import { Crash, Engine } from "./engine.js";
 
-const CHECKPOINT_EVERY = 1500;
+const CHECKPOINT_EVERY = 3000;
 
 export class Timeline {
   now = 0;
