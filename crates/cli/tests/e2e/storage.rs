@@ -98,8 +98,11 @@ fn a_damaged_value_is_fetched_from_another_member() {
         }
         cluster.restart(2)?;
         holds(cluster, 2, 1).await?;
-        ensure!(cluster.log(2)?.contains(".segment"), "the log names no file");
-        Ok(())
+        eventually("a line that names the file", async || {
+            ensure!(cluster.log(2)?.contains(".segment"));
+            Ok(())
+        })
+        .await
     });
 }
 
