@@ -2,14 +2,15 @@
 //!
 //! - Each segment contains the dictionary of its records, so no file depends on another. Equal dictionaries share
 //!   their memory.
-//! - A new dictionary is trained at growing intervals. It is used for new segments if it packs a tenth better.
+//! - The newest records are examined at growing intervals. A new dictionary is trained if they pack otherwise than at
+//!   the last training, and now and then in any case. It is used for new segments if it packs a tenth better.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::background::Background;
-use crate::packing::{CAN_UNPACK, Packer, Unpacker, train};
+use crate::packing::{CAN_UNPACK, Packer, TRIED_EVERY, Unpacker, train};
 
 /// A dictionary, ready for unpacking. An empty one stands for records that are packed without any.
 pub(crate) struct Dictionary {
@@ -44,13 +45,32 @@ pub(crate) struct Training {
     /// The bytes that are still to be written before the next attempt.
     pub(crate) left: u64,
     interval: u64,
+    /// The [`packed_share`] of the samples after the last training.
+    share: Option<u64>,
+    /// The attempts that were skipped since then.
+    skipped: u32,
 }
 
 impl Training {
     pub(crate) fn new(dictionary_bytes: usize, present: &Dictionary) -> Training {
         let interval = (dictionary_bytes * SAMPLES) as u64 * FIRST_INTERVAL;
         let left = if present.content.is_empty() { 0 } else { interval };
-        Training { left, interval }
+        Training {
+            left,
+            interval,
+            share: None,
+            skipped: 0,
+        }
+    }
+
+    /// Notes an attempt with samples that pack to `share`. Returns true if they are worth a training.
+    fn is_worthwhile(&mut self, share: u64) -> bool {
+        let is_as_before = self
+            .share
+            .is_some_and(|before| before.abs_diff(share) <= before / 10);
+        let skips = is_as_before && self.skipped < MOST_SKIPPED;
+        self.skipped = if skips { self.skipped + 1 } else { 0 };
+        !skips
     }
 }
 
@@ -72,6 +92,12 @@ impl Background {
         };
         self.training.left = self.training.interval;
         self.training.interval = (self.training.interval * 4).min(wanted as u64 * LONGEST_INTERVAL);
+        if !self
+            .training
+            .is_worthwhile(packed_share(&samples, &mut self.packer))
+        {
+            return;
+        }
         let content = train(
             &samples,
             self.options.dictionary_bytes,
@@ -81,11 +107,43 @@ impl Background {
             self.packer = better.packer();
             self.dictionary = Arc::clone(&better);
         }
+        // Without a dictionary, records of any kind may pack equally badly.
+        self.training.share = self
+            .dictionary
+            .as_bytes()
+            .map(|_| packed_share(&samples, &mut self.packer));
     }
 }
+
+/// The packed size of the samples that a training does not learn from, in thousandths of their size.
+fn packed_share(samples: &[Bytes], packer: &mut Packer) -> u64 {
+    let (mut packed, mut bytes) = (Vec::new(), 0);
+    for sample in samples.iter().step_by(TRIED_EVERY) {
+        packer.pack(sample, &mut packed);
+        bytes += sample.len() as u64;
+    }
+    packed.len() as u64 * 1000 / bytes.max(1)
+}
+
+/// Other records can pack to the same share by chance, so not every attempt is skipped.
+const MOST_SKIPPED: u32 = 7;
 
 /// A dictionary is trained on this many times its size.
 const SAMPLES: usize = 50;
 /// The intervals between two trainings, as multiples of the samples: 26 MB and 1.7 GB by default.
 const FIRST_INTERVAL: u64 = 16;
 const LONGEST_INTERVAL: u64 = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_that_pack_as_before_are_seldom_trained_on() {
+        let mut training = Training::new(256, &Dictionary::new(&[]).unwrap());
+        assert!(training.is_worthwhile(200));
+        training.share = Some(200);
+        assert_eq!((0..24).filter(|_| training.is_worthwhile(210)).count(), 3);
+        assert!(training.is_worthwhile(230) && training.is_worthwhile(170));
+    }
+}

@@ -9,6 +9,9 @@ mod implementation;
 
 pub(crate) use implementation::{CAN_UNPACK, Packer, Unpacker, train};
 
+/// One of so many samples is kept out of a training, to try the dictionary on.
+pub(crate) const TRIED_EVERY: usize = 8;
+
 /// The reason why a record could not be unpacked, although its checksum is right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnpackError {

@@ -170,6 +170,7 @@ struct Entries<'a> {
 impl Iterator for Entries<'_> {
     type Item = Entry;
 
+    #[inline]
     fn next(&mut self) -> Option<Entry> {
         let (position, length, at) = decode_entry(&self.table.packed, self.mark)?;
         let entry = Entry {
@@ -189,7 +190,23 @@ impl Iterator for Entries<'_> {
 }
 
 /// The position and length of the record after a mark, and where the next description begins.
+#[inline(always)]
 fn decode_entry(packed: &[u8], mark: Mark) -> Option<(Position, u32, usize)> {
+    // Nearly every record closely follows the one before, and has less than 16 KiB.
+    let (step, length, bytes) = match *packed.get(mark.at..)? {
+        [step, low @ ..0x80, ..] if step & 0x81 == 0 => (step, u32::from(low), 2),
+        [step, low, high @ ..0x80, ..] if step & 0x81 == 0 => {
+            (step, u32::from(low & 0x7f) | u32::from(high) << 7, 3)
+        }
+        _ => return decode_any_entry(packed, mark),
+    };
+    let main = mark.before.main.checked_add(u64::from(step >> 1))?;
+    let sub = usual_sub(mark.before, main);
+    Some((Position { main, sub }, length, mark.at + bytes))
+}
+
+#[inline(never)]
+fn decode_any_entry(packed: &[u8], mark: Mark) -> Option<(Position, u32, usize)> {
     let mut at = mark.at;
     let step = get_number(packed, &mut at)?;
     let main = mark.before.main.checked_add(u64::try_from(step >> 1).ok()?)?;

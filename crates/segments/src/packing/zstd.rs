@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_wal::locks::Mutex;
 use zstd::zstd_safe::{CCtx, CDict, DCtx, DDict, compress_bound, train_from_buffer};
 
-use super::UnpackError;
+use super::{TRIED_EVERY, UnpackError};
 use crate::layout::Packing;
 
 /// True if records that zstd packed can be read.
@@ -15,6 +15,10 @@ const LEVEL: i32 = 1;
 
 /// The most contexts that are kept for the next reads. Each takes some 100 KiB.
 const SPARE_CONTEXTS: usize = 8;
+
+/// A smaller dictionary is only the beginnings of some records. Tables would fill half of a trained one, and zstd's
+/// trainer works through tens of megabytes however small the task.
+const LEAST_TRAINED: usize = 512;
 
 /// Packs records, one after the other.
 pub(crate) struct Packer {
@@ -116,18 +120,24 @@ impl Unpacker {
 /// Makes a dictionary of at most `limit` bytes. Returns `None` if the samples are too few, or too varied for a
 /// dictionary to save a tenth of others like them, compared with the present one.
 pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> Option<Vec<u8>> {
-    // Every eighth sample is kept to try the dictionary on.
     let (learned, tried): (Vec<_>, Vec<_>) = samples
         .iter()
         .enumerate()
-        .partition(|(number, _)| number % 8 != 0);
+        .partition(|(number, _)| number % TRIED_EVERY != 0);
     let lengths: Vec<usize> = learned.iter().map(|(_, sample)| sample.len()).collect();
     let content: Vec<u8> = learned
         .iter()
         .flat_map(|(_, sample)| sample.iter().copied())
         .collect();
     let mut dictionary = Vec::with_capacity(limit);
-    train_from_buffer(&mut dictionary, &content, &lengths).ok()?;
+    if limit < LEAST_TRAINED {
+        let beginnings = learned
+            .iter()
+            .flat_map(|(_, sample)| sample.iter().take(limit / 2));
+        dictionary.extend(beginnings.take(limit));
+    } else {
+        train_from_buffer(&mut dictionary, &content, &lengths).ok()?;
+    }
     let size_with = |dictionary: Option<&[u8]>| {
         let mut packer = Packer::new(dictionary)?;
         let mut packed = Vec::new();

@@ -40,8 +40,12 @@ impl Sizes {
                 segment_bytes: *rng.pick(&[4096, 4096, 16 << 10]),
                 tail_bytes: *rng.pick(&[256, 2_000, 16_000]),
                 waiting_limit: *rng.pick(&[1_000, 8_000, 1 << 20]),
-                // A run is too short to train the large one. Training takes as long as the rest of a run.
-                dictionary_bytes: if rng.below(5) == 0 { 256 } else { 32 << 10 },
+                // The larger ones need zstd's trainer, of which one call takes as long as the rest of a run.
+                dictionary_bytes: match rng.below(64) {
+                    0 => 512,
+                    1 => 32 << 10,
+                    _ => 256,
+                },
             },
             cache_bytes: *rng.pick(&[0, 0, 4_000]),
             watches: WatchConfig {
