@@ -49,8 +49,12 @@ pub(crate) fn ttl(ttl_secs: i64) -> Result<(), Error> {
 
 pub(crate) fn txn(txn: &Txn, limits: &Limits) -> Result<(), Error> {
     ops(txn, limits.max_txn_ops, MAX_TXN_DEPTH)?;
-    written(&txn.success)?;
-    written(&txn.failure)?;
+    for ops in [&txn.success, &txn.failure] {
+        // One plain operation cannot collide with anything.
+        if !matches!(ops[..], [] | [Op::Put(_) | Op::Range(_) | Op::DeleteRange(_)]) {
+            written(ops)?;
+        }
+    }
     Ok(())
 }
 

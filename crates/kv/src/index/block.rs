@@ -52,6 +52,10 @@ impl Block {
         &self.0
     }
 
+    pub(super) fn first_key(&self) -> &[u8] {
+        Row::take(&mut self.bytes()).expect("a block has a row").suffix
+    }
+
     /// True if the first row is not after this version.
     pub(super) fn begins_by(&self, key: &[u8], position: Position) -> bool {
         let first = Row::take(&mut self.bytes()).expect("a block has a row");
@@ -108,12 +112,12 @@ impl Block {
         if let Some(next) = Row::take(&mut after) {
             // The next row shares at least as much with the new one as with the one before.
             let more = common_prefix(next.suffix, &key[next.shared..]);
-            put_row(
-                &mut bytes,
-                next.shared + more,
-                &next.suffix[more..],
-                &next.entry(),
-            );
+            Row {
+                shared: next.shared + more,
+                suffix: &next.suffix[more..],
+                ..next
+            }
+            .put(&mut bytes);
         }
         bytes.extend_from_slice(after);
         Self(bytes.into())
@@ -125,13 +129,22 @@ impl Block {
         // The first row does not count: it has a whole key, of any length, and so would that of each half.
         Row::take(&mut rest).filter(|_| rest.len() > SPLIT_BYTES)?;
         let rows = 1 + std::iter::from_fn(|| Row::take(&mut rest)).count();
-        let (mut left, mut right, mut seen) = (Builder::default(), Builder::default(), 0);
-        self.for_each(|key, entry| {
-            let half = if seen < rows / 2 { &mut left } else { &mut right };
-            half.push(key, &entry);
-            seen += 1;
-        });
-        left.finish().zip(right.finish())
+        let (mut rest, mut key) = (self.bytes(), Vec::new());
+        for _ in 0..rows / 2 {
+            Row::take(&mut rest)?.complete(&mut key);
+        }
+        let left = &self.0[..self.0.len() - rest.len()];
+        let first = Row::take(&mut rest)?;
+        first.complete(&mut key);
+        let mut right = Vec::with_capacity(key.len() + MOST_BESIDE_KEY + rest.len());
+        Row {
+            shared: 0,
+            suffix: &key,
+            ..first
+        }
+        .put(&mut right);
+        right.extend_from_slice(rest);
+        Some((Self(left.into()), Self(right.into())))
     }
 
     /// Returns this block and the next as one, if both are short.
@@ -139,10 +152,23 @@ impl Block {
         if self.0.len() + next.0.len() > SPLIT_BYTES * 3 / 4 {
             return None;
         }
-        let mut both = Builder::default();
-        self.for_each(|key, entry| both.push(key, &entry));
-        next.for_each(|key, entry| both.push(key, &entry));
-        both.finish()
+        let (mut rest, mut key) = (self.bytes(), Vec::new());
+        while let Some(row) = Row::take(&mut rest) {
+            row.complete(&mut key);
+        }
+        let mut rest = next.bytes();
+        let first = Row::take(&mut rest)?;
+        let shared = common_prefix(&key, first.suffix);
+        let mut both = Vec::with_capacity(SPLIT_BYTES);
+        both.extend_from_slice(&self.0);
+        Row {
+            shared,
+            suffix: &first.suffix[shared..],
+            ..first
+        }
+        .put(&mut both);
+        both.extend_from_slice(rest);
+        Some(Self(both.into()))
     }
 
     /// Visits the versions in order.
@@ -169,7 +195,7 @@ pub(super) struct Row<'a> {
 
 impl<'a> Row<'a> {
     /// Takes a row from the front of `bytes`. Returns `None` at their end.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let shared = usize::try_from(take_varint(bytes)?).ok()?;
         let length = usize::try_from(take_varint(bytes)?).ok()?;
@@ -181,6 +207,12 @@ impl<'a> Row<'a> {
             suffix,
             numbers,
         })
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, self.shared, self.suffix);
+        out.push(u8::try_from(self.numbers.len()).expect("the length was read from one byte"));
+        out.extend_from_slice(self.numbers);
     }
 
     /// Turns the key of the row before into the key of this one.
@@ -220,13 +252,17 @@ impl Builder {
 }
 
 fn put_row(out: &mut Vec<u8>, shared: usize, suffix: &[u8], entry: &Entry) {
-    put_varint(out, shared as u64);
-    put_varint(out, suffix.len() as u64);
-    out.extend_from_slice(suffix);
+    put_key(out, shared, suffix);
     entry.encode(out);
 }
 
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+fn put_key(out: &mut Vec<u8>, shared: usize, suffix: &[u8]) {
+    put_varint(out, shared as u64);
+    put_varint(out, suffix.len() as u64);
+    out.extend_from_slice(suffix);
+}
+
+pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -8,6 +8,7 @@
 //! - A clone shares everything. A change copies the path to its block, so readers and snapshots keep what they saw.
 
 mod block;
+mod branch;
 mod cursor;
 mod entry;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 pub(crate) use block::Block;
 use block::Builder;
+use branch::Branch;
 pub(crate) use cursor::{Bookmark, Cursor, Keys};
 pub(crate) use entry::Entry;
 
@@ -26,7 +28,7 @@ use crate::{KeyRange, Revision};
 /// Every version of every key. A deleted key stays until a compaction removes its last version.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyIndex {
-    branches: Arc<Vec<Arc<Vec<Block>>>>,
+    branches: Arc<Vec<Arc<Branch>>>,
     memory: usize,
 }
 
@@ -113,12 +115,12 @@ impl KeyIndex {
 
     /// The blocks of one branch, for a snapshot. Returns `None` after the last branch.
     pub(crate) fn branch(&self, number: usize) -> Option<&[Block]> {
-        self.branches.get(number).map(|branch| branch.as_slice())
+        self.branches.get(number).map(|branch| branch.blocks())
     }
 
     /// Adds a block of a snapshot. Returns false, and adds nothing, unless it comes after all others.
     pub(crate) fn append(&mut self, block: Block) -> bool {
-        let last = self.branches.last().and_then(|branch| branch.last());
+        let last = self.branches.last().and_then(|branch| branch.blocks().last());
         let is_in_order = last.is_none_or(|last| last.precedes(&block));
         if is_in_order {
             self.push(block);
@@ -130,8 +132,11 @@ impl KeyIndex {
         self.memory += memory_of(&block);
         let branches = Arc::make_mut(&mut self.branches);
         match branches.last_mut() {
-            Some(last) if last.len() < BRANCH_BLOCKS / 2 => Arc::make_mut(last).push(block),
-            Some(_) | None => branches.push(Arc::new(vec![block])),
+            Some(last) if last.blocks().len() < BRANCH_BLOCKS / 2 => {
+                let end = last.blocks().len();
+                Arc::make_mut(last).replace(end..end, std::iter::once(block));
+            }
+            Some(_) | None => branches.push(Arc::new(Branch::new(vec![block]))),
         }
     }
 
@@ -152,31 +157,32 @@ impl KeyIndex {
     fn replace(&mut self, address: Address, count: usize, new: impl IntoIterator<Item = Block>) {
         let branches = Arc::make_mut(&mut self.branches);
         let branch = Arc::make_mut(&mut branches[address.branch]);
-        let new = new.into_iter().inspect(|block| self.memory += memory_of(block));
-        let old = branch.splice(address.block..address.block + count, new);
-        let freed: usize = old.map(|block| memory_of(&block)).sum();
-        self.memory -= freed;
-        if branch.is_empty() {
+        let old = address.block..address.block + count;
+        self.memory -= branch.blocks()[old.clone()].iter().map(memory_of).sum::<usize>();
+        branch.replace(
+            old,
+            new.into_iter().inspect(|block| self.memory += memory_of(block)),
+        );
+        if branch.blocks().is_empty() {
             branches.remove(address.branch);
-        } else if branch.len() >= BRANCH_BLOCKS {
-            let upper = branch.split_off(BRANCH_BLOCKS / 2);
-            branch.shrink_to_fit();
+        } else if branch.blocks().len() >= BRANCH_BLOCKS {
+            let upper = branch.split();
             branches.insert(address.branch + 1, Arc::new(upper));
-        } else if branch.len() < branch.capacity() / 4 {
-            branch.shrink_to_fit();
         }
     }
 
     /// The only block that can hold a version: the last that begins by it, or else the first.
     fn locate(&self, key: &[u8], position: Position) -> Address {
-        let begins = |block: &Block| block.begins_by(key, position);
-        let branch = self
+        let begins = |branch: &Arc<Branch>| branch.blocks()[0].begins_by(key, position);
+        let branch = self.branches.partition_point(begins).saturating_sub(1);
+        let blocks = self
             .branches
-            .partition_point(|branch| begins(&branch[0]))
-            .saturating_sub(1);
-        let blocks = self.branch(branch).unwrap_or_default();
-        let block = blocks.partition_point(begins).saturating_sub(1);
-        Address { branch, block }
+            .get(branch)
+            .map_or(0, |branch| branch.count_beginning_by(key, position));
+        Address {
+            branch,
+            block: blocks.saturating_sub(1),
+        }
     }
 
     fn block(&self, address: Address) -> Option<&Block> {
@@ -204,5 +210,5 @@ fn memory_of(block: &Block) -> usize {
 
 /// The number of blocks at which a branch is split.
 const BRANCH_BLOCKS: usize = if cfg!(test) { 4 } else { 256 };
-/// The memory of a block besides its bytes: its handle, its counters, and the allocator's rounding.
-const BLOCK_OVERHEAD: usize = 64;
+/// The memory of a block besides its bytes: its handle, its hint, its counters, and the allocator's rounding.
+const BLOCK_OVERHEAD: usize = 72;

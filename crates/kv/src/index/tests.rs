@@ -36,7 +36,7 @@ fn build(writes: &[(Vec<u8>, i64)]) -> (KeyIndex, Twin) {
 }
 
 fn blocks(index: &KeyIndex) -> impl Iterator<Item = &Block> {
-    index.branches.iter().flat_map(|branch| branch.iter())
+    index.branches.iter().flat_map(|branch| branch.blocks())
 }
 
 fn versions(index: &KeyIndex) -> Vec<((Vec<u8>, Position), Entry)> {

@@ -1,0 +1,92 @@
+//! A few hundred neighbouring blocks of the index.
+//!
+//! Each block is an allocation of its own, so a search that looks into blocks misses the processor's cache at each
+//! step. A branch therefore keeps eight bytes of each block's first key side by side.
+//!
+//! - The first keys of all blocks begin with `prefix`.
+//! - `hints` has the [`hint`] of the rest of each first key, so it is in ascending order.
+
+use std::ops::Range;
+
+use super::block::{Block, common_prefix};
+use crate::record::Position;
+
+/// Blocks in order.
+#[derive(Clone, Debug)]
+pub(super) struct Branch {
+    blocks: Vec<Block>,
+    prefix: Box<[u8]>,
+    hints: Vec<u64>,
+}
+
+impl Branch {
+    /// Builds a branch of at least one block.
+    pub(super) fn new(mut blocks: Vec<Block>) -> Self {
+        blocks.shrink_to_fit();
+        let (first, last) = (blocks[0].first_key(), blocks[blocks.len() - 1].first_key());
+        let shared = common_prefix(first, last);
+        Self {
+            prefix: first[..shared].into(),
+            hints: blocks
+                .iter()
+                .map(|block| hint(&block.first_key()[shared..]))
+                .collect(),
+            blocks,
+        }
+    }
+
+    pub(super) fn blocks(&self) -> &[Block] {
+        &self.blocks
+    }
+
+    /// The number of blocks whose first row is not after this version.
+    pub(super) fn count_beginning_by(&self, key: &[u8], position: Position) -> usize {
+        let Some(wanted) = key.strip_prefix(&*self.prefix).map(hint) else {
+            return if *key < *self.prefix { 0 } else { self.blocks.len() };
+        };
+        let less = self.hints.partition_point(|hint| *hint < wanted);
+        let equal = self.hints[less..]
+            .iter()
+            .take_while(|hint| **hint == wanted)
+            .count();
+        less + self.blocks[less..less + equal].partition_point(|block| block.begins_by(key, position))
+    }
+
+    /// Replaces some blocks by others. The branch may be empty afterwards.
+    pub(super) fn replace(&mut self, mut old: Range<usize>, new: impl Iterator<Item = Block>) {
+        let (mut at, mut has_prefix) = (old.start, true);
+        for block in new {
+            let rest = block.first_key().strip_prefix(&*self.prefix);
+            has_prefix &= rest.is_some();
+            let hint = rest.map_or(0, hint);
+            if old.next().is_some() {
+                (self.blocks[at], self.hints[at]) = (block, hint);
+            } else {
+                self.blocks.insert(at, block);
+                self.hints.insert(at, hint);
+            }
+            at += 1;
+        }
+        if !old.is_empty() {
+            self.blocks.drain(old.clone());
+            self.hints.drain(old);
+        }
+        if !has_prefix || (1..self.blocks.capacity() / 4).contains(&self.blocks.len()) {
+            *self = Self::new(std::mem::take(&mut self.blocks));
+        }
+    }
+
+    /// Takes the upper half of the blocks away.
+    pub(super) fn split(&mut self) -> Self {
+        let upper = self.blocks.split_off(self.blocks.len() / 2);
+        *self = Self::new(std::mem::take(&mut self.blocks));
+        Self::new(upper)
+    }
+}
+
+/// The first eight bytes as a number. Of two byte strings, the greater never has the smaller hint.
+fn hint(bytes: &[u8]) -> u64 {
+    let mut first = [0; 8];
+    first.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
+    u64::from_be_bytes(first)
+}
