@@ -11,9 +11,9 @@ use crate::sweep::Sweep;
 use crate::writer::Writer;
 use crate::{
     Action, Alarm, AlarmAction, AlarmKind, Announcement, Applied, Assign, AuthStore, Change, Command,
-    Compacted, DeleteRange, Error, Features, HistoryBatch, HistoryLimits, KeyRanges, Lease, LeaseEvent,
-    LeaseId, Member, MemberId, Proposal, Put, Range, RangeResponse, Renewal, Resource, Response, Revision,
-    RevokeCause, StoreSize, TokenEvent, Txn, check,
+    Compacted, DeferredReads, DeleteRange, Error, Features, HistoryBatch, HistoryLimits, KeyRanges, Lease,
+    LeaseEvent, LeaseId, Member, MemberId, Proposal, Put, Range, RangeResponse, Renewal, Resource, Response,
+    Revision, RevokeCause, StoreSize, TokenEvent, Txn, check,
 };
 
 /// The replicated state: keys with their history, leases, members, alarms, users and roles.
@@ -75,19 +75,30 @@ impl Keyspace {
     /// Applies one committed command. Every command is acceptable: one that is impossible, or not allowed for its
     /// caller, is answered with an error and changes nothing.
     pub fn apply(&mut self, proposal: impl Into<Proposal>) -> Applied {
+        let (mut applied, deferred) = self.apply_deferring(proposal);
+        if let Some(deferred) = deferred {
+            applied.result = applied.result.and_then(|response| deferred.complete(response));
+        }
+        applied
+    }
+
+    /// As [`Self::apply`], but reads no file for the response. If that leaves parts of it empty, they are returned too.
+    /// Then a client must only get the result of [`DeferredReads::complete`].
+    pub fn apply_deferring(&mut self, proposal: impl Into<Proposal>) -> (Applied, Option<DeferredReads>) {
         let Proposal { caller, command } = proposal.into();
         let mut effects = Effects::default();
         // The right is checked on the state that the command changes. Users may have changed since it was
         // proposed.
         let permitted = self.permit(&caller, Action::Apply(&command));
         let result = permitted.and_then(|()| self.execute(command, &mut effects));
-        Applied {
+        let applied = Applied {
             revision: self.store.revision(),
             result,
             changes: effects.changes,
             leases: effects.leases,
             sessions: effects.sessions,
-        }
+        };
+        (applied, effects.deferred)
     }
 
     /// Reads keys.
@@ -290,19 +301,21 @@ impl Keyspace {
         self.check_put(put)?;
         let mut writer = self.writer(&mut effects.changes);
         let response = writer.put(put)?;
-        writer.finish(Response::Put(response))
+        effects.deferred = writer.finish();
+        Ok(Response::Put(response))
     }
 
     fn delete_range(&mut self, delete: &DeleteRange, effects: &mut Effects) -> Result<Response, Error> {
         check::keys(&delete.keys)?;
         let mut writer = self.writer(&mut effects.changes);
         let response = writer.delete_range(delete)?;
-        writer.finish(Response::DeleteRange(response))
+        effects.deferred = writer.finish();
+        Ok(Response::DeleteRange(response))
     }
 
     fn txn(&mut self, txn: &Txn, effects: &mut Effects) -> Result<Response, Error> {
         check::check_committed(txn)?;
-        self.run_txn(txn, &mut effects.changes).map(Response::Txn)
+        self.run_txn(txn, effects).map(Response::Txn)
     }
 
     fn lease_grant(&mut self, id: LeaseId, ttl_secs: i64, effects: &mut Effects) -> Result<Response, Error> {
@@ -325,7 +338,8 @@ impl Keyspace {
             writer.delete(key)?;
         }
         effects.leases.push(LeaseEvent::Ended { id });
-        writer.finish(Response::LeaseRevoke)
+        effects.deferred = writer.finish();
+        Ok(Response::LeaseRevoke)
     }
 
     fn lease_renew(&mut self, ids: &[LeaseId], effects: &mut Effects) -> Response {
@@ -394,8 +408,9 @@ impl Keyspace {
 
 /// The effects of a command besides its response.
 #[derive(Default)]
-struct Effects {
-    changes: Vec<Change>,
+pub(crate) struct Effects {
+    pub(crate) changes: Vec<Change>,
+    pub(crate) deferred: Option<DeferredReads>,
     leases: Vec<LeaseEvent>,
     sessions: Vec<TokenEvent>,
 }

@@ -52,14 +52,22 @@ impl Range {
     /// As [`Self::read`], if the range is short, its values are in memory, and nothing goes wrong.
     pub(crate) fn read_at_once(&self, store: &Store, budget: &mut ResponseBudget) -> Option<RangeResponse> {
         let selection = self.select(store, SHORT_RANGE, *budget).ok()??;
-        let load = |(key, entry): &Chosen| match self.needed() {
-            Projection::KeysAndValues => {
-                budget.spend(entry.size(key)).ok()?;
-                Some(store.log.find(entry.position).ok()?.in_memory()?.to_key_value())
+        let key_only = |(key, entry): &Chosen| entry.to_key_only(key.clone());
+        let kvs = match self.needed() {
+            Projection::KeysAndValues => store.load_at_once(&selection.chosen, budget)?,
+            Projection::KeysOnly | Projection::CountOnly => {
+                budget
+                    .spend(
+                        selection
+                            .chosen
+                            .iter()
+                            .map(|(key, _)| key.len() + KEY_OVERHEAD)
+                            .sum(),
+                    )
+                    .ok()?;
+                selection.chosen.iter().map(key_only).collect()
             }
-            Projection::KeysOnly | Projection::CountOnly => Some(entry.to_key_only(key.clone())),
         };
-        let kvs = selection.chosen.iter().map(load).collect::<Option<_>>()?;
         Some(self.respond(store.revision(), &selection, kvs))
     }
 
@@ -206,6 +214,22 @@ impl Store {
             reservation.tie_to(first);
         }
         Ok(kvs)
+    }
+
+    /// Returns versions with their values, if they are few, in memory, and within the budget.
+    pub(crate) fn load_at_once(
+        &self,
+        chosen: &[Chosen],
+        budget: &mut ResponseBudget,
+    ) -> Option<Vec<KeyValue>> {
+        if chosen.len() > SHORT_RANGE {
+            return None;
+        }
+        let load = |(key, entry): &Chosen| {
+            budget.spend(entry.size(key)).ok()?;
+            Some(self.log.find(entry.position).ok()?.in_memory()?.to_key_value())
+        };
+        chosen.iter().map(load).collect()
     }
 
     fn read_values(&self, chosen: &[Chosen]) -> Result<Vec<KeyValue>, Error> {

@@ -120,6 +120,14 @@ impl Store {
         })
     }
 
+    /// A clone that can only load versions which were chosen already. It makes no later change copy the index.
+    pub(crate) fn without_index(&self) -> Self {
+        Self {
+            index: KeyIndex::default(),
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }

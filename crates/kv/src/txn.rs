@@ -6,11 +6,12 @@
 //! - All writes share one revision. A read sees the writes before it in the transaction.
 
 use crate::index::Entry;
+use crate::keyspace::Effects;
 use crate::store::Store;
 use crate::writer::Writer;
 use crate::{
-    Change, Compare, Error, KeyRange, Keyspace, LeaseId, Op, OpResponse, Operand, Range, RangeResponse,
-    ReadTxn, Reader, Relation, Revision, Txn, TxnResponse,
+    Compare, Error, KeyRange, Keyspace, LeaseId, Op, OpResponse, Operand, Range, RangeResponse, ReadTxn,
+    Reader, Relation, Revision, Txn, TxnResponse,
 };
 
 /// A transaction whose conditions have been evaluated: only the operations that will run are left.
@@ -82,7 +83,7 @@ impl EvaluatedTxn<'_> {
         for step in self.steps {
             responses.extend(match step {
                 Step::Nested(nested) => Some(OpResponse::Txn(nested.run(writer)?)),
-                Step::Plain(Op::Range(range)) => writer.range(range).map(OpResponse::Range),
+                Step::Plain(Op::Range(range)) => Some(OpResponse::Range(writer.range(range))),
                 Step::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put)?)),
                 Step::Plain(Op::DeleteRange(delete)) => {
                     Some(OpResponse::DeleteRange(writer.delete_range(delete)?))
@@ -161,13 +162,14 @@ impl Keyspace {
     }
 
     /// Runs a transaction that [`crate::check::check_committed`] has accepted.
-    pub(crate) fn run_txn(&mut self, txn: &Txn, changes: &mut Vec<Change>) -> Result<TxnResponse, Error> {
+    pub(crate) fn run_txn(&mut self, txn: &Txn, effects: &mut Effects) -> Result<TxnResponse, Error> {
         let decided = txn.evaluate(&self.store).map_err(Error::while_applying)?;
         decided.check(self)?;
         // Everything that a request can get wrong has been checked, so a transaction is never left half written.
-        let mut writer = self.writer(changes);
+        let mut writer = self.writer(&mut effects.changes);
         let response = decided.run(&mut writer)?;
-        writer.finish(response)
+        effects.deferred = writer.finish();
+        Ok(response)
     }
 }
 
@@ -211,6 +213,13 @@ impl Compare {
             Operand::Version(operand) => self.relation.holds(&entry.version, operand),
             Operand::Create(operand) => self.relation.holds(&entry.create, operand),
             Operand::Mod(operand) => self.relation.holds(&entry.revision(), operand),
+            // Values of different lengths are not equal, and the index has the length.
+            Operand::Value(operand)
+                if operand.len() != entry.value_bytes
+                    && matches!(self.relation, Relation::Equal | Relation::NotEqual) =>
+            {
+                self.relation == Relation::NotEqual
+            }
             Operand::Value(operand) => self.relation.holds(&store.value(entry)?, operand),
             Operand::Lease(operand) => self.relation.holds(&number(entry.lease), &number(*operand)),
         })

@@ -1,32 +1,33 @@
 //! Writing one revision: its puts and deletions, and the reads between them.
 //!
 //! - The keys of each lease stay in step with the versions that name the lease.
-//! - A response that this member cannot build changes nothing about the revision, because all members must write
-//!   the same. Only the client gets an error.
+//! - No file is read for the response: such reads are [deferred](crate::DeferredReads).
 
 use bytes::Bytes;
 
 use crate::budget::ResponseBudget;
+use crate::deferred::{DeferredRead, DeferredReads, Wanted};
 use crate::index::Entry;
 use crate::lease::Leases;
 use crate::range::Chosen;
 use crate::record::{NewVersion, Position, Record};
 use crate::store::Store;
 use crate::{
-    Assign, Change, DeleteRange, DeleteRangeResponse, Error, KeyValue, Projection, Put, PutResponse, Range,
+    Assign, Change, DeleteRange, DeleteRangeResponse, Error, KeyValue, Put, PutResponse, Range,
     RangeResponse, Revision,
 };
 
-/// A revision that is being written. It exists only once it has a change. Every error of its methods, but for
-/// [`Self::finish`], is [`Error::StorageFailed`].
+/// A revision that is being written. It exists only once it has a change. Every error of its methods is
+/// [`Error::StorageFailed`].
 pub(crate) struct Writer<'a> {
     store: &'a mut Store,
     leases: &'a mut Leases,
     position: Position,
     changes: &'a mut Vec<Change>,
     budget: ResponseBudget,
-    /// The reason why a part of the response is missing.
-    incomplete: Option<Error>,
+    /// The number of puts, deletions and ranges that have been answered.
+    operation: usize,
+    deferred: Vec<DeferredRead>,
 }
 
 impl<'a> Writer<'a> {
@@ -38,7 +39,8 @@ impl<'a> Writer<'a> {
             store,
             leases,
             changes,
-            incomplete: None,
+            operation: 0,
+            deferred: Vec::new(),
         }
     }
 
@@ -51,10 +53,23 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Reads a range. Returns `None` if that fails, which [`Self::finish`] reports.
-    pub(crate) fn range(&mut self, range: &Range) -> Option<RangeResponse> {
-        let read = range.read(self.store, self.visible_revision(), &mut self.budget);
-        read.map_err(|error| self.incomplete = Some(error)).ok()
+    /// Reads a range, or defers that and returns an empty response.
+    pub(crate) fn range(&mut self, range: &Range) -> RangeResponse {
+        let (revision, mut budget) = (self.visible_revision(), self.budget);
+        let response = if let Some(response) = range.read_at_once(self.store, &mut budget) {
+            self.budget = budget;
+            RangeResponse { revision, ..response }
+        } else {
+            self.defer(self.store.clone(), Wanted::Range(range.clone()));
+            RangeResponse {
+                revision,
+                kvs: Vec::new(),
+                more: false,
+                count: 0,
+            }
+        };
+        self.operation += 1;
+        response
     }
 
     /// Puts a key. [`crate::Keyspace::check_put`] must have allowed it.
@@ -78,9 +93,11 @@ impl<'a> Writer<'a> {
             })
         })?;
         let wanted = replaced.filter(|_| put.prev_kv);
+        let prev = wanted.and_then(|entry| self.load(vec![(put.key.clone(), entry)]).pop());
+        self.operation += 1;
         Ok(PutResponse {
             revision: position.main,
-            prev: wanted.and_then(|entry| self.load(&[(put.key.clone(), entry)]).pop()),
+            prev,
         })
     }
 
@@ -93,14 +110,17 @@ impl<'a> Writer<'a> {
         };
         let found: Vec<Chosen> = std::iter::from_fn(next).collect();
         found.iter().try_for_each(|(key, _)| self.delete(key))?;
+        let deleted = found.len();
+        let prev = if delete.prev_kv {
+            self.load(found)
+        } else {
+            Vec::new()
+        };
+        self.operation += 1;
         Ok(DeleteRangeResponse {
             revision: self.visible_revision(),
-            deleted: found.len(),
-            prev: if delete.prev_kv {
-                self.load(&found)
-            } else {
-                Vec::new()
-            },
+            deleted,
+            prev,
         })
     }
 
@@ -110,11 +130,13 @@ impl<'a> Writer<'a> {
         self.add(key, |_| Record::tombstone(position, key)).map(drop)
     }
 
-    /// Makes the revision current, if it has changes. Returns the response, unless a part of it is missing.
-    pub(crate) fn finish<T>(self, response: T) -> Result<T, Error> {
+    /// Makes the revision current, if it has changes. Returns the reads that the response lacks.
+    pub(crate) fn finish(self) -> Option<DeferredReads> {
         self.store.advance_to(self.visible_revision());
-        self.incomplete
-            .map_or(Ok(response), |cause| Err(Error::ResponseLost(Box::new(cause))))
+        (!self.deferred.is_empty()).then_some(DeferredReads {
+            reads: self.deferred,
+            budget: self.budget,
+        })
     }
 
     /// Adds a version that `make` builds from the one it replaces, and returns the replaced one.
@@ -149,12 +171,22 @@ impl<'a> Writer<'a> {
             .map_or(Ok(Bytes::new()), |entry| self.store.value(&entry))
     }
 
-    fn load(&mut self, chosen: &[Chosen]) -> Vec<KeyValue> {
-        let loaded = self
-            .store
-            .load(chosen, Projection::KeysAndValues, &mut self.budget);
-        loaded
-            .map_err(|error| self.incomplete = Some(error))
-            .unwrap_or_default()
+    /// Returns previous versions, or defers that and returns none.
+    fn load(&mut self, chosen: Vec<Chosen>) -> Vec<KeyValue> {
+        let mut budget = self.budget;
+        if let Some(kvs) = self.store.load_at_once(&chosen, &mut budget) {
+            self.budget = budget;
+            return kvs;
+        }
+        self.defer(self.store.without_index(), Wanted::Previous(chosen));
+        Vec::new()
+    }
+
+    fn defer(&mut self, store: Store, wanted: Wanted) {
+        self.deferred.push(DeferredRead {
+            operation: self.operation,
+            store,
+            wanted,
+        });
     }
 }

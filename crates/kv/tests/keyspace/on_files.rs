@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use quorate_kv::*;
+use quorate_wal::DiskOp;
 
 use crate::support::files::{Files, index_snapshot};
 use crate::support::*;
@@ -94,6 +95,90 @@ fn a_write_that_depends_on_a_damaged_value_is_not_guessed() {
             Err(Error::StorageFailed(_))
         ));
     }
+}
+
+#[test]
+fn a_response_is_read_later_as_each_operation_saw_the_keys() {
+    let mut files = Files::new();
+    let (mut stored, mut plain) = (files.keyspace(), Keyspace::new());
+    for key in ["a", "b", "c"] {
+        put(&mut stored, key, key);
+        put(&mut plain, key, key);
+    }
+    files.flush();
+    let all = || Op::Range(Range::new(KeyRange::all()));
+    let txn = |success| Txn {
+        success,
+        ..Txn::default()
+    };
+    let replace = Op::Put(Put {
+        prev_kv: true,
+        ..Put::new("a", "new")
+    });
+    let delete = Op::DeleteRange(DeleteRange {
+        keys: single("b"),
+        prev_kv: true,
+    });
+    let command = Command::Txn(txn(vec![
+        all(),
+        Op::Put(Put::new("d", "")),
+        Op::Txn(txn(vec![replace, all()])),
+        delete,
+        all(),
+    ]));
+
+    let reads = files.disk.count(DiskOp::Read);
+    let (applied, deferred) = stored.apply_deferring(command.clone());
+    assert_eq!(files.disk.count(DiskOp::Read), reads);
+
+    let revision = stored.apply(delete_command(KeyRange::all())).revision;
+    stored.apply(Command::Compact { revision }).result.unwrap();
+    while stored.compact_step(100) {}
+    files.flush();
+    assert_eq!(
+        deferred.unwrap().complete(applied.result.unwrap()),
+        plain.apply(command).result
+    );
+}
+
+#[test]
+fn a_write_needs_no_disk_for_values_that_were_read_ahead_or_differ_in_length() {
+    let mut files = Files::new();
+    files.storage.cache_bytes = 10_000;
+    let mut keyspace = files.keyspace();
+    for key in ["a", "b", "c"] {
+        put(&mut keyspace, key, "1");
+    }
+    files.flush();
+    let keep_c_if = |key, relation, value: &'static str| {
+        Command::Txn(Txn {
+            compares: vec![Compare {
+                keys: single(key),
+                relation,
+                operand: Operand::Value(value.into()),
+            }],
+            success: vec![Op::Put(Put {
+                value: Assign::Keep,
+                ..Put::new("c", "")
+            })],
+            failure: Vec::new(),
+        })
+    };
+    let command = keep_c_if("a", Relation::Equal, "1");
+    keyspace.read_ahead(&command).unwrap().read();
+    assert!(keyspace.read_ahead(&command).is_none());
+
+    let reads = files.disk.count(DiskOp::Read);
+    let commands = [
+        command,
+        keep_c_if("b", Relation::Equal, "11"),
+        keep_c_if("b", Relation::NotEqual, "11"),
+    ];
+    assert_eq!(
+        commands.map(|command| keyspace.apply(command).changes.len()),
+        [1, 0, 1]
+    );
+    assert_eq!(files.disk.count(DiskOp::Read), reads);
 }
 
 #[test]

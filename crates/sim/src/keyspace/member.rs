@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::{
-    AuthSwitch, Caller, Change, Command, Error, KeyRange, Keyspace, LeaseClock, Projection, Proposal, Range,
-    Response, Revision, RevokeCause, Storage, WatchHub,
+    AuthSwitch, Caller, Change, Command, DeferredReads, Error, KeyRange, Keyspace, LeaseClock, Projection,
+    Proposal, Range, Response, Revision, RevokeCause, Storage, WatchHub,
 };
 use quorate_node::machine::{ApplyError, RestoreError};
 use quorate_raft::{Index, NodeId};
@@ -36,9 +36,12 @@ pub(crate) struct Member {
     storage: Option<Storage>,
     leases: LeaseClock,
     changes: Vec<Change>,
-    unchecked: Vec<(Index, Proposal, Result<Response, Error>)>,
+    unchecked: Vec<Unchecked>,
     is_restored: bool,
 }
+
+/// An applied command with its result, and the reads that this still lacks.
+type Unchecked = (Index, Proposal, Result<Response, Error>, Option<DeferredReads>);
 
 impl Member {
     pub(crate) fn new(node: NodeId, sizes: Sizes, now: Duration) -> Self {
@@ -71,7 +74,7 @@ impl Member {
 
     pub(crate) fn apply(&mut self, index: Index, command: Bytes) -> Result<(), ApplyError> {
         let proposal = Proposal::decode(command).map_err(|error| ApplyError(error.to_string()))?;
-        let applied = self.keyspace.apply(proposal.clone());
+        let (applied, deferred) = self.keyspace.apply_deferring(proposal.clone());
         if let Err(error @ Error::StorageFailed(_)) = &applied.result {
             return Err(ApplyError(error.to_string()));
         }
@@ -79,7 +82,7 @@ impl Member {
         for event in &applied.leases {
             self.leases.observe(event, self.now);
         }
-        self.unchecked.push((index, proposal, applied.result));
+        self.unchecked.push((index, proposal, applied.result, deferred));
         Ok(())
     }
 
@@ -141,11 +144,20 @@ impl Member {
         model: &mut Model,
         marks: &mut Marks,
     ) -> Result<(), Violation> {
-        for (index, proposal, result) in std::mem::take(&mut self.unchecked) {
+        for (index, proposal, result, deferred) in std::mem::take(&mut self.unchecked) {
             if result == Err(Error::PermissionDenied) {
                 marks.reach(Mark::PermissionDenied);
             }
-            self.check_answer(&proposal, &result, model.result(index, &proposal, self.now))?;
+            let expected = model.result(index, &proposal, self.now);
+            match (result, deferred, expected) {
+                (Ok(response), Some(deferred), Ok(expected)) => self.reads.push(Read::Response {
+                    index,
+                    deferred,
+                    response,
+                    expected: expected.clone(),
+                }),
+                (result, ..) => self.check_answer(&proposal, &result, expected)?,
+            }
         }
         self.index = index;
         let (state, keyspace) = (model.at(index), &self.keyspace);

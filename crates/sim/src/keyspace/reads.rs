@@ -2,8 +2,8 @@
 //! compactions, rewritten segments and a received snapshot by then.
 
 use quorate_kv::{
-    Access, Action, CatchUp, Compacted, Error, HashKv, HashProgress, HashStep, HistoryLimits, KeyRange,
-    Projection, Range, Reader, Revision,
+    Access, Action, CatchUp, Compacted, DeferredReads, Error, HashKv, HashProgress, HashStep, HistoryLimits,
+    KeyRange, Projection, Range, Reader, Response, Revision,
 };
 use quorate_raft::Index;
 
@@ -16,6 +16,13 @@ pub(super) enum Read {
     History(Reader, CatchUp, HistoryLimits),
     /// A checksum of the state, and the result that it gave when it was begun.
     Hash(HashProgress, HashStep),
+    /// The rest of the response to the command at `index`.
+    Response {
+        index: Index,
+        deferred: DeferredReads,
+        response: Response,
+        expected: Response,
+    },
 }
 
 impl Member {
@@ -80,6 +87,18 @@ impl Member {
                     Ok(HashStep::Replaced) => {}
                     found => self.check_answer(&"a checksum in steps", &found, &Ok(expected))?,
                 },
+                Read::Response {
+                    index,
+                    deferred,
+                    response,
+                    expected,
+                } => {
+                    self.check_answer(
+                        &("the command at", index),
+                        &deferred.complete(response),
+                        &Ok(expected),
+                    )?;
+                }
                 Read::Range(reader, index, range) => {
                     let state = model.at(index);
                     if state.revision < self.keyspace.compacted() {
