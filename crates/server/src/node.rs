@@ -115,6 +115,9 @@ impl Node {
             // Boxed, so that the future of every put does not grow by this rare case.
             Box::pin(self.check_deletions(&caller, &command)).await?;
         }
+        if !command.needed_values().is_empty() {
+            Box::pin(self.read_local(Query::ReadAhead(caller.clone(), Box::new(command.clone())))).await?;
+        }
         let may_grow = command.may_grow();
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.
@@ -133,7 +136,14 @@ impl Node {
         if outcome.is_ok() {
             pending.succeeded();
         }
-        let Outcome { revision, result } = outcome.map_err(|error| translate::propose_failed(&error))?;
+        let Outcome {
+            revision,
+            mut result,
+            deferred,
+        } = outcome.map_err(|error| translate::propose_failed(&error))?;
+        if let Some(deferred) = deferred {
+            result = Box::pin(self.read_files(move || deferred.complete(result?))).await?;
+        }
         let response = result.map_err(|error| translate::refused(&error))?;
         Ok((self.header(revision), response))
     }

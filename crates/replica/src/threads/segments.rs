@@ -185,14 +185,16 @@ pub(super) fn repair(records: &RecordStore, stop: &Queue<()>) {
 
 /// The pause after a step of reclaiming that kept a core busy for `spent`.
 ///
-/// A busy node gives it 2 % of a core, and 20 % if garbage or files pile up all the same. An idle one gives it a third.
+/// A busy node gives it 0.5 % of a core. It gets 2 % once the files have twice the living bytes, and a third if garbage
+/// or files pile up all the same. An idle node gives it a third too.
 fn rest_after(spent: Duration, load: Load, usage: Usage) -> Duration {
     let is_behind = usage.disk_bytes > 3 * usage.live_bytes + SLACK_BYTES
         || usage.segments as u64 > usage.disk_bytes / SMALL_SEGMENT + SLACK_SEGMENTS;
     match load {
         Load::Idle => spent * 2,
-        Load::Busy if is_behind => spent * 4,
-        Load::Busy => spent * 49,
+        Load::Busy if is_behind => spent * 2,
+        Load::Busy if usage.disk_bytes > 2 * usage.live_bytes + SLACK_BYTES => spent * 49,
+        Load::Busy => spent * 199,
     }
 }
 

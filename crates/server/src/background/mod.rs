@@ -5,5 +5,6 @@ pub(crate) mod compaction;
 pub(crate) mod features;
 pub(crate) mod leases;
 pub(crate) mod readiness;
+pub(crate) mod removal_pace;
 pub(crate) mod space;
 pub(crate) mod tasks;

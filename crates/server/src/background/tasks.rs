@@ -7,6 +7,7 @@ use quorate::{RoleKind, Status as RaftStatus};
 use tokio::sync::watch;
 use tonic::Status;
 
+use super::removal_pace::RemovalPace;
 use crate::bool_channel::raised;
 use crate::keyspace::machine::{DeferredWork, Query};
 use crate::node::{Node, answer};
@@ -80,14 +81,20 @@ fn resume_leases(node: &Node) {
 
 /// Removes compacted history whenever there is some, until the replica stops.
 pub(crate) async fn remove_compacted(node: Arc<Node>) {
-    let mut revision = node.shared().revision();
+    let shared = node.shared();
+    let mut pace = RemovalPace::new(shared.written());
     while let Ok(answer) = node.read_local(Query::RemoveCompacted).await {
-        let is_busy = std::mem::replace(&mut revision, node.shared().revision()) != revision;
         match answer!(answer, DeferredWork) {
-            DeferredWork::Left if is_busy => tokio::time::sleep(PAUSE_WHEN_BUSY).await,
-            DeferredWork::Left => {}
+            DeferredWork::Left => {
+                if let Some(pause) = pace.pause(shared.written(), shared.bytes(), node.quota_bytes()) {
+                    tokio::time::sleep(pause).await;
+                }
+            }
             DeferredWork::Blocked => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
-            DeferredWork::Done => node.shared().removals.notified().await,
+            DeferredWork::Done => {
+                shared.removals.notified().await;
+                pace = RemovalPace::new(shared.written());
+            }
         }
     }
 }
@@ -128,8 +135,6 @@ pub(crate) async fn tick_watches(node: Arc<Node>) {
 }
 
 const MIN_TICK: Duration = Duration::from_millis(10);
-/// The pause between two steps of a removal while clients write. Removing still outruns them.
-const PAUSE_WHEN_BUSY: Duration = Duration::from_millis(20);
 const PAUSE_WHEN_BLOCKED: Duration = Duration::from_millis(100);
 /// The pauses within which the reads from before a compaction end.
 const PAUSES_FOR_READS: u32 = 10;

@@ -13,6 +13,7 @@ use super::deletions::deleted_ranges;
 use super::machine::{BackupView, KvMachine, Shared};
 use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
 use crate::auth::{answer_auth, permit_leases};
+use crate::background::removal_pace::REMOVED_AT_ONCE;
 use crate::corruption::HASHED_AT_ONCE;
 use crate::metrics::RemovalStep;
 
@@ -24,6 +25,7 @@ impl KvMachine {
             Query::Range(caller, range) => self.range(&caller, range),
             Query::Txn(caller, txn) => self.read_txn(&caller, txn),
             Query::DeletionCost(caller, command) => self.deletion_cost(&caller, command),
+            Query::ReadAhead(caller, command) => self.read_ahead(&caller, &command),
             Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
             Query::HashSome(mut hashing) => self.later(move |reader| {
                 let step = reader.hash_step(&mut hashing, HASHED_AT_ONCE);
@@ -98,6 +100,18 @@ impl KvMachine {
             }),
             Err(error) => Answer::DeletionCost(Err(error)),
         }
+    }
+
+    fn read_ahead(&self, caller: &Caller, command: &Command) -> Answer {
+        // A caller without the rights must not learn from the delay that a key exists.
+        let permitted = self.keyspace.permit(caller, Action::Apply(command)).ok();
+        let Some(values) = permitted.and_then(|()| self.keyspace.read_ahead(command)) else {
+            return Answer::Nothing;
+        };
+        Answer::Later(Box::new(move || {
+            values.read();
+            Answer::Nothing
+        }))
     }
 
     fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {
@@ -193,5 +207,3 @@ fn count(count: usize) -> i64 {
 
 /// The approximate size of a keyspace without keys.
 const EMPTY_BYTES: usize = 4 << 10;
-/// The number of versions that are examined for removal between two batches of commands.
-const REMOVED_AT_ONCE: usize = 2000;

@@ -15,9 +15,9 @@ use quorate::EntryId;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate::segments::{self, Segments};
 use quorate_kv::{
-    Applied, AuthStatus, Backup, Change, Error, EventTime, Keyspace, LeaseClock, LeaseEvent, Member,
-    Proposal, Response, Revision, Snapshot, Storage, TokenEvent, TokenTable, UnixSeconds, Waker, WatchConfig,
-    WatchHub,
+    Applied, AuthStatus, Backup, Change, DeferredReads, Error, EventTime, Keyspace, LeaseClock, LeaseEvent,
+    Member, Proposal, Response, Revision, Snapshot, Storage, TokenEvent, TokenTable, UnixSeconds, Waker,
+    WatchConfig, WatchHub,
 };
 use tokio::sync::{Notify, watch};
 
@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     /// The memory of its index.
     index_bytes: AtomicUsize,
 
+    /// The number of versions that were written since the start.
+    written: AtomicUsize,
     pub(crate) memory: Memory,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
@@ -70,6 +72,7 @@ impl Shared {
             revision: AtomicI64::new(Revision::FIRST.0),
             bytes: AtomicUsize::new(0),
             index_bytes: AtomicUsize::new(0),
+            written: AtomicUsize::new(0),
 
             memory,
             announced: Arc::default(),
@@ -87,6 +90,11 @@ impl Shared {
     /// The size after the last batch in bytes, which is compared with the quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed) as u64
+    }
+
+    /// The number of versions that were written since the start. It may wrap around.
+    pub(crate) fn written(&self) -> usize {
+        self.written.load(Ordering::Relaxed)
     }
 
     /// The memory that the index and the leases take after the last batch, in bytes.
@@ -215,13 +223,14 @@ impl Machine for KvMachine {
             Proposal::decode(command).map_err(|error| ApplyError(format!("entry {id}: {error}")))?;
         let work = Work::begin(&proposal.command, bytes);
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
+        let (applied, deferred) = self.keyspace.apply_deferring(proposal);
         let Applied {
             revision,
             result,
             changes,
             leases,
             sessions,
-        } = self.keyspace.apply(proposal);
+        } = applied;
         if let Err(error @ Error::StorageFailed(_)) = &result {
             return Err(ApplyError(format!(
                 "entry {id}: {error}; start this member again while the others run, or replace it (`quorate member replace`)"
@@ -241,7 +250,11 @@ impl Machine for KvMachine {
             self.batch_applied();
             self.changes.shrink_to(MOST_CHANGES);
         }
-        Ok(Outcome { revision, result })
+        Ok(Outcome {
+            revision,
+            result,
+            deferred,
+        })
     }
 
     fn batch_applied(&mut self) {
@@ -252,6 +265,9 @@ impl Machine for KvMachine {
         // rights.
         self.publish_auth();
         if !self.changes.is_empty() {
+            self.shared
+                .written
+                .fetch_add(self.changes.len(), Ordering::Relaxed);
             self.shared.watches.lock().publish(&self.changes, revision);
             self.changes.clear();
         }
@@ -356,6 +372,8 @@ pub(crate) struct Outcome {
     pub(crate) revision: Revision,
     /// The response, or the reason why the command was refused.
     pub(crate) result: Result<Response, Error>,
+    /// The parts of the response that need a disk. Only the member that answers reads them.
+    pub(crate) deferred: Option<DeferredReads>,
 }
 
 /// The bytes of a chunk of a whole snapshot.

@@ -21,6 +21,8 @@ pub(crate) enum Query {
     Txn(Caller, ReadTxn),
     /// Adds up the cost of the ranges that a command may delete, for a caller who may propose it.
     DeletionCost(Caller, Box<Command>),
+    /// Caches the values that a command compares or keeps. The answer is [`Answer::Nothing`].
+    ReadAhead(Caller, Box<Command>),
     /// Begins to hash the keyspace at a revision; `None` means the current one.
     BeginHash(Option<Revision>),
     /// Does one step of such a hash.
