@@ -168,6 +168,9 @@ impl World {
                 )
             });
         let command = Replicated::encode_proposal(proposal, request.0);
+        if command.len() > MAX_REQUEST_BYTES {
+            return Ok(());
+        }
         let proposer = Caller { request, outbox };
         self.give(node, life, DriverInput::Propose { command, proposer })
     }
@@ -175,3 +178,5 @@ impl World {
 
 /// The longest time between two steps.
 const LONGEST_REST: Duration = Duration::from_millis(45);
+/// A server refuses requests that no file of its log can hold. Comparing two large values makes one.
+const MAX_REQUEST_BYTES: usize = 27_000;
