@@ -144,8 +144,8 @@ pub enum Mark {
     RecordRepaired,
     /// A member was given up: it had to apply a command to a damaged value that all others had compacted.
     RecordLost,
-    /// A member was given up: the snapshot that it had to start from was damaged.
-    SnapshotLost,
+    /// A damaged snapshot was replaced at a start.
+    SnapshotRepaired,
     /// A snapshot with a list of segments was received.
     ListReceived,
     /// The transfer of such a snapshot went on after a break.
@@ -231,7 +231,7 @@ impl Mark {
         Self::SegmentsFull,
         Self::RecordRepaired,
         Self::RecordLost,
-        Self::SnapshotLost,
+        Self::SnapshotRepaired,
         Self::ListReceived,
         Self::ListResumed,
         Self::ListExported,
@@ -445,7 +445,7 @@ impl fmt::Display for Mark {
             Self::SegmentsFull => "segments-full",
             Self::RecordRepaired => "record-repaired",
             Self::RecordLost => "record-lost",
-            Self::SnapshotLost => "snapshot-lost",
+            Self::SnapshotRepaired => "snapshot-repaired",
             Self::ListReceived => "list-received",
             Self::ListResumed => "list-resumed",
             Self::ListExported => "list-exported",

@@ -382,7 +382,7 @@ impl Server {
         }
     }
 
-    fn not_started(&self, error: impl Display) -> NotStarted {
+    pub(crate) fn not_started(&self, error: impl Display) -> NotStarted {
         match self.may_stop() {
             true => NotStarted::DiskFailed(error.to_string()),
             false => NotStarted::Refused(format!("{} does not start: {error}", self.id)),
@@ -398,7 +398,7 @@ impl Server {
         }
     }
 
-    fn storage_options(&mut self, profile: &NodeProfile) -> Options {
+    pub(crate) fn storage_options(&mut self, profile: &NodeProfile) -> Options {
         let identity = Identity {
             cluster: ClusterId(1),
             node: self.id,

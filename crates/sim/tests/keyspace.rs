@@ -16,7 +16,7 @@ fn the_keyspace_survives_drawn_faults_and_reaches_its_rare_paths() {
     let mut marks = Marks::new();
     (1..=80).for_each(|seed| marks.add(&check(seed, 0).marks));
     for mark in Mark::KEYSPACE {
-        let is_too_rare = matches!(mark, Mark::RecordLost | Mark::SnapshotLost);
+        let is_too_rare = mark == Mark::RecordLost;
         let is_reached = marks.iter().any(|(other, count)| other == mark && count > 0);
         assert!(is_reached || is_too_rare, "never reached: {mark}");
     }

@@ -110,22 +110,22 @@ const HARMS: [(&str, Damage, Outcome); 23] = [
     (
         "snapshots deleted",
         |dir| Ok(fs::remove_dir_all(dir.join("snapshots"))?),
-        Outcome::Refused,
+        Outcome::Starts,
     ),
     (
         "snapshot flipped",
         |dir| flip(&newest(&dir.join("snapshots"))?, 50),
-        Outcome::Refused,
+        Outcome::Starts,
     ),
     (
         "snapshot cut",
         |dir| cut(&newest(&dir.join("snapshots"))?),
-        Outcome::Refused,
+        Outcome::Starts,
     ),
     (
         "snapshot foreign",
         |dir| Ok(fs::write(newest(&dir.join("snapshots"))?, "a state")?),
-        Outcome::Refused,
+        Outcome::Starts,
     ),
     (
         "all deleted",

@@ -1,6 +1,7 @@
 //! Requests for the parts of a listed snapshot and for copies of records, and their answers.
 
 use bytes::{Buf, BufMut, Bytes};
+use quorate_raft::Index;
 use quorate_segments::{Gap, Position};
 
 use super::DecodeError;
@@ -17,6 +18,11 @@ pub enum Fetch {
     Records(Gap),
     /// Copies of records that are damaged at the asking member. The answer has one part for each that was found.
     Copies(Vec<Position>),
+    /// A snapshot for a member whose own is damaged. The answer is an offer or a refusal.
+    Snapshot {
+        /// The index that it must reach.
+        least: Index,
+    },
 }
 
 impl Fetch {
@@ -35,6 +41,8 @@ pub(super) struct WireFetch {
     positions: Bytes,
     #[prost(bool, tag = "4")]
     can_unpack: bool,
+    #[prost(uint64, tag = "5")]
+    least: u64,
 }
 
 /// No field is repeated, so that a frame of empty parts takes no more memory than its bytes.
@@ -57,6 +65,11 @@ impl From<&Fetch> for WireFetch {
                 kind: RECORDS,
                 positions: encode_positions([&gap.from].into_iter().chain(&gap.before)),
                 can_unpack: gap.can_unpack,
+                ..Self::default()
+            },
+            Fetch::Snapshot { least } => Self {
+                kind: SNAPSHOT,
+                least: least.0,
                 ..Self::default()
             },
             Fetch::Copies(positions) => Self {
@@ -85,6 +98,9 @@ impl TryFrom<WireFetch> for Fetch {
                 can_unpack: wire.can_unpack,
             })),
             COPIES => Ok(Self::Copies(positions.collect())),
+            SNAPSHOT => Ok(Self::Snapshot {
+                least: Index(wire.least),
+            }),
             _ => Err(DecodeError::Missing("known kind of request")),
         }
     }
@@ -125,3 +141,4 @@ fn encode_positions<'a>(positions: impl Iterator<Item = &'a Position>) -> Bytes 
 const CHUNKS: u32 = 1;
 const RECORDS: u32 = 2;
 const COPIES: u32 = 3;
+const SNAPSHOT: u32 = 4;

@@ -30,6 +30,7 @@ mod recovered;
 mod recovery;
 mod room;
 mod self_contained;
+mod snapshot_repair;
 mod snapshots;
 mod starts;
 mod whole_file;
@@ -54,6 +55,7 @@ pub use records::{DIR as SEGMENTS_DIR, RecordStore};
 pub use recovery::{Contradiction, last_after};
 pub use room::DiskRoom;
 pub use self_contained::remove_segments;
+pub use snapshot_repair::SnapshotRepair;
 pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWriter, Snapshots};
 pub use starts::{OldCopy, PeerStarts, Unsaved};
 

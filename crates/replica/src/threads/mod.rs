@@ -20,6 +20,7 @@
 mod inbox;
 mod log;
 mod loops;
+mod open;
 mod ports;
 mod requests;
 mod segments;
@@ -55,8 +56,7 @@ use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
 use crate::machine::Machine;
 use crate::queue::{Bound, Queue};
 use crate::storage::{
-    self, DiskRoom, Identity, KnownPeers, Opened, Options, PeerStarts, ProgressFile, Snapshots, Storage,
-    StorageError,
+    self, DiskRoom, Identity, KnownPeers, Options, PeerStarts, ProgressFile, Snapshots, StorageError,
 };
 use crate::transport::{self, Deliver, Memory, PeerListener, Transport};
 use loops::MainLoop;
@@ -184,7 +184,7 @@ pub(crate) fn start<M: Machine>(
     let configuration = first_members(&config)?;
     check_settings(&config, &configuration)?;
     let OpenBackend { disk, lock, network } = backend.open(&config)?;
-    let (storage, opened) = open_storage(&config, configuration, Arc::clone(&disk))?;
+    let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
     let (identity, stored) = (opened.identity, opened.stored);
     let kind = kind_of(&config, &stored);
     let applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
@@ -409,6 +409,10 @@ impl<M: Machine> Deliver for InboxDelivery<M> {
         let _ = self.apply.push(ApplyWork::SnapshotDamaged(id));
     }
 
+    fn snapshot_wanted(&self) {
+        let _ = self.apply.push(ApplyWork::RequestSnapshot);
+    }
+
     fn peer_gone(&self, peer: NodeId) {
         self.inbox.complete(DriverInput::PeerGone(peer));
     }
@@ -438,24 +442,6 @@ pub(crate) fn bootstrap(
         MemberKind::Witness => storage::bootstrap(&disk, options, files, &mut std::iter::empty()),
     };
     Ok(founded.map_err(|error| error.within(&directory))?)
-}
-
-fn open_storage(
-    config: &Config,
-    configuration: Configuration,
-    disk: Arc<dyn Disk>,
-) -> Result<(Storage, Opened), StartError> {
-    let options = storage_options(config, configuration)?;
-    let directory = options.directory.clone();
-    let opened = Storage::open(disk, options);
-    let (storage, opened) = opened.map_err(|error| error.within(&directory))?;
-    if let Some(cut) = &opened.cut {
-        tracing::warn!(
-            ?cut,
-            "the unfinished tail that a crash left in the log was cut off"
-        );
-    }
-    Ok((storage, opened))
 }
 
 fn storage_options(config: &Config, configuration: Configuration) -> Result<Options, StartError> {

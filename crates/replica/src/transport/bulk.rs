@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use super::connection::{Connection, ConnectionError};
 use super::dial::Backoff;
 use super::export::Export;
-use super::{TransportContext, listed};
+use super::{TransportContext, listed, snapshot_repair};
 use crate::codec::frame::{FETCH_BYTES, SnapshotOffer};
 use crate::codec::{Fetch, Frame, Refusal, StreamKind};
 use crate::config::SnapshotDirection;
@@ -135,6 +135,16 @@ async fn attempt(
         export = Some(Export::count(outgoing).await?);
         connection = dial().await?;
     }
+    send_whole(connection, offer, outgoing, export).await
+}
+
+/// Offers a snapshot without a list, or the export of one with a list, and sends the chunks that the peer lacks.
+pub(super) async fn send_whole(
+    mut connection: Connection,
+    offer: &SnapshotOffer,
+    outgoing: &Arc<Outgoing>,
+    export: Option<Export>,
+) -> Result<(), ConnectionError> {
     let offer = export
         .as_ref()
         .map_or_else(|| offer.clone(), |export| export.offer(offer));
@@ -185,6 +195,10 @@ pub(super) async fn receive(
                     .await?;
                 continue;
             }
+            Frame::Fetch(Fetch::Snapshot { least }) if connection.has_lists() => {
+                snapshot_repair::answer(shared, connection, from, least).await?;
+                return Err(ConnectionError::Closed);
+            }
             other => return Err(ConnectionError::Unexpected(other.name())),
         };
         shared.check_address(&offer.announcement, from)?;
@@ -194,6 +208,8 @@ pub(super) async fn receive(
             ));
         };
         let taken = match is_listed {
+            // The announcement is delivered all the same, since an earlier one may have been lost.
+            _ if has(shared, meta.id).await? => Ok(()),
             true => listed::take(shared, &mut connection, from, &offer, meta).await,
             false => take(shared, &mut connection, from, &offer, meta).await,
         };
@@ -212,7 +228,7 @@ pub(super) async fn receive(
 }
 
 /// Receives one offered snapshot, from the first missing chunk on, and makes it durable.
-async fn take(
+pub(super) async fn take(
     shared: &TransportContext,
     connection: &mut Connection,
     from: NodeId,
@@ -220,10 +236,6 @@ async fn take(
     meta: SnapshotMeta,
 ) -> Result<(), ConnectionError> {
     let id = meta.id;
-    if has(shared, id).await? {
-        // The announcement is delivered all the same, since an earlier one may have been lost.
-        return Ok(());
-    }
     let Ok(mut slot) = shared.receiving.try_lock() else {
         return Err(refusal("another snapshot is being received"));
     };
@@ -268,7 +280,7 @@ async fn read_chunk(connection: &mut Connection, writer: &SnapshotWriter) -> Res
     }
 }
 
-pub(super) async fn has(shared: &TransportContext, id: EntryId) -> Result<bool, ConnectionError> {
+async fn has(shared: &TransportContext, id: EntryId) -> Result<bool, ConnectionError> {
     let snapshots = shared.snapshots.clone();
     let ids = blocking(move || snapshots.ids()).await?;
     Ok(shared.or_fail(ids)?.contains(&id))

@@ -11,7 +11,7 @@ use quorate_raft::{Delivery, EntryId, NodeId, SnapshotMeta};
 use tokio::time::timeout;
 
 use super::TransportContext;
-use super::bulk::{ANSWER, Transfer, abandon, blocking, has, refusal};
+use super::bulk::{ANSWER, Transfer, abandon, blocking, refusal};
 use super::connection::{Connection, ConnectionError};
 use crate::codec::frame::{FETCH_BYTES, MAX_FETCHED_BYTES, SnapshotOffer};
 use crate::codec::{Fetch, Frame};
@@ -65,9 +65,6 @@ pub(super) async fn take(
     meta: SnapshotMeta,
 ) -> Result<(), ConnectionError> {
     let (id, source) = (meta.id, (from, meta.id, offer.life));
-    if has(shared, id).await? {
-        return Ok(());
-    }
     let Ok(mut slot) = shared.receiving.try_lock() else {
         return Err(refusal("another snapshot is being received"));
     };

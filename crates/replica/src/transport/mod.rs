@@ -33,6 +33,7 @@ mod quorum;
 mod repair;
 pub(crate) mod roster;
 mod send_queue;
+pub(crate) mod snapshot_repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -68,6 +69,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
     fn snapshot_sent(&self, sent: SnapshotSent);
     /// The file of a snapshot that was to be sent is damaged.
     fn snapshot_damaged(&self, id: EntryId);
+    /// A peer needs a newer snapshot than this node has.
+    fn snapshot_wanted(&self);
     /// A peer's host refuses connections.
     fn peer_gone(&self, peer: NodeId);
     /// This node was removed from the group.

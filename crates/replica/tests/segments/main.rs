@@ -4,6 +4,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod damaged_snapshot;
 mod relay;
 #[path = "../../../node/tests/segments/shelf.rs"]
 mod shelf;

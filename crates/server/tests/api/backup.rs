@@ -180,20 +180,22 @@ async fn a_restored_member_with_a_damaged_snapshot_is_sent_to_the_others() {
     let snapshots = std::fs::read_dir(member.data_dir.join("snapshots")).unwrap();
     let snapshot = snapshots.last().unwrap().unwrap().path();
     let mut damaged = std::fs::read(&snapshot).unwrap();
-    let middle = damaged.len() / 2;
-    damaged[middle] ^= 1;
+    let chunk = damaged.windows(7).position(|bytes| bytes == b"QUORKVS").unwrap();
+    damaged[chunk] ^= 1;
+    std::fs::remove_file(&snapshot).unwrap();
+    let refused = Server::start(member.clone()).await.map(|_| ());
+    let refused = refused.unwrap_err().to_string();
+    assert!(
+        refused.contains("member replace --dead m3") && refused.contains(&other),
+        "{refused}"
+    );
+    assert!(!refused.contains("snapshot restore"), "{refused}");
+
+    // The header of a damaged file still names the members that can send another.
     std::fs::write(&snapshot, damaged).unwrap();
-    for case in ["damaged", "missing"] {
-        let refused = Server::start(member.clone()).await.map(|_| ());
-        let refused = refused.unwrap_err().to_string();
-        assert!(
-            refused.contains("member replace --dead m3") && refused.contains(&other),
-            "{case}: {refused}"
-        );
-        assert!(!refused.contains("snapshot restore"), "{case}: {refused}");
-        // The next start finds no snapshot at all.
-        let _ = std::fs::remove_file(&snapshot);
-    }
+    again.servers.push(Server::start(member).await.unwrap());
+    let revision = client(&again.servers[0]).put("c", "3").await;
+    assert_eq!(client(&again.servers[2]).put("d", "4").await, revision + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -75,7 +75,7 @@ impl World {
     pub(super) fn rot(&mut self, struck: NodeId, lasts: Duration, rng: &mut Rng) {
         let node = self.damage.rotting.unwrap_or(struck);
         let disk = self.servers[&node].disk.clone();
-        let is_snapshot = rng.below(16) == 0;
+        let is_snapshot = rng.below(6) == 0;
         let Some((path, length)) =
             any_file(&disk, if is_snapshot { SNAPSHOTS_DIR } else { SEGMENTS_DIR }, rng)
         else {
@@ -163,14 +163,11 @@ impl World {
                     // The command needs a value that all others have compacted away.
                     self.give_up(node, Mark::RecordLost, &detail);
                 } else {
-                    self.note(|| detail);
-                    self.die(node, Death::Killed);
-                    self.schedule
-                        .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
+                    self.restart_later(node, detail);
                 }
             }
             _ if self.has_rotten_snapshot(node) && error.damage().is_some() => {
-                self.give_up(node, Mark::SnapshotLost, &detail)
+                self.restart_later(node, detail)
             }
             _ if is_armed && !matches!(error, ApplyFailure::Panicked(_)) => {
                 return self.stop_failed(node, error);
@@ -183,6 +180,13 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn restart_later(&mut self, node: NodeId, why: String) {
+        self.note(|| why);
+        self.die(node, Death::Killed);
+        self.schedule
+            .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
     }
 
     /// Gives up a member whose damage cannot be repaired, as its error tells the operator to.

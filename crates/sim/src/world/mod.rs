@@ -22,6 +22,7 @@ mod members;
 mod segments;
 mod service;
 mod settle;
+mod snapshot_repair;
 mod start;
 
 use std::collections::BTreeMap;

@@ -83,18 +83,15 @@ impl World {
             return Ok(());
         }
         self.enter(node, Step::Start);
+        if !self.repair_snapshot(node)? {
+            return Ok(());
+        }
         let keyspace = self.new_keyspace(node);
         let opened = match self.server(node).start(&profile, quirk, keyspace) {
             Ok(opened) => opened,
             Err(NotStarted::DiskFailed(error)) => {
                 self.marks.reach(Mark::StartFailed);
                 return self.stop_failed(node, &error);
-            }
-            Err(NotStarted::Refused(detail))
-                if self.has_rotten_snapshot(node) && detail.contains("snapshot") =>
-            {
-                self.give_up(node, Mark::SnapshotLost, &detail);
-                return Ok(());
             }
             Err(NotStarted::Refused(detail)) => {
                 return self.refused_to_start(node, detail);

@@ -93,6 +93,19 @@ impl Snapshots {
         Ok(in_newest >= much || segments.has_unlisted_repair())
     }
 
+    pub(crate) fn list(&self, id: EntryId) -> Result<Option<SegmentList>, StorageError> {
+        read_list(id, &*self.reader(id)?)
+    }
+
+    /// Checks every byte of a snapshot's file, but not its segments.
+    pub(crate) fn verify(&self, id: EntryId) -> Result<(), StorageError> {
+        let reader = self.reader(id)?;
+        reader
+            .verify()
+            .map_err(|source| StorageError::Snapshot { id, source })?;
+        read_list(id, &reader).map(drop)
+    }
+
     pub(crate) fn is_listed(&self, id: EntryId) -> Result<bool, StorageError> {
         Ok(self.reader(id)?.meta().starts_with(MARK))
     }
@@ -110,7 +123,7 @@ impl Snapshots {
             .map_err(|error| StorageError::io(DIR, error))?;
         let store = Store::open(Arc::clone(disk), Path::new(records::DIR), options)?;
         // A snapshot without a readable list is of no use. If the node needs it, restoring reports the damage.
-        let hold = |id| Some((id, store.hold(&read_list(id, &*self.reader(id).ok()?).ok()??)));
+        let hold = |id| Some((id, store.hold(&self.list(id).ok()??)));
         let holds = self.ids()?.into_iter().filter_map(hold).collect();
         let records = RecordStore::new(store, export, holds)?;
         *self.shared.records.lock() = Some(Arc::clone(&records));

@@ -105,6 +105,8 @@ impl Outgoing {
                 Ok(vec![packed.dictionary, packed.records])
             }
             Fetch::Copies(positions) => Ok(segments.copies(positions, budget)),
+            // It comes before a transfer, and means nothing within one.
+            Fetch::Snapshot { .. } => Ok(Vec::new()),
         }
     }
 

@@ -1,0 +1,101 @@
+//! Starts from a snapshot that is damaged or missing.
+
+use super::*;
+
+impl Member {
+    fn snapshot_files(&self) -> Vec<PathBuf> {
+        let names = self.disk.list(Path::new("snapshots")).unwrap().into_iter();
+        names
+            .filter(|name| name.ends_with(".ckpt"))
+            .map(|name| Path::new("snapshots").join(name))
+            .collect()
+    }
+
+    /// Flips a bit of the newest snapshot, at `percent` of its length.
+    fn damage_snapshot(&self, percent: u64) -> PathBuf {
+        let file = self.snapshot_files().pop().unwrap();
+        let length = self.disk.contents(&file).unwrap().len() as u64;
+        self.disk.flip(&file, length * percent / 100, 1).unwrap();
+        file
+    }
+
+    async fn stop(&mut self) {
+        self.node.take().unwrap().shutdown().await;
+    }
+
+    /// Starts on another thread, because the relays need this one.
+    async fn try_start(&mut self) -> Result<(), String> {
+        let (config, disk) = (self.config.clone(), Arc::new(self.disk.clone()));
+        let started = tokio::task::spawn_blocking(|| Replica::start_on_disk(config, shelf(), disk));
+        self.node = Some(started.await.unwrap().map_err(|error| error.to_string())?);
+        Ok(())
+    }
+}
+
+/// Of two members the other cannot lead alone. It has no recent snapshot either.
+#[tokio::test]
+async fn it_is_fetched_from_a_member_without_a_quorum() {
+    let [mut member, other] = cluster(2).await;
+    for (round, damage) in (1..).zip([Some(0), Some(60), Some(99), None]) {
+        write(other.node(), (round * 300, 1)).await;
+        snapshot(&[member.node()]).await;
+        write(member.node(), (round * 300 + 1, 1)).await;
+        member.stop().await;
+        match damage {
+            Some(percent) => drop(member.damage_snapshot(percent)),
+            None => member
+                .snapshot_files()
+                .iter()
+                .for_each(|file| member.disk.remove(file).unwrap()),
+        }
+        member.try_start().await.unwrap();
+        assert_eq!(count(member.node()).await as u64, round * 300 + 1);
+    }
+}
+
+#[tokio::test]
+async fn the_only_member_goes_by_an_older_one_if_its_log_reaches_back() {
+    for retained in [100, 0] {
+        let [mut member] = cluster(0).await;
+        member.config.limits.retained_entries = retained;
+        member.start();
+        for last in [100, 200] {
+            write(member.node(), (last, 1)).await;
+            snapshot(&[member.node()]).await;
+        }
+        write(member.node(), (300, 1)).await;
+        member.stop().await;
+        let file = member.damage_snapshot(60);
+        let started = member.try_start().await;
+        assert_eq!(
+            member.snapshot_files().contains(&file),
+            retained == 0,
+            "{started:?}"
+        );
+        match started {
+            Ok(()) => assert_eq!(count(member.node()).await, 300),
+            Err(error) => assert!(retained == 0 && error.contains(file.to_str().unwrap()), "{error}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_repair_does_not_hide_that_the_log_has_lost_its_end() {
+    let [mut member, other, _third] = cluster(3).await;
+    write(member.node(), (100, 1)).await;
+    snapshot(&[member.node()]).await;
+    write(member.node(), (200, 1)).await;
+    let earlier = member.disk.fork();
+    write(member.node(), (300, 1)).await;
+    snapshot(&[other.node()]).await;
+    member.stop().await;
+    for name in earlier.list(Path::new("wal")).unwrap() {
+        let path = Path::new("wal").join(name);
+        if let Ok(file) = member.disk.open(&path, quorate_wal::OpenMode::ReadWrite) {
+            file.write_at(0, &earlier.contents(&path).unwrap()).unwrap();
+        }
+    }
+    member.damage_snapshot(60);
+    let error = member.try_start().await.unwrap_err();
+    assert!(error.contains("this node had entries up to"), "{error}");
+}
