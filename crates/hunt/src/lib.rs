@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_mutants::{Area, Mutant, Switch};
+use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from};
 use quorate_sim::{Failure, Kind, Options, Report, Time, run};
 
 /// The result of the search for a bug.
@@ -62,6 +63,21 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Hunt {
         }
     }
     hunt
+}
+
+/// Looks for one of the two bugs that need a leader to come back while a log is fetched, which random runs seldom
+/// reach. The exhaustive model starts there. Returns `None` for all other bugs.
+#[must_use]
+pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
+    let starts = [
+        (Mutant::M83, Start::AnswerWaits),
+        (Mutant::M84, Start::LogToFetch),
+    ];
+    let (_, start) = starts.into_iter().find(|(known, _)| *known == mutant)?;
+    let _switch = Switch::on(mutant);
+    Bounds::of_fetched_logs()
+        .iter()
+        .find_map(|bounds| explore_from(start, bounds, Flaw::None).counterexample)
 }
 
 /// Runs `seed` with `mutant` switched on; if that fails, also without.

@@ -29,19 +29,22 @@ pub(super) fn to_text(ended: &[SearchResult]) -> String {
 fn row(ended: &SearchResult) -> [String; 7] {
     let hunt = &ended.hunt;
     let caught = hunt.caught.as_deref();
+    let no_seed = if ended.finding().is_some() { "model" } else { "-" };
     [
         hunt.mutant.to_string(),
-        caught.map_or("-".to_owned(), |failure| failure.seed.to_string()),
+        caught.map_or(no_seed.to_owned(), |failure| failure.seed.to_string()),
         hunt.seeds.to_string(),
         format!("{:.0}", hunt.time.as_secs_f64()),
         format!("{:.1}", ended.took.as_secs_f64()),
-        caught.map_or("NOT FOUND".to_owned(), |failure| failure.invariant.to_string()),
+        ended
+            .finding()
+            .map_or("NOT FOUND".to_owned(), |(invariant, _)| invariant.to_string()),
         hunt.mutant.what().to_owned(),
     ]
 }
 
 fn summary(ended: &[SearchResult]) -> String {
-    let caught = ended.iter().filter(|ended| ended.hunt.caught.is_some()).count();
+    let caught = ended.iter().filter(|ended| ended.finding().is_some()).count();
     let mut text = format!("{caught} of {} mutations found", ended.len());
     if let (Some(median), Some(most)) = (median(ended), tried(ended).last()) {
         text += &format!("; seeds needed: {median} in the median, {most} at most");
@@ -56,7 +59,7 @@ fn summary(ended: &[SearchResult]) -> String {
 /// One object; times are in seconds.
 pub(super) fn to_json(ended: &[SearchResult]) -> Value {
     let mutations: Vec<Value> = ended.iter().map(mutation).collect();
-    let caught = ended.iter().filter(|ended| ended.hunt.caught.is_some()).count();
+    let caught = ended.iter().filter(|ended| ended.finding().is_some()).count();
     json!({
         "mutations": mutations,
         "found": caught,
@@ -69,11 +72,11 @@ pub(super) fn to_json(ended: &[SearchResult]) -> Value {
 
 fn mutation(ended: &SearchResult) -> Value {
     let hunt = &ended.hunt;
-    let found = hunt.caught.as_deref().map(|failure| {
+    let found = ended.finding().map(|(invariant, detail)| {
         json!({
-            "seed": failure.seed,
-            "invariant": failure.invariant.to_string(),
-            "detail": failure.detail,
+            "seed": hunt.caught.as_ref().map(|failure| failure.seed),
+            "invariant": invariant.to_string(),
+            "detail": detail,
         })
     });
     json!({

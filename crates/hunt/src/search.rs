@@ -3,8 +3,9 @@
 use crate::{Options, Output, report};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_hunt::{Hunt, hunt};
+use quorate_hunt::{Hunt, hunt, hunt_in_model};
 use quorate_mutants::Mutant;
+use quorate_sim::{Invariant, model::Counterexample};
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -16,7 +17,24 @@ use std::time::{Duration, Instant};
 /// A search that has ended, and how long it took.
 pub(super) struct SearchResult {
     pub(super) hunt: Hunt,
+    /// The finding of the exhaustive model. No seed is tried if there is one.
+    in_model: Option<Counterexample>,
     pub(super) took: Duration,
+}
+
+impl SearchResult {
+    /// The invariant that the bug has broken and the details, if it was found.
+    pub(super) fn finding(&self) -> Option<(Invariant, &str)> {
+        let by_seed = self
+            .hunt
+            .caught
+            .as_ref()
+            .map(|failure| (failure.invariant, &*failure.detail));
+        by_seed.or(self
+            .in_model
+            .as_ref()
+            .map(|found| (found.invariant, &*found.detail)))
+    }
 }
 
 /// Looks for the chosen bugs, and prints the results.
@@ -56,10 +74,11 @@ fn hunt_all(mutants: &[Mutant], seeds: &Range<u64>) -> Vec<SearchResult> {
             scope.spawn(move || {
                 while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::SeqCst)) {
                     let started = Instant::now();
-                    let hunt = hunt(*mutant, seeds.clone());
+                    let in_model = hunt_in_model(*mutant);
+                    let hunt = hunt(*mutant, if in_model.is_some() { 0..0 } else { seeds.clone() });
                     let took = started.elapsed();
                     // This fails only if the receiver has gone, when the program ends.
-                    let _ = sender.send(SearchResult { hunt, took });
+                    let _ = sender.send(SearchResult { hunt, in_model, took });
                 }
             });
         }
@@ -72,7 +91,7 @@ fn hunt_all(mutants: &[Mutant], seeds: &Range<u64>) -> Vec<SearchResult> {
 }
 
 fn verdict(ended: &[SearchResult], seeds: u64) -> anyhow::Result<()> {
-    let missed = ended.iter().filter(|ended| ended.hunt.caught.is_none());
+    let missed = ended.iter().filter(|ended| ended.finding().is_none());
     let missed: Vec<String> = missed.map(|ended| ended.hunt.mutant.to_string()).collect();
     ensure!(
         missed.is_empty(),

@@ -3,9 +3,8 @@
 //!
 //! A panic of the code under test is a finding here, so its output is expected.
 
-use quorate_hunt::hunt;
-use quorate_mutants::{Mutant, Switch};
-use quorate_sim::model::{Bounds, Flaw, Start, explore_from};
+use quorate_hunt::{hunt, hunt_in_model};
+use quorate_mutants::Mutant;
 
 fn check_caught(mutant: Mutant) {
     let hunt = hunt(mutant, 1..MOST_SEEDS + 1);
@@ -61,28 +60,19 @@ sample! {
     wrong_epochs_of_leases_are_found M106;
 }
 
-/// Looks for a bug with the exhaustive model, which starts from a log that is about to be fetched. Random runs
-/// seldom get there while a leader comes back.
-fn check_found_in_model(mutant: Mutant, start: Start) {
-    let _switch = Switch::on(mutant);
-    let bounds = Bounds::of_fetched_logs();
-    let mut found = bounds
-        .iter()
-        .filter_map(|bounds| explore_from(start, bounds, Flaw::None).counterexample);
-    let counterexample = found
-        .next()
-        .unwrap_or_else(|| panic!("missed: {}", mutant.what()));
+fn check_found_in_model(mutant: Mutant) {
+    let counterexample = hunt_in_model(mutant).unwrap_or_else(|| panic!("missed: {}", mutant.what()));
     println!("{counterexample}");
 }
 
 #[test]
 fn leaders_that_count_on_replaced_entries_are_found() {
-    check_found_in_model(Mutant::M84, Start::LogToFetch);
+    check_found_in_model(Mutant::M84);
 }
 
 #[test]
 fn answers_about_a_replaced_log_are_found() {
-    check_found_in_model(Mutant::M83, Start::AnswerWaits);
+    check_found_in_model(Mutant::M83);
 }
 
 const MOST_SEEDS: u64 = 40;
