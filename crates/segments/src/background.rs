@@ -22,6 +22,7 @@ use crate::plan::DeadPart;
 use crate::position::Position;
 use crate::rewrite::Rewrite;
 use crate::segments::{Options, Segments};
+use crate::small_records::SmallRecords;
 use crate::state::State;
 use crate::store::Hold;
 
@@ -33,6 +34,7 @@ pub struct Background {
     pub(crate) directory: Arc<Directory>,
     pub(crate) options: Options,
     pub(crate) packer: Packer,
+    pub(crate) small_records: SmallRecords,
     /// The number of the next list.
     pub(crate) next_list: u64,
     /// The files of each kept list.
@@ -78,6 +80,7 @@ impl Background {
             directory,
             options,
             packer: dictionary.packer(),
+            small_records: SmallRecords::default(),
             next_list,
             kept: BTreeMap::new(),
             draft: None,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::background::Background;
 use crate::packing::{CAN_UNPACK, Packer, TRIED_EVERY, Unpacker, train};
+use crate::small_records::SmallRecords;
 
 /// A dictionary, ready for unpacking. An empty one stands for records that are packed without any.
 pub(crate) struct Dictionary {
@@ -75,6 +76,11 @@ impl Training {
 }
 
 impl Background {
+    /// The bytes of records that a training waits for. A small tail never holds all the samples.
+    pub(crate) fn least_samples(&self) -> usize {
+        (self.options.dictionary_bytes * SAMPLES).min(self.options.tail_bytes / 4)
+    }
+
     /// Trains a dictionary on the newest records, if it is time to and they are enough.
     pub(crate) fn train(&mut self) {
         if !CAN_UNPACK || self.training.left > 0 {
@@ -84,8 +90,7 @@ impl Background {
         // Samples share the memory of their records, so the lock is free during the training.
         let samples = {
             let state = self.state.lock();
-            // A small tail never holds all the samples.
-            if state.tail.bytes() < wanted.min(self.options.write_at()) {
+            if state.tail.bytes() < self.least_samples() {
                 return;
             }
             state.tail.samples(wanted, self.options.dictionary_bytes)
@@ -105,6 +110,7 @@ impl Background {
         );
         if let Some(better) = content.and_then(|content| self.directory.dictionary(&content)) {
             self.packer = better.packer();
+            self.small_records = SmallRecords::default();
             self.dictionary = Arc::clone(&better);
         }
         // Without a dictionary, records of any kind may pack equally badly.

@@ -12,7 +12,7 @@ use quorate_wal::io_failure::{IoContext, IoFailure};
 use crate::dictionary::Dictionary;
 use crate::directory::Directory;
 use crate::error::SYNC;
-use crate::layout::{HEADER, SegmentHeader, TRAILER, Trailer, encode_record, stored_crc};
+use crate::layout::{HEADER, Packing, SegmentHeader, TRAILER, Trailer, encode_record, stored_crc};
 use crate::packing::Packer;
 use crate::place::SegmentFile;
 use crate::position::Position;
@@ -43,7 +43,16 @@ pub(crate) struct Batch {
 impl Batch {
     /// Adds a record, packed if that makes it shorter.
     pub(crate) fn push(&mut self, position: Position, record: &[u8], packer: &mut Packer) {
-        let pack = |record: &[u8], buf: &mut Vec<u8>| packer.pack(record, buf);
+        self.push_with(position, record, |record, buf| packer.pack(record, buf));
+    }
+
+    /// Adds a record as `pack` writes it.
+    pub(crate) fn push_with(
+        &mut self,
+        position: Position,
+        record: &[u8],
+        pack: impl FnOnce(&[u8], &mut Vec<u8>) -> Packing,
+    ) {
         let length = encode_record(position, record, &mut self.bytes, pack);
         self.records.push((position, length));
     }

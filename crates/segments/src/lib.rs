@@ -51,6 +51,7 @@ mod repair;
 mod rewrite;
 mod scrub;
 mod segments;
+mod small_records;
 mod state;
 mod store;
 mod stretch;

@@ -46,7 +46,7 @@ impl Default for Options {
 impl Options {
     /// The memory of waiting records at which they are written. So a list has little left to write.
     pub(crate) fn write_at(&self) -> usize {
-        self.tail_bytes / 4
+        (self.tail_bytes / 4).min(256 << 10)
     }
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {

@@ -26,7 +26,10 @@ impl Background {
             let waiting_bytes = state.tail.waiting_bytes();
             // Once nothing waits, there is room for new records again.
             state.behind &= waiting_bytes > 0;
-            let due = state.behind || waiting_bytes >= self.options.write_at();
+            // A new segment keeps the dictionary that it begins with, so it waits for the samples of a training.
+            let lacks_samples =
+                self.draft.is_none() && self.training.left == 0 && state.tail.bytes() < self.least_samples();
+            let due = state.behind || waiting_bytes >= self.options.write_at() && !lacks_samples;
             if through.is_none() && !due {
                 return Ok(false);
             }
@@ -71,7 +74,9 @@ impl Background {
         }
         let mut batch = Batch::default();
         for Waiting { position, record } in waiting {
-            batch.push(*position, record, &mut self.packer);
+            batch.push_with(*position, record, |record, out| {
+                self.small_records.pack(&mut self.packer, record, out)
+            });
             self.training.left = self.training.left.saturating_sub(record.len() as u64);
         }
         self.draft.as_mut().map_or(Ok(()), |draft| draft.append(&batch))

@@ -124,20 +124,6 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
         .iter()
         .enumerate()
         .partition(|(number, _)| number % TRIED_EVERY != 0);
-    let lengths: Vec<usize> = learned.iter().map(|(_, sample)| sample.len()).collect();
-    let content: Vec<u8> = learned
-        .iter()
-        .flat_map(|(_, sample)| sample.iter().copied())
-        .collect();
-    let mut dictionary = Vec::with_capacity(limit);
-    if limit < LEAST_TRAINED {
-        let beginnings = learned
-            .iter()
-            .flat_map(|(_, sample)| sample.iter().take(limit / 2));
-        dictionary.extend(beginnings.take(limit));
-    } else {
-        train_from_buffer(&mut dictionary, &content, &lengths).ok()?;
-    }
     let size_with = |dictionary: Option<&[u8]>| {
         let mut packer = Packer::new(dictionary)?;
         let mut packed = Vec::new();
@@ -146,6 +132,22 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
         }
         Some(packed.len())
     };
-    let (without, with) = (size_with(present)?, size_with(Some(&dictionary))?);
+    let without = size_with(present)?;
+    let beginnings = learned
+        .iter()
+        .flat_map(|(_, sample)| sample.iter().take(limit / 2));
+    let mut dictionary: Vec<u8> = beginnings.take(limit).copied().collect();
+    let mut with = size_with(Some(&dictionary)).unwrap_or(without);
+    // Records that have next to nothing in common are not worth the trainer's time.
+    if limit >= LEAST_TRAINED && (present.is_some() || with < without - without / 20) {
+        let samples: Vec<&[u8]> = learned.iter().map(|(_, sample)| &sample[..]).collect();
+        let lengths: Vec<usize> = samples.iter().map(|sample| sample.len()).collect();
+        let mut trained = Vec::with_capacity(limit);
+        train_from_buffer(&mut trained, &samples.concat(), &lengths).ok()?;
+        // The trained one brings tables, which make packing faster. But it can miss long runs that all records share.
+        if let Some(size) = size_with(Some(&trained)).filter(|size| *size < with + with / 4) {
+            (dictionary, with) = (trained, size);
+        }
+    }
     (with < without - without / 10).then_some(dictionary)
 }
