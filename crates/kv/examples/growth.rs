@@ -64,7 +64,7 @@ fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
         let share = (begin + pauses.iter().sum()) / u32::try_from(4 * bytes / LOGGED_BYTES)?;
         let megabytes = bytes as f64 / 1e6;
         println!(
-            "{keys:9}{per_put:10.1?}{megabytes:7.1} MB{begin:11.0?}{median:14.0?}{longest:9.0?}{share:19?}"
+            "{keys:9}{per_put:>10.1?}{megabytes:7.1} MB{begin:>11.0?}{median:>14.0?}{longest:>9.0?}{share:>19?}"
         );
     }
     Ok(())

@@ -12,6 +12,7 @@ use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use std::cell::{Cell, RefCell};
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 /// The objects of a run.
@@ -22,8 +23,33 @@ pub(crate) struct Data {
 
 /// The rate and the latencies of requests.
 pub(crate) struct Timing {
-    pub(crate) rate: f64,
+    length: Duration,
     micros: Histogram<u64>,
+}
+
+impl Timing {
+    pub(crate) fn new() -> anyhow::Result<Timing> {
+        Ok(Timing {
+            length: Duration::ZERO,
+            micros: Histogram::new(3)?,
+        })
+    }
+
+    /// The requests a second.
+    pub(crate) fn rate(&self) -> f64 {
+        self.micros.len() as f64 / self.length.as_secs_f64()
+    }
+
+    /// Adds a request beside which no other ran.
+    pub(crate) fn record(&mut self, took: Duration) -> anyhow::Result<()> {
+        self.length += took;
+        Ok(self.micros.record(took.as_micros() as u64)?)
+    }
+
+    pub(crate) fn add(&mut self, later: &Timing) -> anyhow::Result<()> {
+        self.length += later.length;
+        Ok(self.micros.add(&later.micros)?)
+    }
 }
 
 impl Data {
@@ -55,21 +81,23 @@ impl Data {
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Timing> {
         let (micros, begun) = (RefCell::new(Histogram::new(3)?), Instant::now());
+        let is_done = Cell::new(false);
         let write = async |mut noise: Noise| -> anyhow::Result<()> {
-            loop {
+            while !is_done.get() {
                 let (number, sent) = (noise.number() % self.count, Instant::now());
                 eventually("a write", || self.put(client, number..number + 1, version)).await?;
                 micros.borrow_mut().record(sent.elapsed().as_micros() as u64)?;
             }
+            Ok(())
         };
-        tokio::select! {
-            failed = try_join_all((0..4).map(Noise).map(&write)) => drop(failed?),
-            done = work => done?,
-        }
-        let micros = micros.into_inner();
+        // Each call writes other objects. The last puts are waited for, because they may be the slowest.
+        let clients = (0..4).map(|client| write(Noise(RandomState::new().hash_one(client))));
+        tokio::try_join!(try_join_all(clients), async {
+            work.await.map(|()| is_done.set(true))
+        })?;
         Ok(Timing {
-            rate: micros.len() as f64 / begun.elapsed().as_secs_f64(),
-            micros,
+            length: begun.elapsed(),
+            micros: micros.into_inner(),
         })
     }
 
@@ -91,7 +119,7 @@ impl Data {
             "{count} of {} objects are there",
             self.count
         );
-        let (mut micros, mut noise, mut total) = (Histogram::new(3)?, Noise(!version), Duration::ZERO);
+        let (mut timing, mut noise) = (Timing::new()?, Noise(!version));
         for _ in 0..SAMPLE {
             let (number, sent) = (noise.number() % self.count, Instant::now());
             let one = RangeRequest {
@@ -99,18 +127,14 @@ impl Data {
                 ..RangeRequest::default()
             };
             let found = eventually("a read", || read(one.clone())).await?.kvs.pop();
-            micros.record(sent.elapsed().as_micros() as u64)?;
-            total += sent.elapsed();
+            timing.record(sent.elapsed())?;
             let found = found.with_context(|| format!("object {number} is missing"))?;
             ensure!(
                 found.value == self.objects.value(number, version),
                 "object {number} is wrong"
             );
         }
-        Ok(Timing {
-            rate: f64::from(SAMPLE) / total.as_secs_f64(),
-            micros,
-        })
+        Ok(timing)
     }
 
     async fn put(&self, client: &Client, numbers: std::ops::Range<u64>, version: u64) -> anyhow::Result<()> {
@@ -145,7 +169,7 @@ impl fmt::Display for Timing {
         write!(
             f,
             "{:.0}/s, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.0} ms",
-            self.rate
+            self.rate()
         )
     }
 }

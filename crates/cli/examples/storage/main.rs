@@ -13,6 +13,7 @@
     reason = "counts and microseconds of one run"
 )]
 
+mod compaction;
 #[path = "../../tests/e2e/harness/mod.rs"]
 #[allow(dead_code, reason = "the tests use the rest")]
 mod harness;
@@ -20,14 +21,13 @@ mod load;
 mod members;
 mod objects;
 
-use anyhow::ensure;
 use clap::{Parser, ValueEnum};
 use harness::client::Consistency;
 use load::Data;
 use members::Members;
 use objects::Objects;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Measure a cluster whose data is larger than its memory.
 #[derive(Parser)]
@@ -104,7 +104,7 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
         "a killed follower answers after",
         format!("{:.2?}", members.restart_follower().await?),
     );
-    compaction(members, &data, Duration::from_secs(40) / options.divide).await?;
+    compaction::measure(members, &data, (40 / options.divide).max(4)).await?;
     row("disk after the compaction", share(members.disk_bytes(), live));
     if let Some(file) = &options.backup {
         let begun = Instant::now();
@@ -128,32 +128,6 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
     memory(members)
 }
 
-/// Compares the puts before a compaction of all history with those while its versions are removed.
-async fn compaction(members: &mut Members, data: &Data, length: Duration) -> anyhow::Result<()> {
-    let leader = members.leader().await?;
-    let wait = async || {
-        tokio::time::sleep(length).await;
-        Ok(())
-    };
-    let before = data.under_load(&leader, 2, wait()).await?;
-    let (revision, size) = (
-        leader.revision(Consistency::Linearizable).await?,
-        leader.status().await?.db_size,
-    );
-    members.call(&["ctl", "compact", &revision.to_string()]).await?;
-    let during = data.under_load(&leader, 2, wait()).await?;
-    row("puts of four clients", &before);
-    row(
-        "the same during the compaction",
-        format!("{during} ({:.2} times)", during.rate / before.rate),
-    );
-    harness::eventually("the history is removed", async || {
-        ensure!(leader.status().await?.db_size < size);
-        Ok(())
-    })
-    .await
-}
-
 async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize, u64)) -> anyhow::Result<()> {
     let data = Data {
         objects: Objects::of_size(bytes),
@@ -171,9 +145,15 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
     );
     memory(members)?;
     row("disk", share(members.disk_bytes(), count * bytes as u64));
+    let (all, log) = members.written()?;
     row(
         "bytes that a member has written",
-        megabytes(members.most("io", "write_bytes:")?),
+        format!(
+            "{}, of which the log {}: {:.2} times the log's",
+            megabytes(all),
+            megabytes(log),
+            all as f64 / log.max(1) as f64
+        ),
     );
     row(
         "a killed follower answers after",

@@ -103,15 +103,25 @@ impl Members {
     /// The highest number that a line of a file in `/proc/PID` has among the members.
     pub(crate) fn most(&self, file: &str, line: &str) -> anyhow::Result<u64> {
         (0..self.cluster.size()).try_fold(0, |most: u64, node| {
-            let text = fs::read_to_string(format!("/proc/{}/{file}", self.cluster.process_id(node)?))?;
-            let mut words = text.split_whitespace().skip_while(|word| *word != line);
-            Ok(most.max(
-                words
-                    .nth(1)
-                    .with_context(|| format!("{file} has no {line}"))?
-                    .parse()?,
-            ))
+            let path = format!("/proc/{}/{file}", self.cluster.process_id(node)?);
+            Ok(most.max(number_in(Path::new(&path), line)?))
         })
+    }
+
+    /// The bytes that the first member has sent to its disk, and those of the log's thread among them.
+    pub(crate) fn written(&self) -> anyhow::Result<(u64, u64)> {
+        let process = PathBuf::from(format!("/proc/{}", self.cluster.process_id(0)?));
+        let is_log = |thread: &PathBuf| {
+            fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.starts_with("log-"))
+        };
+        let mut threads = fs::read_dir(process.join("task"))?
+            .flatten()
+            .map(|thread| thread.path());
+        let log = threads
+            .find(is_log)
+            .context("the member has no thread for its log")?;
+        let written = |task: PathBuf| number_in(&task.join("io"), "write_bytes:");
+        Ok((written(process)?, written(log)?))
     }
 
     /// The bytes in the whole data directory of the first member.
@@ -143,6 +153,15 @@ impl Members {
             self.cluster.process_id(node)?.to_string(),
         )?)
     }
+}
+
+/// The number after a word in a file.
+fn number_in(file: &Path, name: &str) -> anyhow::Result<u64> {
+    let text = fs::read_to_string(file)?;
+    let number = text.split_whitespace().skip_while(|word| *word != name).nth(1);
+    Ok(number
+        .with_context(|| format!("{} has no {name}", file.display()))?
+        .parse()?)
 }
 
 /// A control group below that of this process. It is removed when this is dropped.
