@@ -21,10 +21,11 @@ impl World {
         if !self.has_rotten_snapshot(node) || snapshots.check_newest().is_ok() {
             return Ok(true);
         }
-        match self
-            .replace_snapshot(node)
-            .map_err(|error| self.servers[&node].not_started(error))
-        {
+        let replaced = match self.replace_snapshot(node) {
+            Err(error) if error.is_full() => Ok(false),
+            other => other,
+        };
+        match replaced.map_err(|error| self.servers[&node].not_started(error)) {
             Ok(true) => {
                 self.marks.reach(Mark::SnapshotRepaired);
                 return Ok(true);
