@@ -258,6 +258,12 @@ impl<P: Ports> Driver<P> {
         self.node.status()
     }
 
+    /// The number of requests that the core has not resolved yet.
+    #[must_use]
+    pub fn under_way(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// The core, for inspection.
     #[must_use]
     pub fn node(&self) -> &Node {

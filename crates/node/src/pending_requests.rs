@@ -31,6 +31,10 @@ impl<W> PendingRequests<W> {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.waiting + self.old.len()
+    }
+
     /// Adds a caller and returns its ticket.
     pub(crate) fn insert(&mut self, waiting: W) -> Ticket {
         let ticket = Ticket(self.first + self.recent.len() as u64);

@@ -3,8 +3,6 @@
 //! - Taking swaps two vectors under the lock: its cost does not grow with the number of items, and memory is
 //!   reused.
 //! - Items that were pushed before the queue was closed can still be taken.
-//! - Requests and messages are bounded separately, in number and in bytes: a flood of one kind leaves room for the
-//!   other.
 
 use std::time::Instant;
 
@@ -20,30 +18,6 @@ pub(crate) struct Queue<T> {
 struct State<T> {
     items: Vec<T>,
     closed: bool,
-    held: [Held; KINDS],
-}
-
-/// The waiting items of one kind.
-#[derive(Clone, Copy, Debug, Default)]
-struct Held {
-    items: usize,
-    bytes: u64,
-}
-
-/// The kinds of items that are bounded, each by itself.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
-    /// From a client.
-    Request,
-    /// From a peer.
-    Message,
-}
-
-/// The bound on the waiting items of one kind. The first item is always admitted, however large it is.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bound {
-    pub(crate) items: usize,
-    pub(crate) bytes: u64,
 }
 
 /// The state of the queue after taking items.
@@ -61,7 +35,6 @@ impl<T> Queue<T> {
             state: Mutex::new(State {
                 items: Vec::new(),
                 closed: false,
-                held: [Held::default(); KINDS],
             }),
             filled: Condvar::new(),
         }
@@ -72,43 +45,15 @@ impl<T> Queue<T> {
     /// # Errors
     /// If the queue is closed. Returns the item.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
-        self.push_quietly(item)?;
-        self.filled.notify_one();
-        Ok(())
-    }
-
-    /// Adds an item without waking the taker: it is taken with the next item, or at the taker's deadline.
-    pub(crate) fn push_quietly(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(item);
         }
         state.items.push(item);
-        Ok(())
-    }
-
-    /// Adds items, each with its size in bytes, as long as `kind` stays within `bound`. The others go to
-    /// `overflow`. If the queue is closed, all are dropped.
-    pub(crate) fn extend_within(
-        &self,
-        kind: Kind,
-        bound: Bound,
-        items: impl IntoIterator<Item = (T, u64)>,
-        mut overflow: impl FnMut(T),
-    ) {
-        let mut state = self.state.lock();
-        if state.closed {
-            return;
-        }
-        for (item, bytes) in items {
-            match state.held[kind as usize].admit(bytes, bound) {
-                true => state.items.push(item),
-                false => overflow(item),
-            }
-        }
         // Unlocked first, because the thread that is woken needs the lock.
         drop(state);
         self.filled.notify_one();
+        Ok(())
     }
 
     /// Waits for items until `deadline`, and swaps all of them into `batch`, which must be empty.
@@ -126,7 +71,6 @@ impl<T> Queue<T> {
             }
         }
         std::mem::swap(&mut state.items, batch);
-        state.held = [Held::default(); KINDS];
         match state.closed && batch.is_empty() {
             true => Taken::Closed,
             false => Taken::Open,
@@ -147,21 +91,6 @@ impl<T> Queue<T> {
         drop(waiting);
     }
 }
-
-impl Held {
-    /// Counts one more item if it is within the bound. True if it is.
-    fn admit(&mut self, bytes: u64, bound: Bound) -> bool {
-        let fits = self.items < bound.items && self.bytes.saturating_add(bytes) <= bound.bytes;
-        let admitted = fits || self.items == 0;
-        if admitted {
-            self.items += 1;
-            self.bytes = self.bytes.saturating_add(bytes);
-        }
-        admitted
-    }
-}
-
-const KINDS: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -190,39 +119,6 @@ mod tests {
         assert_eq!(queue.take(&mut batch, None), Taken::Open);
         assert_eq!(std::mem::take(&mut batch), [1]);
         assert_eq!(queue.take(&mut batch, None), Taken::Closed);
-    }
-
-    fn left_out(queue: &Queue<u64>, kind: Kind, items: &[u64]) -> Vec<u64> {
-        let bound = Bound { items: 3, bytes: 10 };
-        let mut left_out = Vec::new();
-        let weighed = items.iter().map(|item| (*item, *item));
-        queue.extend_within(kind, bound, weighed, |item| left_out.push(item));
-        left_out
-    }
-
-    #[test]
-    fn a_bound_leaves_out_what_is_too_much() {
-        let queue = Queue::new();
-        assert_eq!(left_out(&queue, Kind::Request, &[1, 2, 8, 3, 4]), [8, 4]);
-        assert_eq!(left_out(&queue, Kind::Request, &[0]), [0]);
-        let mut batch = Vec::new();
-        queue.take(&mut batch, None);
-        assert_eq!(batch, [1, 2, 3]);
-        assert!(
-            left_out(&queue, Kind::Request, &[4, 6]).is_empty(),
-            "what was taken waits no more"
-        );
-    }
-
-    #[test]
-    fn a_flood_of_one_kind_leaves_room_for_the_other() {
-        let queue = Queue::new();
-        assert_eq!(left_out(&queue, Kind::Request, &[5; 9]), [5; 7]);
-        assert_eq!(
-            left_out(&queue, Kind::Message, &[99, 1]),
-            [1],
-            "the first is let in, however large"
-        );
     }
 
     #[test]

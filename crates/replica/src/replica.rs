@@ -227,7 +227,7 @@ impl<M: Machine> Replica<M> {
         consistency: quorate_raft::Consistency,
         deadline: Instant,
     ) -> Result<M::Answer, ReadError> {
-        let mut retry = Retry::new(self, deadline);
+        let mut retry = None;
         loop {
             let (responder, receiver) = Asker::new();
             let reader = Reading { query, responder };
@@ -250,6 +250,7 @@ impl<M: Machine> Replica<M> {
                 Failure::Rejected(rejection) => is_retryable(rejection),
                 Failure::Unknown | Failure::Stopped => true,
             };
+            let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
             if !may_pass || !retry.wait().await {
                 return Err(error);
             }
@@ -445,7 +446,7 @@ impl Retry {
         let leader = self.status.borrow_and_update().leader;
         let changed = self.status.wait_for(|status| status.leader != leader);
         // Both ends of the wait are a reason to try again, and so is a node that has stopped.
-        let _ = tokio::time::timeout_at(until, changed).await;
+        let _ = Box::pin(tokio::time::timeout_at(until, changed)).await;
         true
     }
 }

@@ -238,6 +238,12 @@ impl Wal {
         WalError::Io { action, file, source }
     }
 
+    /// A failure in the active segment. Its path is made only now, and not for each write.
+    fn failure(&self, action: &'static str, source: std::io::Error) -> IoFailure {
+        let file = self.dir.file_of(self.active.segment);
+        IoFailure { action, file, source }
+    }
+
     fn admit(&self, records: &[Record]) -> Result<(), WalError> {
         let index = self.index.read();
         let mut admission = BatchCheck::new(&index, self.options.max_body());
@@ -318,7 +324,7 @@ impl Wal {
             active.offset
         );
         let written = active.file.write_at(active.offset, bytes);
-        written.while_trying("write", &self.dir.file_of(active.segment))?;
+        written.map_err(|source| self.failure("write", source))?;
         self.stats.records += self.effects.len() as u64;
         self.stats.bytes += len;
         self.active.offset += len;
@@ -383,7 +389,7 @@ impl Wal {
         self.active
             .file
             .sync_data()
-            .while_trying("sync", &self.dir.file_of(self.active.segment))?;
+            .map_err(|source| self.failure("sync", source))?;
         self.synced = self.next_frame - 1;
         self.stats.syncs += 1;
         Ok(())

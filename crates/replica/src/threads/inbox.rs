@@ -1,41 +1,38 @@
-//! The inputs of the node's loop, and the reason for which a node ends.
+//! The inputs of the node's loop.
 
-use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_raft::{Envelope, Rejection, Status};
 use tokio::sync::oneshot;
 
+use super::mailbox::{Amount, Mailbox};
 use super::requests::{Proposer, Request, refuse};
 use crate::driver::{DriverInput, Failure};
-use crate::error::Stopped;
 use crate::machine::Machine;
-use crate::queue::{Bound, Kind, Queue, Taken};
 use crate::transport;
 
 /// An input of the loop.
 pub(crate) enum LoopInput<M: Machine> {
     Driver(Request<M>),
     Status(oneshot::Sender<Status>),
-    /// Ends the loop. [`StopSignal`] has the reason.
+    /// Ends the loop. [`super::StopSignal`] has the reason.
     Stop,
 }
 
 /// The queue of the loop. Requests and messages are bounded; completions are bounded by the work that they
 /// complete.
 pub(crate) struct Inbox<M: Machine> {
-    queue: Queue<LoopInput<M>>,
-    /// The number and size of waiting requests beyond which more are refused, and of waiting messages beyond which
-    /// more are dropped.
-    bound: Bound,
+    /// `None` once the loop has ended. Inputs are dropped then, by which their callers learn of the end.
+    mailbox: Mutex<Option<Mailbox<LoopInput<M>>>>,
 }
 
 impl<M: Machine> Inbox<M> {
-    pub(crate) fn new(bound: Bound) -> Self {
+    /// Beyond `bound`, waiting requests are refused and waiting messages are dropped.
+    pub(crate) fn new(bound: Amount) -> Self {
         Self {
-            queue: Queue::new(),
-            bound,
+            mailbox: Mutex::new(Some(Mailbox::new(bound))),
         }
     }
 
@@ -43,9 +40,7 @@ impl<M: Machine> Inbox<M> {
     pub(crate) fn submit(&self, request: Request<M>) {
         let bytes = weight(&request);
         let mut refused = None;
-        let input = [(LoopInput::Driver(request), bytes)];
-        self.queue
-            .extend_within(Kind::Request, self.bound, input, |input| refused = Some(input));
+        self.put(|mailbox| refused = mailbox.push_request(LoopInput::Driver(request), bytes).err());
         if let Some(LoopInput::Driver(request)) = refused {
             fail(request, Failure::Rejected(Rejection::Overloaded));
         }
@@ -63,84 +58,69 @@ impl<M: Machine> Inbox<M> {
     /// repeats them. Returns the number of dropped messages.
     pub(crate) fn receive(&self, envelopes: impl IntoIterator<Item = Envelope>) -> usize {
         let mut dropped = 0;
-        let inputs = envelopes.into_iter().map(|envelope| {
-            let bytes = transport::weight(&envelope.message);
-            (LoopInput::Driver(DriverInput::Receive(envelope)), bytes)
+        self.put(|mailbox| {
+            for envelope in envelopes {
+                let bytes = transport::weight(&envelope.message);
+                let input = LoopInput::Driver(DriverInput::Receive(envelope));
+                dropped += usize::from(mailbox.push_message(input, bytes).is_err());
+            }
         });
-        self.queue
-            .extend_within(Kind::Message, self.bound, inputs, |_input| dropped += 1);
         dropped
     }
 
     /// Reports a completion to the loop.
     pub(crate) fn complete(&self, completion: Request<M>) {
-        // A loop that has ended needs no completions.
-        let _ = self.queue.push(LoopInput::Driver(completion));
+        self.put(|mailbox| mailbox.push(LoopInput::Driver(completion)));
     }
 
     /// As [`Self::complete`], without waking the loop: it sees the completion with its next input, or at the next
     /// tick.
     pub(crate) fn complete_quietly(&self, completion: Request<M>) {
-        let _ = self.queue.push_quietly(LoopInput::Driver(completion));
+        self.put(|mailbox| mailbox.push_quietly(LoopInput::Driver(completion)));
     }
 
     pub(crate) fn ask_status(&self, asker: oneshot::Sender<Status>) {
-        // If the loop has ended, the asker learns it because the sender is dropped.
-        let _ = self.queue.push(LoopInput::Status(asker));
+        self.put(|mailbox| mailbox.push(LoopInput::Status(asker)));
     }
 
-    pub(super) fn take(&self, batch: &mut Vec<LoopInput<M>>, deadline: std::time::Instant) -> Taken {
-        self.queue.take(batch, Some(deadline))
+    pub(super) fn stop(&self) {
+        self.put(|mailbox| mailbox.push(LoopInput::Stop));
+    }
+
+    /// See [`Mailbox::poll`].
+    pub(super) fn poll(&self, batch: usize, taker: &Waker) -> bool {
+        self.mailbox
+            .lock()
+            .as_mut()
+            .is_some_and(|mailbox| mailbox.poll(batch, taker))
+    }
+
+    /// See [`Mailbox::take`].
+    pub(super) fn take(&self, others: &mut Vec<LoopInput<M>>, requests: &mut Vec<LoopInput<M>>) {
+        if let Some(mailbox) = &mut *self.mailbox.lock() {
+            mailbox.take(others, requests);
+        }
     }
 
     /// Refuses new inputs, and drops the waiting ones. Their callers learn that the node stopped.
     pub(super) fn abandon(&self) {
-        self.queue.abandon();
-    }
-}
-
-/// The reason why the node ends. The first one is kept.
-pub(crate) struct StopSignal<M: Machine> {
-    reason: OnceLock<Stopped>,
-    inbox: Arc<Inbox<M>>,
-    directory: String,
-}
-
-impl<M: Machine> StopSignal<M> {
-    pub(crate) fn new(inbox: Arc<Inbox<M>>, directory: &Path) -> Self {
-        Self {
-            directory: directory.display().to_string(),
-            reason: OnceLock::new(),
-            inbox,
-        }
+        let waiting = self.mailbox.lock().take();
+        // Outside the lock, because dropping a request wakes its caller.
+        drop(waiting);
     }
 
-    /// Ends the node for `reason`, unless it is ending already.
-    pub(crate) fn seal(&self, reason: Stopped) {
-        if self.reason.set(reason.clone()).is_ok() {
-            match &reason {
-                Stopped::Shutdown => tracing::info!("the node shuts down"),
-                Stopped::Failed(why) => tracing::error!(%why, "the node stops"),
-                Stopped::Removed(why) => tracing::warn!(%why, "the node stops"),
+    fn put(&self, push: impl FnOnce(&mut Mailbox<LoopInput<M>>)) {
+        let taker = match &mut *self.mailbox.lock() {
+            Some(mailbox) => {
+                push(mailbox);
+                mailbox.due_taker()
             }
-            // A loop that has ended needs no signal.
-            let _ = self.inbox.queue.push(LoopInput::Stop);
+            None => None,
+        };
+        // Outside the lock, because the thread that is woken needs it.
+        if let Some(taker) = taker {
+            taker.wake();
         }
-    }
-
-    /// Ends the node because of a failure.
-    pub(crate) fn fail(&self, why: &dyn std::fmt::Display) {
-        self.seal(Stopped::Failed(why.to_string().into()));
-    }
-
-    /// Ends the node because of a failure in its data directory. The message names the directory.
-    pub(crate) fn fail_on_disk(&self, error: &(dyn std::error::Error + 'static)) {
-        let advice = crate::storage::disk_full_advice(error);
-        self.fail(&format!("{}: {error}{advice}", self.directory));
-    }
-
-    pub(crate) fn reason(&self) -> Option<Stopped> {
-        self.reason.get().cloned()
     }
 }
 

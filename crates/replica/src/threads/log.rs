@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::inbox::{Inbox, StopSignal};
+use super::inbox::Inbox;
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
+use super::stop_signal::StopSignal;
 use crate::config::Observer;
 use crate::driver::DriverInput;
 use crate::machine::Machine;

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use quorate_raft::{EntryId, ReadLog, RoleKind, SnapshotMeta, Status};
 use tokio::sync::watch;
 
-use super::inbox::{Inbox, LoopInput, StopSignal};
+use super::inbox::{Inbox, LoopInput};
 use super::ports::{ApplyWork, LogWork, SnapshotWork, ThreadPorts};
+use super::reactor::{Reactor, Wait};
 use super::requests::Asker;
 use super::settings::SettingsCheck;
 use super::snapshot_retry::SnapshotRetry;
+use super::stop_signal::StopSignal;
 use crate::apply::{Applier, ApplyFailure};
 use crate::clock::read_clocks;
 use crate::config::{Config, Observer};
@@ -37,11 +39,16 @@ impl<M: Machine> MainLoop<M> {
     /// Time begins for the node.
     pub(super) fn new(
         config: &Config,
-        driver: Driver<ThreadPorts<M>>,
+        mut driver: Driver<ThreadPorts<M>>,
         inbox: Arc<Inbox<M>>,
         apply: &Arc<Queue<ApplyWork<M>>>,
         status: watch::Sender<Arc<Status>>,
     ) -> Self {
+        // If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it. But
+        // a promise for a leader's lease may date from before the start, and needs the whole timeout.
+        if config.leases.is_none() && driver.status().term.0 > 0 {
+            (0..config.election_ticks / 2).for_each(|_| driver.handle(DriverInput::Tick));
+        }
         Self {
             driver,
             inbox,
@@ -55,16 +62,26 @@ impl<M: Machine> MainLoop<M> {
     }
 
     /// Runs until the node is to end, and then fails all waiting requests.
-    pub(super) fn run(&mut self) {
-        let mut batch = Vec::new();
+    pub(super) fn run(&mut self, reactor: &mut Reactor) {
+        let (mut others, mut requests) = (Vec::new(), Vec::new());
+        let mut last_batch = Instant::now();
         let mut running = true;
         while running {
-            self.inbox.take(&mut batch, self.ticker.next);
+            let wait = Wait {
+                next_tick: self.ticker.next,
+                last_batch,
+                under_way: self.driver.under_way(),
+            };
+            reactor.wait(&self.inbox, wait);
+            self.inbox.take(&mut others, &mut requests);
+            if !requests.is_empty() {
+                last_batch = Instant::now();
+            }
             // After the inputs have arrived, and before the first is handled: see `Driver::tell_time`.
             if let Some(since) = self.leases_since {
                 self.driver.tell_time(read_clocks(since));
             }
-            for input in batch.drain(..) {
+            for input in others.drain(..).chain(requests.drain(..)) {
                 match input {
                     LoopInput::Driver(input) => self.driver.handle(input),
                     LoopInput::Status(asker) => {

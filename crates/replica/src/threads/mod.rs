@@ -2,17 +2,15 @@
 //!
 //! | thread | owns | takes | gives |
 //! |---|---|---|---|
-//! | loop | the driver with the core | inbox: requests, messages, completions | work to all others |
+//! | loop | the driver with the core, and all sockets | inbox: requests, messages, completions | work to all others |
 //! | log | [`Storage`] | writes | `Persisted` |
 //! | log reader | a reader of the log | requests of the core | `LogRead` |
 //! | apply | [`Applier`] with the machine | tasks, local reads | answers, `Applied`, `Restored` |
 //! | snapshots | the file being written | chunks | `SnapshotSaved` |
 //! | segments | the background work, if the machine has segments | appended records | requests for snapshots |
 //! | repair | nothing | damaged records | requests for their copies |
-//! | transport | all sockets | messages | messages, `SnapshotSent`, `PeerGone` |
 //!
-//! - The loop waits for its inbox only, never for a disk, a socket or the machine: while it waits, so do its
-//!   heartbeats.
+//! - The loop never blocks on the log, a socket or the machine: while it does, so do its heartbeats.
 //! - The first failure sets the node's [`StopSignal`]. The loop then ends, fails all waiting requests, and ends the
 //!   other threads.
 //! - A panic in a thread ends the node the same way.
@@ -20,11 +18,14 @@
 mod inbox;
 mod log;
 mod loops;
+mod mailbox;
 mod ports;
+mod reactor;
 mod requests;
 mod segments;
 mod settings;
 mod snapshot_retry;
+mod stop_signal;
 mod workers;
 
 use std::io;
@@ -41,10 +42,11 @@ use quorate_raft::{
 use quorate_wal::{DirLock, Disk, MemDisk, OsDisk};
 use tokio::sync::watch;
 
-pub(crate) use inbox::{Inbox, StopSignal};
+pub(crate) use inbox::Inbox;
 pub(crate) use ports::ApplyWork;
 pub(crate) use requests::{Asker, Operator};
 pub(crate) use segments::Fetcher;
+pub(crate) use stop_signal::StopSignal;
 
 use crate::apply::Applier;
 use crate::codec::Incarnation;
@@ -53,14 +55,16 @@ use crate::driver::{Driver, DriverInput};
 use crate::error::{StartError, Stopped};
 use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
 use crate::machine::Machine;
-use crate::queue::{Bound, Queue};
+use crate::queue::Queue;
 use crate::storage::{
     self, DiskRoom, Identity, KnownPeers, Opened, Options, PeerStarts, ProgressFile, Snapshots, Storage,
     StorageError,
 };
 use crate::transport::{self, Deliver, Memory, PeerListener, Transport};
 use loops::MainLoop;
+use mailbox::Amount;
 use ports::PeerOutbox;
+use reactor::Reactor;
 use workers::Workers;
 
 /// The part of a running node that its handles share. Dropping it ends the node.
@@ -192,7 +196,7 @@ pub(crate) fn start<M: Machine>(
     let node = node.with_unique_commands(M::is_unique);
     let members = node.status().configuration;
 
-    let inbox = Arc::new(Inbox::new(Bound {
+    let inbox = Arc::new(Inbox::new(Amount {
         items: config.max_waiting,
         bytes: config.max_waiting_bytes,
     }));
@@ -234,7 +238,7 @@ pub(crate) fn start<M: Machine>(
         disk: workers.watch_disk(&storage),
         ended,
     };
-    workers.start(
+    let transport = workers.start(
         &config,
         storage,
         applier,
@@ -244,6 +248,7 @@ pub(crate) fn start<M: Machine>(
     )?;
     let main = MainLoop::new(&config, driver, inbox, &workers.queues.apply, status_sender);
     let thread = NodeThread {
+        transport,
         main,
         workers,
         stop_signal,
@@ -274,22 +279,15 @@ fn restore<M: Machine>(
 /// The ends of a node's connection to its peers.
 struct Connection {
     post: PeerOutbox,
-    carrier: PeerThread,
+    carrier: PeerWork,
     /// The address on which the node listens, if it does.
     address: Option<SocketAddr>,
 }
 
-/// The work that a thread of its own does for the peers: all messages over TCP, or only snapshots within a
-/// process.
-enum PeerThread {
+/// The work for the peers: all messages over TCP, or only snapshots within a process.
+enum PeerWork {
     Sockets(Box<Transport>),
     Local(LocalCourier, LocalStopper),
-}
-
-/// Stops the peers' thread when it is dropped.
-enum Stopper {
-    Sockets { _stopper: Option<transport::Stopper> },
-    Local { _stopper: LocalStopper },
 }
 
 /// The parts of a node that its transport needs.
@@ -328,7 +326,7 @@ impl Connection {
         Ok(Self {
             post: PeerOutbox::Sockets(outbox),
             address: Some(transport.address()),
-            carrier: PeerThread::Sockets(Box::new(transport)),
+            carrier: PeerWork::Sockets(Box::new(transport)),
         })
     }
 
@@ -341,7 +339,7 @@ impl Connection {
         let (outbox, courier, stopper) = network.join(node, Arc::new(mailroom), snapshots);
         Self {
             post: PeerOutbox::Local(outbox),
-            carrier: PeerThread::Local(courier, stopper),
+            carrier: PeerWork::Local(courier, stopper),
             address: None,
         }
     }
@@ -349,6 +347,8 @@ impl Connection {
 
 /// A node from its first input to the end of its last thread.
 struct NodeThread<M: Machine> {
+    /// Dropped before the workers, which may wait for a record from a peer.
+    transport: Option<Transport>,
     main: MainLoop<M>,
     workers: Workers<M>,
     stop_signal: Arc<StopSignal<M>>,
@@ -357,17 +357,28 @@ struct NodeThread<M: Machine> {
 
 impl<M: Machine> NodeThread<M> {
     fn run(mut self) {
+        let mut reactor = Reactor::start(self.transport.take());
+        match &mut reactor {
+            Ok(reactor) => self.run_loop(reactor),
+            Err(error) => self.stop_signal.fail(error),
+        }
+        // First, so that no caller waits while the threads finish their work.
+        self.main.inbox.abandon();
+        if let Ok(reactor) = reactor {
+            reactor.end();
+        }
+        self.workers.end();
+        // Last, because whoever waits for it may start the next node in the same directory.
+        self.ended.send_replace(true);
+    }
+
+    fn run_loop(&mut self, reactor: &mut Reactor) {
         // After a panic the loop's data is only dropped, never used.
-        let body = std::panic::AssertUnwindSafe(|| self.main.run());
+        let body = std::panic::AssertUnwindSafe(|| self.main.run(reactor));
         if std::panic::catch_unwind(body).is_err() {
             self.stop_signal
                 .fail(&"its loop panicked, which is a bug; the log says where");
         }
-        // First, so that no caller waits while the threads finish their work.
-        self.main.inbox.abandon();
-        self.workers.end();
-        // Last, because whoever waits for it may start the next node in the same directory.
-        self.ended.send_replace(true);
     }
 }
 

@@ -9,9 +9,9 @@ use quorate_raft::{
 };
 use tokio::sync::oneshot;
 
-use super::inbox::StopSignal;
 use super::requests::{Operator, Proposer, Reader, Request, refuse};
 use super::snapshot_retry::SnapshotRetry;
+use super::stop_signal::StopSignal;
 use crate::apply::ApplyTask;
 use crate::config::Observer;
 use crate::driver::{DriverInput, Failure, Ports};

@@ -1,4 +1,4 @@
-//! The threads beside the loop: they own the log, the state machine and the peers, and end in order.
+//! The threads beside the loop: they own the log and the state machine, and end in order.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -8,20 +8,22 @@ use std::time::Instant;
 use quorate_raft::ReadLog;
 use quorate_wal::DirLock;
 
-use super::inbox::{Inbox, StopSignal};
+use super::inbox::Inbox;
 use super::log::{LogLoop, Schedule};
 use super::loops::{ApplyLoop, Attempt, ReadLoop, SnapshotLoop};
 use super::ports::{ApplyWork, Log, LogWork, PeerOutbox, SnapshotWork, ThreadPorts};
 use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
-use super::{DiskWatch, PanicGuard, PeerThread, Stopper, spawn};
+use super::stop_signal::StopSignal;
+use super::{DiskWatch, PanicGuard, PeerWork, spawn};
 use crate::apply::Applier;
 use crate::config::{Config, Observer};
 use crate::error::StartError;
-use crate::local::MemoryLog;
+use crate::local::{LocalStopper, MemoryLog};
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::storage::{Backlog, Snapshots, Storage};
+use crate::transport::Transport;
 
 /// The queues between the node's threads, except for the loop's inbox.
 pub(super) struct Queues<M: Machine> {
@@ -62,7 +64,7 @@ impl<M: Machine> Queues<M> {
 /// All threads of a node but its loop, and the resources that must outlive them.
 pub(super) struct Workers<M: Machine> {
     pub(super) queues: Queues<M>,
-    carrier: Option<Stopper>,
+    courier: Option<LocalStopper>,
     threads: Vec<JoinHandle<()>>,
     lock: Option<DirLock>,
     /// True if the log has its reserve.
@@ -80,7 +82,7 @@ impl<M: Machine> Workers<M> {
                 segments: Arc::new(Queue::new()),
                 repairs: Arc::new(Queue::new()),
             },
-            carrier: None,
+            courier: None,
             threads: Vec::new(),
             lock,
             has_log_reserve: Arc::new(AtomicBool::new(true)),
@@ -94,15 +96,16 @@ impl<M: Machine> Workers<M> {
         }
     }
 
+    /// Starts the threads. Returns the transport, which runs on the loop's thread.
     pub(super) fn start(
         &mut self,
         config: &Config,
         storage: Storage,
         applier: Applier<M, Asker<M>>,
-        carrier: PeerThread,
+        carrier: PeerWork,
         inbox: &Arc<Inbox<M>>,
         stop_signal: &Arc<StopSignal<M>>,
-    ) -> Result<(), StartError> {
+    ) -> Result<Option<Transport>, StartError> {
         let snapshots = storage.snapshots();
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier, stop_signal)?;
@@ -149,17 +152,16 @@ impl<M: Machine> Workers<M> {
         self.watched(config, "apply", stop_signal, move || apply.run())?;
         self.watched(config, "snapshot", stop_signal, move || writer.run())?;
         match carrier {
-            PeerThread::Sockets(mut transport) => {
-                let _stopper = transport.stopper();
-                self.carrier = Some(Stopper::Sockets { _stopper });
+            PeerWork::Sockets(transport) => {
                 self.watched(config, "log", stop_signal, move || log.run())?;
                 self.watched(config, "read", stop_signal, move || reads.run())?;
-                self.watched(config, "peers", stop_signal, move || transport.run())
+                Ok(Some(*transport))
             }
             // The log of such a node is in memory, and needs no threads.
-            PeerThread::Local(courier, _stopper) => {
-                self.carrier = Some(Stopper::Local { _stopper });
-                self.watched(config, "peers", stop_signal, move || courier.run())
+            PeerWork::Local(courier, stopper) => {
+                self.courier = Some(stopper);
+                self.watched(config, "peers", stop_signal, move || courier.run())?;
+                Ok(None)
             }
         }
     }
@@ -168,15 +170,15 @@ impl<M: Machine> Workers<M> {
         &mut self,
         config: &Config,
         snapshots: &Snapshots,
-        carrier: &PeerThread,
+        carrier: &PeerWork,
         stop_signal: &Arc<StopSignal<M>>,
     ) -> Result<(), StartError> {
         let Some(records) = snapshots.records() else {
             return Ok(());
         };
         let fetcher = match carrier {
-            PeerThread::Sockets(transport) => transport.fetcher(),
-            PeerThread::Local(courier, _) => courier.fetcher(),
+            PeerWork::Sockets(transport) => transport.fetcher(),
+            PeerWork::Local(courier, _) => courier.fetcher(),
         };
         let mut background = SegmentLoop::new(
             Arc::clone(&records),
@@ -215,7 +217,7 @@ impl<M: Machine> Workers<M> {
 
     /// Ends all threads, once the log and apply threads have finished their work.
     pub(super) fn end(&mut self) {
-        self.carrier = None;
+        self.courier = None;
         // A closed queue is worked off first. Nobody needs the work in those that are abandoned.
         self.queues.log.close();
         self.queues.reads.abandon();

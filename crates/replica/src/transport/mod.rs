@@ -1,4 +1,4 @@
-//! The connections between nodes: framed TCP, with all sockets on one thread.
+//! The connections between nodes: framed TCP, with all sockets on the loop's thread.
 //!
 //! - Each node dials every peer, and keeps one stream of messages to it on which only the dialer speaks. A
 //!   snapshot has a connection of its own, so that it never delays a heartbeat.
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_raft::{Configuration, EntryId, Envelope, NodeId, SendSnapshot, SnapshotSent, Status};
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::codec::Incarnation;
 use crate::codec::frame::Hello;
@@ -296,7 +296,7 @@ fn lost_directory(node: NodeId, own: NodeId, known: Incarnation) -> Refusal {
     ))
 }
 
-/// The transport, before its thread runs.
+/// The transport, before its tasks run.
 pub(crate) struct Transport {
     shared: Arc<TransportContext>,
     listeners: Vec<TcpListener>,
@@ -308,13 +308,24 @@ pub(crate) struct Transport {
         mpsc::UnboundedSender<repair::Request>,
         mpsc::UnboundedReceiver<repair::Request>,
     ),
-    stop: oneshot::Receiver<()>,
-    stopper: Option<Stopper>,
 }
 
-/// Stops the transport when it is dropped.
-pub(crate) struct Stopper {
-    _stop: oneshot::Sender<()>,
+/// The transport while its tasks run. They end with their runtime.
+pub(crate) struct RunningTransport {
+    lanes: Arc<SendQueues>,
+    start_checks: Arc<StartChecks>,
+}
+
+impl RunningTransport {
+    /// Wakes the tasks that have messages to send.
+    pub(crate) fn flush(&self) {
+        self.lanes.flush();
+    }
+
+    /// Saves the last changes, after the task that does so at intervals has ended.
+    pub(crate) fn ended(self) {
+        self.start_checks.save();
+    }
 }
 
 /// The listening sockets for peers, and their TLS settings.
@@ -377,7 +388,6 @@ impl Transport {
         let first = Roster::new(config.node, members, &settings);
         let (roster_sender, roster) = watch::channel(Arc::new(first));
         let (snapshot_sender, snapshot_receiver) = mpsc::unbounded_channel();
-        let (stop_sender, stop) = oneshot::channel();
         let outbox = Outbox {
             own: config.node,
             lanes: Arc::clone(&lanes),
@@ -417,8 +427,6 @@ impl Transport {
             lanes,
             snapshots: snapshot_receiver,
             repairs: mpsc::unbounded_channel(),
-            stop,
-            stopper: Some(Stopper { _stop: stop_sender }),
         };
         Ok((transport, outbox))
     }
@@ -433,30 +441,12 @@ impl Transport {
         repair::fetcher(self.repairs.0.clone())
     }
 
-    /// The handle that stops the transport. It can be taken once.
-    pub(crate) fn stopper(&mut self) -> Option<Stopper> {
-        self.stopper.take()
-    }
-
-    /// Runs until it is stopped.
-    pub(crate) fn run(self) {
-        let deliver = Arc::clone(&self.shared.deliver);
-        let start_checks = Arc::clone(&self.shared.start_checks);
-        // Created on this thread: dropping a runtime panics in async code, and that could happen if a start fails.
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => return deliver.fail(&error),
+    /// Starts the tasks on the current runtime.
+    pub(crate) fn spawn(mut self) -> std::io::Result<RunningTransport> {
+        let running = RunningTransport {
+            lanes: Arc::clone(&self.lanes),
+            start_checks: Arc::clone(&self.shared.start_checks),
         };
-        if let Err(error) = runtime.block_on(self.serve()) {
-            deliver.fail(&error);
-        }
-        // Waits for chunks of snapshots that are being written.
-        runtime.shutdown_timeout(LAST_WRITES);
-        // The task that writes changes at intervals has ended with the runtime.
-        start_checks.save();
-    }
-
-    async fn serve(mut self) -> std::io::Result<()> {
         let room = accept::ConnectionSlots::new(self.most);
         for listener in self.listeners {
             let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -471,21 +461,15 @@ impl Transport {
         tokio::spawn(peer_streams::keep(Arc::clone(&self.shared), self.lanes));
         tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
         tokio::spawn(listed::expire(Arc::clone(&self.shared)));
-        let senders = async {
+        tokio::spawn(async move {
             while let Some(request) = self.snapshots.recv().await {
                 tokio::spawn(bulk::send(Arc::clone(&self.shared), request));
             }
-        };
-        tokio::select! {
-            // The stopper was dropped, which is the signal to end.
-            _ = self.stop => {}
-            () = senders => {}
-        }
-        Ok(())
+        });
+        Ok(running)
     }
 }
 
 /// The time during which the same reason is not logged again for the same peer.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
-const LAST_WRITES: Duration = Duration::from_secs(10);

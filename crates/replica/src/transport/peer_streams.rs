@@ -43,6 +43,11 @@ impl SendQueues {
         }
     }
 
+    /// Wakes the streams that have messages to send.
+    pub(super) fn flush(&self) {
+        self.lanes.read().values().for_each(|lane| lane.flush());
+    }
+
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
         self.lanes
             .read()

@@ -31,7 +31,7 @@ impl SendQueue {
         }
     }
 
-    /// Adds a message, and returns true. Returns false if the message is dropped.
+    /// Adds a message for the next flush, and returns true. Returns false if the message is dropped.
     pub(super) fn push(&self, envelope: Envelope) -> bool {
         let bytes = weight(&envelope.message);
         let mut state = self.state.lock();
@@ -42,13 +42,14 @@ impl SendQueue {
         }
         state.bytes += bytes;
         state.envelopes.push(envelope);
-        let first = state.envelopes.len() == 1;
-        drop(state);
-        // The taker takes everything, so only the first message needs to wake it.
-        if first {
+        true
+    }
+
+    /// Wakes the taker if messages wait.
+    pub(super) fn flush(&self) {
+        if !self.state.lock().envelopes.is_empty() {
             self.filled.notify_one();
         }
-        true
     }
 
     /// Waits for messages and swaps all of them into `batch`, which must be empty. Can be cancelled without losing
