@@ -32,9 +32,6 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     let outcome = match args::parse() {
         Command::Dev(options) => block_on(dev::run(options)),

@@ -73,3 +73,9 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The cluster version reported while at least one member runs release 0.1.0.
 pub(crate) const OLDEST_CLUSTER_VERSION: &str = "3.5.0";
+
+/// Each allocation passes through code of the crate that names the allocator. This crate is optimized for speed, and
+/// the command line's is not.
+#[cfg(feature = "global-allocator")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use quorate::{NodeId, PeerTls, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
@@ -139,10 +140,22 @@ impl Server {
         config: ServerConfig,
         mode: DashboardMode,
     ) -> Result<Server, StartError> {
-        match Self::open_and_serve(config.clone(), mode).await {
-            Ok(server) => Ok(server),
-            Err(error) => Err(error.with_remedy(&config).await),
-        }
+        Self::start_boxed(config, mode).await
+    }
+
+    /// An `async fn` is compiled in the crate that awaits it, with all the generic code that it calls. The box keeps
+    /// the replica's loops in this crate, which is optimized for speed.
+    #[inline(never)]
+    fn start_boxed(
+        config: ServerConfig,
+        mode: DashboardMode,
+    ) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            match Self::open_and_serve(config.clone(), mode).await {
+                Ok(server) => Ok(server),
+                Err(error) => Err(error.with_remedy(&config).await),
+            }
+        })
     }
 
     async fn open_and_serve(config: ServerConfig, mode: DashboardMode) -> Result<Server, StartError> {

@@ -143,7 +143,8 @@ where
         if !outcome.as_ref().is_err_and(is_behind) {
             return outcome;
         }
-        let now = node.identify(evidence).await?;
+        // Boxed, so that the future of every call does not grow by this rare case.
+        let now = Box::pin(node.identify(evidence)).await?;
         // Anonymous in spite of its credentials: authentication refused the action, and is off again.
         let is_off_again = now == Caller::Anonymous && evidence.is_something();
         if now == caller && !is_off_again {

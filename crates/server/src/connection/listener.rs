@@ -1,6 +1,6 @@
 //! Client connections: gRPC over HTTP/2 and plain HTTP/1.1 on the same port.
 //!
-//! - Each connection has its own task. A failing connection is logged and does not affect others.
+//! - Each connection has one task, for its calls too. A failing connection is logged and does not affect others.
 //! - The number of connections from one address is limited.
 //! - The number of simultaneous TLS handshakes is limited, and each has a deadline. An address waits for its
 //!   own share of them, so a slow address cannot keep others from being accepted.
@@ -11,14 +11,15 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_connections::ConnectionPermit;
 use quorate_tls::{CertificateWatch, Stream};
 use socket2::{SockRef, TcpKeepalive};
@@ -31,7 +32,9 @@ use crate::config::KeepAlive;
 use crate::connection::authority::AuthorityFilter;
 use crate::connection::binding::Listener;
 use crate::connection::connection_limits::{ClientAddress, ClientConnections};
+use crate::connection::cork::Cork;
 use crate::connection::first_bytes::FirstBytes;
+use crate::connection::http2_task::CallExecutor;
 use crate::connection::security::{ClientName, ClientTlsAcceptor};
 use crate::pages::web::ByTls;
 use crate::routing::read_filter::FilteredStream;
@@ -56,14 +59,13 @@ pub(crate) struct ListenerSettings {
 }
 
 /// Serves the connections that arrive at `listener` until `stop` turns true.
-pub(crate) async fn serve<A: RequestHandler>(
+pub(crate) async fn serve(
     listener: Listener,
     door: ListenerSettings,
-    surface: Arc<A>,
+    surface: Arc<dyn RequestHandler>,
     mut stop: watch::Receiver<bool>,
 ) {
     let common = Arc::new(Common {
-        builder: builder(&door),
         door,
         surface,
         stop: stop.clone(),
@@ -97,16 +99,15 @@ pub(crate) async fn serve<A: RequestHandler>(
 }
 
 /// The state shared by all connections of a listener.
-struct Common<A> {
+struct Common {
     door: ListenerSettings,
-    builder: auto::Builder<TokioExecutor>,
-    surface: Arc<A>,
+    surface: Arc<dyn RequestHandler>,
     stop: watch::Receiver<bool>,
 }
 
-impl<A: RequestHandler> Common<A> {
+impl Common {
     /// Serves a connection until it ends.
-    async fn receive(self: Arc<Common<A>>, stream: TcpStream, peer: SocketAddr, entered: ConnectionPermit) {
+    async fn receive(self: Arc<Common>, stream: TcpStream, peer: SocketAddr, entered: ConnectionPermit) {
         prepare(&stream, peer);
         // A port that serves TLS only need not look at the first byte: whoever speaks plain text fails the
         // handshake.
@@ -139,27 +140,63 @@ impl<A: RequestHandler> Common<A> {
             begun = self.begin(&mut stream) => begun,
             () = raised(&mut stop) => return,
         };
-        let read = match begun {
-            Ok(beginning) => beginning.into_bytes(),
+        let (is_http2, read) = match begun {
+            Ok(beginning) => (beginning.is_http2(), beginning.into_bytes()),
             Err(error) => {
                 return tracing::debug!(%peer, %error, "a client connection ended without a request");
             }
         };
         let calls = Calls::of(&stream, peer, Arc::clone(&self.surface));
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
-        let connection = self.builder.serve_connection(TokioIo::new(stream), calls);
-        tokio::pin!(connection);
-        let outcome = tokio::select! {
-            outcome = connection.as_mut() => outcome,
-            () = raised(&mut stop) => {
-                connection.as_mut().graceful_shutdown();
-                // Requests in progress are finished. `serve` limits the time for that.
-                connection.await
-            }
+        let outcome = match is_http2 {
+            true => self.serve_http2(stream, calls).await,
+            // Boxed, so that its state takes no memory in the connections of gRPC.
+            false => Box::pin(self.serve_http1(stream, calls)).await,
         };
         if let Err(error) = outcome {
             tracing::debug!(%peer, %error, "a client connection broke");
         }
+    }
+
+    async fn serve_http1(
+        &self,
+        stream: FilteredStream<AuthorityFilter, Stream>,
+        calls: Calls,
+    ) -> io::Result<()> {
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.door.patience)
+            .serve_connection(TokioIo::new(stream), calls);
+        self.finish_at_stop(pin!(connection), http1::Connection::graceful_shutdown)
+            .await
+    }
+
+    async fn serve_http2(
+        &self,
+        stream: FilteredStream<AuthorityFilter, Stream>,
+        calls: Calls,
+    ) -> io::Result<()> {
+        let (cork, executor) = (Cork::new(stream), CallExecutor::default());
+        let builder = http2_builder(&self.door, executor.clone());
+        let connection = pin!(builder.serve_connection(TokioIo::new(cork.clone()), calls));
+        let connection = self.finish_at_stop(connection, http2::Connection::graceful_shutdown);
+        executor.run(connection, &cork).await?
+    }
+
+    /// Runs a connection. At the stop it may finish its requests, and [`serve`] limits the time for that.
+    async fn finish_at_stop<C>(&self, mut connection: Pin<&mut C>, finish: fn(Pin<&mut C>)) -> io::Result<()>
+    where
+        C: Future<Output = hyper::Result<()>>,
+    {
+        let mut stop = self.stop.clone();
+        let outcome = tokio::select! {
+            outcome = connection.as_mut() => outcome,
+            () = raised(&mut stop) => {
+                finish(connection.as_mut());
+                connection.await
+            }
+        };
+        outcome.map_err(io::Error::other)
     }
 
     /// Reads until the version of HTTP is known. An HTTP/2 client then waits until the member is ready, or
@@ -225,14 +262,9 @@ fn prepare(stream: &TcpStream, peer: SocketAddr) {
     }
 }
 
-fn builder(door: &ListenerSettings) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn http2_builder(door: &ListenerSettings, executor: CallExecutor) -> http2::Builder<CallExecutor> {
+    let mut builder = http2::Builder::new(executor);
     builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(door.patience);
-    builder
-        .http2()
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -246,27 +278,27 @@ fn builder(door: &ListenerSettings) -> auto::Builder<TokioExecutor> {
 
 /// A handler of HTTP requests.
 pub(crate) trait RequestHandler: Send + Sync + 'static {
-    fn answer(self: &Arc<Self>, request: Request<Incoming>) -> CountedResponse;
+    fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse;
 }
 
 impl RequestHandler for RequestRouter {
-    fn answer(self: &Arc<Self>, request: Request<Incoming>) -> CountedResponse {
-        RequestRouter::answer(self, request)
+    fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse {
+        RequestRouter::answer(&self, request)
     }
 }
 
 /// The request handler as seen by one connection. It adds the client's address and certificate to each
 /// request.
-struct Calls<A> {
-    surface: Arc<A>,
+struct Calls {
+    surface: Arc<dyn RequestHandler>,
     address: ClientAddress,
     client: Option<ClientName>,
     secured: Option<ByTls>,
 }
 
-impl<A> Calls<A> {
+impl Calls {
     /// The handler for the requests of one connection.
-    fn of(stream: &Stream, peer: SocketAddr, surface: Arc<A>) -> Calls<A> {
+    fn of(stream: &Stream, peer: SocketAddr, surface: Arc<dyn RequestHandler>) -> Calls {
         Calls {
             surface,
             address: ClientAddress(peer),
@@ -279,7 +311,7 @@ impl<A> Calls<A> {
     }
 }
 
-impl<A: RequestHandler> Service<Request<Incoming>> for Calls<A> {
+impl Service<Request<Incoming>> for Calls {
     type Response = Response<tonic::body::Body>;
     type Error = Infallible;
     type Future = CountedResponse;
@@ -292,7 +324,7 @@ impl<A: RequestHandler> Service<Request<Incoming>> for Calls<A> {
         if let Some(secured) = self.secured {
             request.extensions_mut().insert(secured);
         }
-        self.surface.answer(request)
+        Arc::clone(&self.surface).answer(request)
     }
 }
 
@@ -332,7 +364,7 @@ mod tests {
     struct Names(Mutex<Vec<Option<ClientName>>>);
 
     impl RequestHandler for Names {
-        fn answer(self: &Arc<Self>, request: Request<Incoming>) -> CountedResponse {
+        fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse {
             let name = request.extensions().get().cloned();
             self.0.lock().push(name);
             let answer = Response::builder().status(StatusCode::OK);
@@ -373,12 +405,7 @@ mod tests {
             patience: HANDSHAKE,
             ready: watch::channel(true).1,
         };
-        tokio::spawn(serve(
-            Listener::Port(listener),
-            door,
-            Arc::clone(&names),
-            stopping,
-        ));
+        tokio::spawn(serve(Listener::Port(listener), door, names.clone(), stopping));
         World {
             authority,
             directory,

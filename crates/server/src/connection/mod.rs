@@ -3,7 +3,9 @@
 pub(crate) mod authority;
 pub(crate) mod binding;
 pub(crate) mod connection_limits;
+mod cork;
 pub(crate) mod first_bytes;
 mod first_request;
+mod http2_task;
 pub(crate) mod listener;
 pub(crate) mod security;

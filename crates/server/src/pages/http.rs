@@ -60,8 +60,8 @@ impl Pages {
 
 /// Lets pages be served alone, on the ports of `--listen-metrics-urls`.
 impl RequestHandler for Pages {
-    fn answer(self: &Arc<Self>, request: Request<Incoming>) -> CountedResponse {
-        CountedResponse::uncounted(Pages::answer(self, request))
+    fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse {
+        CountedResponse::uncounted(Pages::answer(&self, request))
     }
 }
 

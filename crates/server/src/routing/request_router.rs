@@ -19,18 +19,9 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::auth_server::AuthServer;
-use quorate_etcd_api::etcdserverpb::cluster_server::ClusterServer;
-use quorate_etcd_api::etcdserverpb::kv_server::KvServer;
-use quorate_etcd_api::etcdserverpb::lease_server::LeaseServer;
-use quorate_etcd_api::etcdserverpb::maintenance_server::MaintenanceServer;
-use quorate_etcd_api::etcdserverpb::watch_server::WatchServer;
-use quorate_etcd_api::v3electionpb::election_server::ElectionServer;
-use quorate_etcd_api::v3lockpb::lock_server::LockServer;
 use tonic::body::Body;
-use tonic::codegen::{CompressionEncoding, Service};
+use tonic::codegen::Service;
 use tonic::{Code, Status};
-use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
 use crate::auth::{Ended, Record, Session, Who, is_audited};
@@ -39,39 +30,19 @@ use crate::gateway::{self, BodyLimits, Gateway};
 use crate::node::Node;
 use crate::pages::http::Pages;
 use crate::pages::web::allow_origin;
-use crate::reflection::Reflection;
 use crate::routing::call::{Call, status_of};
 use crate::routing::deadline;
-use crate::routing::rpc::{Kind, Method, Methods, ServiceName};
-use crate::services::{Auth, Cluster, Election, Kv, Lease, Lock, Maintenance, Queues, Watch};
-
-/// Lets a service accept compressed requests and send compressed responses.
-macro_rules! with_gzip {
-    ($service:expr) => {
-        $service
-            .accept_compressed(CompressionEncoding::Gzip)
-            .send_compressed(CompressionEncoding::Gzip)
-    };
-}
+use crate::routing::rpc::{Handler, Kind, Method, Methods, ServiceName};
+use crate::services::{Lease, Services};
 
 /// The services and pages of the client port.
 pub(crate) struct RequestRouter {
     node: Arc<Node>,
     methods: Methods,
-    kv: KvServer<Kv>,
-    watch: WatchServer<Watch>,
-    lease: LeaseServer<Lease>,
-    cluster: ClusterServer<Cluster>,
-    maintenance: MaintenanceServer<Maintenance>,
-    auth: AuthServer<Auth>,
-    lock: LockServer<Lock>,
-    election: ElectionServer<Election>,
-    health: HealthServer<HealthService>,
-    reflection: Reflection,
+    services: Arc<Services>,
     gateway: Gateway,
     pages: Pages,
     dashboard: Dashboard,
-    lease_service: Arc<Lease>,
 }
 
 impl RequestRouter {
@@ -85,20 +56,8 @@ impl RequestRouter {
     ) -> RequestRouter {
         let limit = node.config().limits.max_message_bytes();
         let node = Arc::clone(node);
-        let lease = Arc::new(Lease::new(&node));
-        let queues = Queues::new(&node, &lease);
         RequestRouter {
-            kv: with_gzip!(KvServer::new(Kv::new(&node))).max_decoding_message_size(limit),
-            watch: with_gzip!(WatchServer::new(Watch::new(&node))).max_decoding_message_size(limit),
-            lease: with_gzip!(LeaseServer::from_arc(Arc::clone(&lease))),
-            cluster: with_gzip!(ClusterServer::new(Cluster::new(&node))),
-            maintenance: with_gzip!(MaintenanceServer::new(Maintenance::new(&node))),
-            auth: with_gzip!(AuthServer::new(Auth::new(&node))),
-            lock: with_gzip!(LockServer::new(Lock::new(queues.clone()))).max_decoding_message_size(limit),
-            election: with_gzip!(ElectionServer::new(Election::new(&node, queues)))
-                .max_decoding_message_size(limit),
-            health: with_gzip!(HealthServer::new(health)),
-            reflection: Reflection::new(),
+            services: Arc::new(Services::new(&node, health)),
             // Base64 makes bytes longer by a third, and JSON adds field names.
             gateway: Gateway::new(BodyLimits {
                 max_bytes: limit.saturating_mul(2),
@@ -106,7 +65,6 @@ impl RequestRouter {
             }),
             pages,
             dashboard,
-            lease_service: lease,
             methods,
             node,
         }
@@ -114,7 +72,7 @@ impl RequestRouter {
 
     /// The service for leases.
     pub(crate) fn lease_service(&self) -> &Lease {
-        &self.lease_service
+        &self.services.lease
     }
 
     /// Answers one request.
@@ -244,13 +202,14 @@ impl RequestRouter {
         {
             self.guarded(method, request)
         } else {
-            self.call(method.service, request)
+            self.call(method.service, method.handler, request)
         }
     }
 
     /// Authenticates the caller, checks that it may call the method, and writes the audit log.
     fn guarded(self: &Arc<Self>, method: &Method, mut request: Request<Body>) -> ResponseFuture {
         let (surface, service, demand) = (Arc::clone(self), method.service, method.demand);
+        let handler = method.handler;
         Box::pin(async move {
             let evidence = surface.node.evidence(request.headers(), request.extensions());
             // The record is written to the audit log when it is dropped, so calls that are refused or
@@ -268,33 +227,28 @@ impl RequestRouter {
             };
             let session = Session::new(caller, evidence, Arc::clone(&record));
             request.extensions_mut().insert(session);
-            let response = surface.call(service, request).await?;
+            let response = surface.call(service, handler, request).await?;
             let code = status_of(response.headers()).unwrap_or(Code::Ok);
             record.end(Ended::Served(code));
             Ok(response)
         })
     }
 
-    fn call(&self, service: ServiceName, request: Request<Body>) -> ResponseFuture {
-        match service {
-            ServiceName::Kv => self.kv.clone().call(request),
-            ServiceName::Watch => self.watch.clone().call(request),
-            ServiceName::Lease => self.lease.clone().call(request),
-            ServiceName::Cluster => self.cluster.clone().call(request),
-            ServiceName::Maintenance => self.call_maintenance(request),
-            ServiceName::Auth => self.auth.clone().call(request),
-            ServiceName::Lock => self.lock.clone().call(request),
-            ServiceName::Election => self.election.clone().call(request),
-            ServiceName::Health => self.health.clone().call(request),
-            ServiceName::Reflection => self.reflection.answer_v1(request),
-            ServiceName::ReflectionAlpha => self.reflection.answer_v1alpha(request),
-        }
-    }
-
-    /// Calls the service, and adds the revision of a past time to the answer if the client asks for it.
-    fn call_maintenance(&self, request: Request<Body>) -> ResponseFuture {
-        let metadata = self.dashboard.recorder.answer_metadata(request.headers());
-        let answer = self.maintenance.clone().call(request);
+    fn call(&self, service: ServiceName, handler: Handler, request: Request<Body>) -> ResponseFuture {
+        let has_values = matches!(
+            service,
+            ServiceName::Kv | ServiceName::Lock | ServiceName::Election
+        );
+        let max_bytes = match has_values {
+            true => self.node.config().limits.max_message_bytes(),
+            false => MAX_MESSAGE_BYTES,
+        };
+        // The revision of a past time, if the client asks for it.
+        let metadata = match service == ServiceName::Maintenance {
+            true => self.dashboard.recorder.answer_metadata(request.headers()),
+            false => None,
+        };
+        let answer = handler.call(&self.services, max_bytes, request);
         let Some((name, value)) = metadata else {
             return answer;
         };
@@ -387,3 +341,6 @@ fn unknown_method(path: &str) -> ResponseFuture {
 fn refusal(status: Status) -> ResponseFuture {
     Box::pin(std::future::ready(Ok(status.into_http())))
 }
+
+/// The limit on requests without values, which is the default of gRPC.
+const MAX_MESSAGE_BYTES: usize = 4 << 20;

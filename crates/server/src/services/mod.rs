@@ -1,6 +1,7 @@
 //! The gRPC services of the client port. Each method checks its request, passes it to the node, and
 //! translates the answer.
 
+mod all;
 mod auth;
 mod cluster;
 mod election;
@@ -17,6 +18,7 @@ mod snapshot;
 mod stream_watchers;
 mod watch;
 
+pub(crate) use all::Services;
 pub(crate) use auth::Auth;
 pub(crate) use cluster::Cluster;
 pub(crate) use election::Election;

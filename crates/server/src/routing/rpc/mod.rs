@@ -6,9 +6,11 @@
 //!   the client's version.
 
 mod counts;
+mod handler;
 mod table;
 
 pub(crate) use counts::code_label;
+pub(crate) use handler::Handler;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -78,6 +80,7 @@ pub(crate) enum RequiredRight {
 pub(crate) struct Method {
     pub(crate) service: ServiceName,
     pub(crate) kind: Kind,
+    pub(crate) handler: Handler,
     pub(crate) demand: RequiredRight,
     path: String,
     started: Counter,
@@ -164,7 +167,8 @@ impl Methods {
         let latencies = Arc::default();
         let mut by_path = HashMap::new();
         for &(service, grpc_service, methods) in METHODS {
-            for &(grpc_method, kind, demand) in methods {
+            for &(grpc_method, handler, demand) in methods {
+                let kind = handler.kind();
                 let labels = MethodLabels {
                     grpc_type: kind.label(),
                     grpc_service,
@@ -174,6 +178,7 @@ impl Methods {
                 let method = Method {
                     service,
                     kind,
+                    handler,
                     demand,
                     path: path.clone(),
                     started: families.started.get_or_create_owned(&labels),

@@ -1,12 +1,51 @@
 //! The list of all gRPC methods.
 
-use super::{Kind, RequiredRight, ServiceName};
+use futures::{StreamExt, TryStreamExt};
+use quorate_etcd_api::etcdserverpb::auth_server::Auth;
+use quorate_etcd_api::etcdserverpb::cluster_server::Cluster;
+use quorate_etcd_api::etcdserverpb::kv_server::Kv;
+use quorate_etcd_api::etcdserverpb::lease_server::Lease;
+use quorate_etcd_api::etcdserverpb::maintenance_server::Maintenance;
+use quorate_etcd_api::v3electionpb::election_server::Election;
+use quorate_etcd_api::v3lockpb::lock_server::Lock;
+use tower::Service;
+
+use super::RequiredRight::{self, CurrentRoot, Decided, Login, Nothing, Root};
+use super::handler::{Handler, Reply, decode};
+use super::{Kind, ServiceName};
+
+macro_rules! unary {
+    ($service:ident.$method:ident) => {
+        Handler::Unary(|services, request| {
+            Box::pin(async move { Ok(services.$service.$method(decode(request)?).await?.map(Reply::new)) })
+        })
+    };
+}
+
+macro_rules! server_stream {
+    ($service:ident.$method:ident) => {
+        Handler::ServerStream(|services, request| {
+            Box::pin(async move {
+                let response = services.$service.$method(decode(request)?).await?;
+                Ok(response.map(|stream| stream.map_ok(Reply::new).boxed()))
+            })
+        })
+    };
+}
+
+macro_rules! generated {
+    ($kind:ident, $server:ident) => {
+        Handler::Generated(Kind::$kind, |services, request| {
+            services.$server.clone().call(request)
+        })
+    };
+}
 
 /// A service, its name on the wire and its methods.
 type ServiceEntry = (
     ServiceName,
     &'static str,
-    &'static [(&'static str, Kind, RequiredRight)],
+    &'static [(&'static str, Handler, RequiredRight)],
 );
 
 pub(super) const METHODS: &[ServiceEntry] = &[
@@ -14,40 +53,40 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         ServiceName::Kv,
         "etcdserverpb.KV",
         &[
-            ("Range", Kind::Unary, RequiredRight::Decided),
-            ("RangeStream", Kind::ServerStream, RequiredRight::Decided),
-            ("Put", Kind::Unary, RequiredRight::Decided),
-            ("DeleteRange", Kind::Unary, RequiredRight::Decided),
-            ("Txn", Kind::Unary, RequiredRight::Decided),
-            ("Compact", Kind::Unary, RequiredRight::Root),
+            ("Range", unary!(kv.range), Decided),
+            ("RangeStream", server_stream!(kv.range_stream), Decided),
+            ("Put", unary!(kv.put), Decided),
+            ("DeleteRange", unary!(kv.delete_range), Decided),
+            ("Txn", unary!(kv.txn), Decided),
+            ("Compact", unary!(kv.compact), Root),
         ],
     ),
     (
         ServiceName::Watch,
         "etcdserverpb.Watch",
-        &[("Watch", Kind::BidiStream, RequiredRight::Decided)],
+        &[("Watch", generated!(BidiStream, watch), Decided)],
     ),
     (
         ServiceName::Lease,
         "etcdserverpb.Lease",
         &[
-            ("LeaseGrant", Kind::Unary, RequiredRight::Decided),
-            ("LeaseRevoke", Kind::Unary, RequiredRight::Decided),
-            ("LeaseKeepAlive", Kind::BidiStream, RequiredRight::Decided),
+            ("LeaseGrant", unary!(lease.lease_grant), Decided),
+            ("LeaseRevoke", unary!(lease.lease_revoke), Decided),
+            ("LeaseKeepAlive", generated!(BidiStream, keep_alive), Decided),
             // The keys of the lease need further rights, which the keyspace checks.
-            ("LeaseTimeToLive", Kind::Unary, RequiredRight::Login),
-            ("LeaseLeases", Kind::Unary, RequiredRight::Decided),
+            ("LeaseTimeToLive", unary!(lease.lease_time_to_live), Login),
+            ("LeaseLeases", unary!(lease.lease_leases), Decided),
         ],
     ),
     (
         ServiceName::Cluster,
         "etcdserverpb.Cluster",
         &[
-            ("MemberAdd", Kind::Unary, RequiredRight::CurrentRoot),
-            ("MemberRemove", Kind::Unary, RequiredRight::CurrentRoot),
-            ("MemberUpdate", Kind::Unary, RequiredRight::CurrentRoot),
-            ("MemberList", Kind::Unary, RequiredRight::Login),
-            ("MemberPromote", Kind::Unary, RequiredRight::CurrentRoot),
+            ("MemberAdd", unary!(cluster.member_add), CurrentRoot),
+            ("MemberRemove", unary!(cluster.member_remove), CurrentRoot),
+            ("MemberUpdate", unary!(cluster.member_update), CurrentRoot),
+            ("MemberList", unary!(cluster.member_list), Login),
+            ("MemberPromote", unary!(cluster.member_promote), CurrentRoot),
         ],
     ),
     (
@@ -56,74 +95,86 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         &[
             // Only listing needs no more than a login. Changes are refused by the keyspace unless the caller
             // is root.
-            ("Alarm", Kind::Unary, RequiredRight::Login),
-            ("Status", Kind::Unary, RequiredRight::Login),
-            ("Defragment", Kind::Unary, RequiredRight::Root),
-            ("Hash", Kind::Unary, RequiredRight::Root),
-            ("HashKV", Kind::Unary, RequiredRight::Root),
-            ("Snapshot", Kind::ServerStream, RequiredRight::Root),
-            ("MoveLeader", Kind::Unary, RequiredRight::Root),
-            ("Downgrade", Kind::Unary, RequiredRight::Root),
+            ("Alarm", unary!(maintenance.alarm), Login),
+            ("Status", unary!(maintenance.status), Login),
+            ("Defragment", unary!(maintenance.defragment), Root),
+            ("Hash", unary!(maintenance.hash), Root),
+            ("HashKV", unary!(maintenance.hash_kv), Root),
+            ("Snapshot", server_stream!(maintenance.snapshot), Root),
+            ("MoveLeader", unary!(maintenance.move_leader), Root),
+            ("Downgrade", unary!(maintenance.downgrade), Root),
         ],
     ),
     (
         ServiceName::Auth,
         "etcdserverpb.Auth",
         &[
-            ("AuthEnable", Kind::Unary, RequiredRight::Root),
-            ("AuthDisable", Kind::Unary, RequiredRight::Root),
-            ("AuthStatus", Kind::Unary, RequiredRight::Nothing),
-            ("Authenticate", Kind::Unary, RequiredRight::Nothing),
-            ("UserAdd", Kind::Unary, RequiredRight::Root),
-            ("UserGet", Kind::Unary, RequiredRight::Decided),
-            ("UserList", Kind::Unary, RequiredRight::Root),
-            ("UserDelete", Kind::Unary, RequiredRight::Root),
-            ("UserChangePassword", Kind::Unary, RequiredRight::Root),
-            ("UserGrantRole", Kind::Unary, RequiredRight::Root),
-            ("UserRevokeRole", Kind::Unary, RequiredRight::Root),
-            ("RoleAdd", Kind::Unary, RequiredRight::Root),
-            ("RoleGet", Kind::Unary, RequiredRight::Decided),
-            ("RoleList", Kind::Unary, RequiredRight::Root),
-            ("RoleDelete", Kind::Unary, RequiredRight::Root),
-            ("RoleGrantPermission", Kind::Unary, RequiredRight::Root),
-            ("RoleRevokePermission", Kind::Unary, RequiredRight::Root),
+            ("AuthEnable", unary!(auth.auth_enable), Root),
+            ("AuthDisable", unary!(auth.auth_disable), Root),
+            ("AuthStatus", unary!(auth.auth_status), Nothing),
+            ("Authenticate", unary!(auth.authenticate), Nothing),
+            ("UserAdd", unary!(auth.user_add), Root),
+            ("UserGet", unary!(auth.user_get), Decided),
+            ("UserList", unary!(auth.user_list), Root),
+            ("UserDelete", unary!(auth.user_delete), Root),
+            ("UserChangePassword", unary!(auth.user_change_password), Root),
+            ("UserGrantRole", unary!(auth.user_grant_role), Root),
+            ("UserRevokeRole", unary!(auth.user_revoke_role), Root),
+            ("RoleAdd", unary!(auth.role_add), Root),
+            ("RoleGet", unary!(auth.role_get), Decided),
+            ("RoleList", unary!(auth.role_list), Root),
+            ("RoleDelete", unary!(auth.role_delete), Root),
+            ("RoleGrantPermission", unary!(auth.role_grant_permission), Root),
+            ("RoleRevokePermission", unary!(auth.role_revoke_permission), Root),
         ],
     ),
     (
         ServiceName::Lock,
         "v3lockpb.Lock",
         &[
-            ("Lock", Kind::Unary, RequiredRight::Decided),
-            ("Unlock", Kind::Unary, RequiredRight::Decided),
+            ("Lock", unary!(lock.lock), Decided),
+            ("Unlock", unary!(lock.unlock), Decided),
         ],
     ),
     (
         ServiceName::Election,
         "v3electionpb.Election",
         &[
-            ("Campaign", Kind::Unary, RequiredRight::Decided),
-            ("Proclaim", Kind::Unary, RequiredRight::Decided),
-            ("Leader", Kind::Unary, RequiredRight::Decided),
-            ("Observe", Kind::ServerStream, RequiredRight::Decided),
-            ("Resign", Kind::Unary, RequiredRight::Decided),
+            ("Campaign", unary!(election.campaign), Decided),
+            ("Proclaim", unary!(election.proclaim), Decided),
+            ("Leader", unary!(election.leader), Decided),
+            ("Observe", server_stream!(election.observe), Decided),
+            ("Resign", unary!(election.resign), Decided),
         ],
     ),
     (
         ServiceName::Health,
         "grpc.health.v1.Health",
         &[
-            ("Check", Kind::Unary, RequiredRight::Nothing),
-            ("Watch", Kind::ServerStream, RequiredRight::Nothing),
+            ("Check", generated!(Unary, health), Nothing),
+            ("Watch", generated!(ServerStream, health), Nothing),
         ],
     ),
     (
         ServiceName::Reflection,
         "grpc.reflection.v1.ServerReflection",
-        &[("ServerReflectionInfo", Kind::BidiStream, RequiredRight::Nothing)],
+        &[(
+            "ServerReflectionInfo",
+            Handler::Generated(Kind::BidiStream, |services, request| {
+                services.reflection.answer_v1(request)
+            }),
+            Nothing,
+        )],
     ),
     (
         ServiceName::ReflectionAlpha,
         "grpc.reflection.v1alpha.ServerReflection",
-        &[("ServerReflectionInfo", Kind::BidiStream, RequiredRight::Nothing)],
+        &[(
+            "ServerReflectionInfo",
+            Handler::Generated(Kind::BidiStream, |services, request| {
+                services.reflection.answer_v1alpha(request)
+            }),
+            Nothing,
+        )],
     ),
 ];

@@ -1,0 +1,60 @@
+//! The services of one member, together.
+
+use std::sync::Arc;
+
+use quorate_etcd_api::etcdserverpb::lease_server::LeaseServer;
+use quorate_etcd_api::etcdserverpb::watch_server::WatchServer;
+use tonic::codec::CompressionEncoding;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::HealthService;
+
+use super::{Auth, Cluster, Election, Kv, Lease, Lock, Maintenance, Queues, Watch};
+use crate::node::Node;
+use crate::reflection::Reflection;
+
+/// Lets a generated server accept compressed requests and send compressed responses.
+macro_rules! with_gzip {
+    ($service:expr) => {
+        $service
+            .accept_compressed(CompressionEncoding::Gzip)
+            .send_compressed(CompressionEncoding::Gzip)
+    };
+}
+
+/// The services of the client port.
+pub(crate) struct Services {
+    pub(crate) kv: Kv,
+    pub(crate) watch: WatchServer<Watch>,
+    pub(crate) lease: Arc<Lease>,
+    /// The same service, for its stream of requests.
+    pub(crate) keep_alive: LeaseServer<Lease>,
+    pub(crate) cluster: Cluster,
+    pub(crate) maintenance: Maintenance,
+    pub(crate) auth: Auth,
+    pub(crate) lock: Lock,
+    pub(crate) election: Election,
+    pub(crate) health: HealthServer<HealthService>,
+    pub(crate) reflection: Reflection,
+}
+
+impl Services {
+    /// Creates the services of `node`.
+    pub(crate) fn new(node: &Arc<Node>, health: HealthService) -> Services {
+        let limit = node.config().limits.max_message_bytes();
+        let lease = Arc::new(Lease::new(node));
+        let queues = Queues::new(node, &lease);
+        Services {
+            kv: Kv::new(node),
+            watch: with_gzip!(WatchServer::new(Watch::new(node))).max_decoding_message_size(limit),
+            keep_alive: with_gzip!(LeaseServer::from_arc(Arc::clone(&lease))),
+            lease,
+            cluster: Cluster::new(node),
+            maintenance: Maintenance::new(node),
+            auth: Auth::new(node),
+            lock: Lock::new(queues.clone()),
+            election: Election::new(node, queues),
+            health: with_gzip!(HealthServer::new(health)),
+            reflection: Reflection::new(),
+        }
+    }
+}
