@@ -488,7 +488,7 @@ impl Core {
         entries.retain(|entry| entry.id.index >= next && entry.id.index <= up_to);
         let whole = entries.first().is_some_and(|first| first.id.index == next);
         if whole && self.restoring.is_none() && entries.iter().all(|entry| self.log.contains(entry.id)) {
-            self.hand_out(entries);
+            self.hand_out(entries.into());
         }
     }
 

@@ -35,13 +35,13 @@ impl Entry {
     /// The size of the entry that counts towards [`crate::Limits`], in bytes: its payload, its index and its
     /// term.
     #[must_use]
+    #[inline]
     pub fn weight(&self) -> u64 {
-        let payload = match &self.payload {
-            Payload::Noop | Payload::Stripped => 0,
-            Payload::Command(bytes) => bytes.len() as u64,
-            Payload::Configuration(configuration) => configuration.weight(),
-        };
-        payload + IDENTITY_BYTES
+        match &self.payload {
+            Payload::Command(bytes) => command_weight(bytes),
+            Payload::Configuration(configuration) => configuration.weight() + IDENTITY_BYTES,
+            Payload::Noop | Payload::Stripped => IDENTITY_BYTES,
+        }
     }
 }
 
@@ -157,7 +157,7 @@ impl LogSlice {
     pub fn is_stripped(&self) -> bool {
         self.entries
             .iter()
-            .any(|entry| entry.payload == Payload::Stripped)
+            .any(|entry| matches!(entry.payload, Payload::Stripped))
     }
 
     /// The highest term in the slice, `prev` included.
@@ -181,6 +181,11 @@ impl fmt::Display for LogSlice {
 #[must_use]
 pub fn weight_of(entries: &[Entry]) -> u64 {
     entries.iter().map(Entry::weight).sum()
+}
+
+/// The [`Entry::weight`] of an entry with `command`.
+pub(crate) fn command_weight(command: &Bytes) -> u64 {
+    command.len() as u64 + IDENTITY_BYTES
 }
 
 /// The encoded size of a term and an index.

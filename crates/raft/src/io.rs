@@ -220,6 +220,52 @@ impl Ready {
             && self.compact.is_none()
             && self.configuration.is_none()
     }
+
+    /// Replaces the contents of `other` by these. Most fields are empty in both, and are not touched.
+    pub(crate) fn move_into(&mut self, other: &mut Self) {
+        let Self {
+            events,
+            configuration,
+            committed,
+            send,
+            write,
+            apply,
+            reads,
+            resolved,
+            read_log,
+            send_snapshots,
+            restore,
+            compact,
+        } = self;
+        move_option(configuration, &mut other.configuration);
+        move_option(committed, &mut other.committed);
+        move_option(write, &mut other.write);
+        move_option(restore, &mut other.restore);
+        move_option(compact, &mut other.compact);
+        move_items(events, &mut other.events);
+        move_items(send, &mut other.send);
+        move_items(apply, &mut other.apply);
+        move_items(reads, &mut other.reads);
+        move_items(resolved, &mut other.resolved);
+        move_items(read_log, &mut other.read_log);
+        move_items(send_snapshots, &mut other.send_snapshots);
+    }
+}
+
+fn move_option<T>(from: &mut Option<T>, to: &mut Option<T>) {
+    if from.is_some() || to.is_some() {
+        *to = from.take();
+    }
+}
+
+/// `from` gets the memory of `to` in exchange, for the next time.
+fn move_items<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if !to.is_empty() {
+        to.clear();
+    }
+    if !from.is_empty() {
+        std::mem::swap(from, to);
+    }
 }
 
 /// A write to the log. The fields that are present are written in their order.

@@ -10,14 +10,21 @@
 //!
 //! The log neither sends nor decides anything. The roles do.
 
+mod window;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::entry::{Entry, LogSlice, Payload, weight_of};
+use bytes::Bytes;
+
+use crate::entry::{Entry, LogSlice, Payload};
 use crate::io::{ConfigError, Stored};
 use crate::members::configuration::Configuration;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Term, WriteSeq};
+
+pub(crate) use window::EntryBatch;
+use window::Window;
 
 /// One node's log.
 #[derive(Clone, Debug)]
@@ -28,8 +35,7 @@ pub(crate) struct Log {
     /// The first entry of each term, in order.
     terms: VecDeque<EntryId>,
     /// The newest entries, without a gap up to `last`. Older ones are on the disk only.
-    window: VecDeque<Entry>,
-    window_bytes: u64,
+    window: Window,
     /// The newest snapshot, of this node or received from a leader.
     snapshot: SnapshotMeta,
     /// The configurations after the snapshot, each with the index of its entry, in order.
@@ -71,8 +77,7 @@ impl Log {
             base: stored.base,
             last: stored.last,
             terms: stored.terms.into(),
-            window: VecDeque::new(),
-            window_bytes: 0,
+            window: Window::default(),
             snapshot: stored.snapshot,
             configurations: stored.configurations.into(),
             // A snapshot has committed entries only, and the disk may have lost the end of the log.
@@ -96,7 +101,7 @@ impl Log {
     }
 
     pub(crate) fn window_bytes(&self) -> u64 {
-        self.window_bytes
+        self.window.bytes()
     }
 
     pub(crate) fn commit_index(&self) -> Index {
@@ -226,17 +231,35 @@ impl Log {
     /// Appends an entry of this leader.
     pub(crate) fn append(&mut self, term: Term, payload: Payload) -> EntryId {
         let id = EntryId::new(self.last.index.next(), term);
-        self.push(Entry { id, payload });
+        self.extend(vec![Entry { id, payload }]);
         id
+    }
+
+    /// Appends commands of this leader.
+    pub(crate) fn append_commands(&mut self, term: Term, commands: impl ExactSizeIterator<Item = Bytes>) {
+        if commands.len() == 0 {
+            return;
+        }
+        let first = self.last.index.next();
+        let id = move |n: usize| EntryId::new(Index(first.0 + n as u64), term);
+        self.note_appended(id(0), id(commands.len() - 1));
+        self.window
+            .extend(commands.enumerate().map(move |(n, command)| Entry {
+                id: id(n),
+                payload: Payload::Command(command),
+            }));
     }
 
     /// Merges a leader's entries, after the check that `prev` is in this log (thesis §3.5).
     pub(crate) fn splice(&mut self, slice: LogSlice) -> Splice {
         let match_index = slice.last().index;
         let mut truncated = None;
-        for entry in slice.into_entries() {
+        let mut entries = slice.into_entries();
+        let mut known = 0;
+        for entry in &entries {
             // A compacted entry was committed, so the leader has the same one.
             if entry.id.index <= self.base.index || self.contains(entry.id) {
+                known += 1;
                 continue;
             }
             if entry.id.index <= self.commit {
@@ -247,8 +270,13 @@ impl Log {
                 truncated = Some(entry.id.index);
                 self.truncate(entry.id.index);
             }
-            self.push(entry);
+            // The log ends before this entry, so all the others are new too.
+            break;
         }
+        if known > 0 {
+            entries.drain(..known);
+        }
+        self.extend(entries);
         Splice::Done {
             match_index,
             truncated,
@@ -266,8 +294,7 @@ impl Log {
         self.base = meta.id;
         self.last = meta.id;
         self.terms.clear();
-        self.window.clear();
-        self.window_bytes = 0;
+        self.window = Window::default();
         self.configurations.clear();
         self.commit = meta.id.index;
         // `applied` follows once the state machine has taken the snapshot over.
@@ -291,19 +318,8 @@ impl Log {
 
     /// The entries from `from` to `to`, but only the first ones that fit into `max_bytes`, and at least one.
     /// `None` if the first is not in memory.
-    pub(crate) fn window_entries(&self, from: Index, to: Index, max_bytes: u64) -> Option<Vec<Entry>> {
-        let first = self.window.front()?.id.index;
-        let skip = usize::try_from(from.0.checked_sub(first.0)?).ok()?;
-        let mut bytes = 0;
-        let mut count = 0;
-        for entry in self.window.range(skip.min(self.window.len())..) {
-            bytes += entry.weight();
-            if entry.id.index > to || (count > 0 && bytes > max_bytes) {
-                break;
-            }
-            count += 1;
-        }
-        (count > 0).then(|| self.window.range(skip..skip + count).cloned().collect())
+    pub(crate) fn window_entries(&self, from: Index, to: Index, max_bytes: u64) -> Option<EntryBatch> {
+        self.window.read(from, to, max_bytes)
     }
 
     pub(crate) fn has_unwritten(&self) -> bool {
@@ -314,12 +330,12 @@ impl Log {
     pub(crate) fn take_unwritten(&mut self, seq: WriteSeq) -> (Option<SnapshotMeta>, Vec<Entry>) {
         // Unwritten entries never leave the window, so there are none only if the write is about something
         // else.
-        let entries = self
+        let batch = self
             .window_entries(self.next_write, self.last.index, u64::MAX)
             .unwrap_or_default();
         self.next_write = self.last.index.next();
         self.writing.push_back((seq, self.last.index));
-        (self.unwritten_reset.take(), entries)
+        (self.unwritten_reset.take(), batch.entries)
     }
 
     /// The disk has finished all writes up to `seq`.
@@ -354,16 +370,7 @@ impl Log {
 
     /// Drops entries from memory, oldest first, while they take more than `budget` bytes and are on the disk.
     pub(crate) fn evict(&mut self, budget: u64) {
-        while self.window_bytes > budget
-            && self
-                .window
-                .front()
-                .is_some_and(|entry| entry.id.index <= self.durable)
-        {
-            if let Some(entry) = self.window.pop_front() {
-                self.window_bytes -= entry.weight();
-            }
-        }
+        self.window.evict(budget, self.durable);
     }
 
     /// Notes a snapshot of this node's own state machine. Returns false if it is no newer than the last one.
@@ -387,11 +394,7 @@ impl Log {
         }
         self.base = EntryId::new(index, self.term_at(index)?);
         self.drop_terms_up_to(index);
-        while self.window.front().is_some_and(|entry| entry.id.index <= index) {
-            if let Some(entry) = self.window.pop_front() {
-                self.window_bytes -= entry.weight();
-            }
-        }
+        self.window.compact(index);
         Some(self.base)
     }
 
@@ -431,13 +434,9 @@ impl Log {
             *durable <= last.index,
             "log: durable {durable} is after the last entry {last}"
         );
-        assert_eq!(
-            self.window_bytes,
-            self.window.iter().map(Entry::weight).sum::<u64>(),
-            "log: window bytes"
-        );
-        if let Some(first) = self.window.front() {
-            let ends = first.id.index.0 + self.window.len() as u64 - 1;
+        self.window.check();
+        if let Some(first) = self.window.iter().next() {
+            let ends = first.id.index.0 + self.window.iter().len() as u64 - 1;
             assert_eq!(
                 Index(ends),
                 last.index,
@@ -448,7 +447,7 @@ impl Log {
                 "log: the window holds compacted entries"
             );
         }
-        for entry in &self.window {
+        for entry in self.window.iter() {
             assert_eq!(
                 Some(entry.id.term),
                 self.term_at(entry.id.index),
@@ -458,23 +457,37 @@ impl Log {
         }
     }
 
-    fn push(&mut self, entry: Entry) {
+    /// Appends entries that follow each other, as those of a [`LogSlice`] do.
+    fn extend(&mut self, entries: Vec<Entry>) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            return;
+        };
+        self.note_appended(first.id, last.id);
+        let mut term = first.id.term;
+        for entry in &entries {
+            if entry.id.term > term {
+                term = entry.id.term;
+                self.terms.push_back(entry.id);
+            }
+            if let Payload::Configuration(configuration) = &entry.payload {
+                self.configurations
+                    .push_back((entry.id.index, Arc::clone(configuration)));
+            }
+        }
+        self.window.extend(entries);
+    }
+
+    /// Moves the end of the log over the entries from `first` to `last`, and remembers the term of `first`.
+    fn note_appended(&mut self, first: EntryId, last: EntryId) {
         assert!(
-            entry.id.index == self.last.index.next() && entry.id.term >= self.last.term,
-            "entry {} does not follow {}: appended without the check of paper §5.3",
-            entry.id,
+            first.index == self.last.index.next() && first.term >= self.last.term,
+            "entry {first} does not follow {}: appended without the check of paper §5.3",
             self.last
         );
-        if self.terms.back().is_none_or(|first| first.term < entry.id.term) {
-            self.terms.push_back(entry.id);
+        if self.terms.back().is_none_or(|run| run.term < first.term) {
+            self.terms.push_back(first);
         }
-        if let Payload::Configuration(configuration) = &entry.payload {
-            self.configurations
-                .push_back((entry.id.index, Arc::clone(configuration)));
-        }
-        self.last = entry.id;
-        self.window_bytes += entry.weight();
-        self.window.push_back(entry);
+        self.last = last;
     }
 
     fn truncate(&mut self, from: Index) {
@@ -483,11 +496,7 @@ impl Log {
             "entry {from} is committed (up to {}) and cannot be replaced",
             self.commit
         );
-        while self.window.back().is_some_and(|entry| entry.id.index >= from) {
-            if let Some(entry) = self.window.pop_back() {
-                self.window_bytes -= entry.weight();
-            }
-        }
+        self.window.truncate(from);
         while self.terms.back().is_some_and(|first| first.index >= from) {
             self.terms.pop_back();
         }
@@ -529,11 +538,6 @@ impl Log {
             first.index = first.index.max(index.next());
         }
     }
-}
-
-/// The index of the last entry and the bytes of all; `None` without entries.
-pub(crate) fn measure(entries: &[Entry]) -> Option<(Index, u64)> {
-    entries.last().map(|last| (last.id.index, weight_of(entries)))
 }
 
 fn check_stored(stored: &Stored) -> Result<(), ConfigError> {
@@ -600,7 +604,7 @@ mod tests {
     fn log_of(terms: &[u64]) -> Log {
         let mut log = empty();
         for (n, term) in terms.iter().enumerate() {
-            log.push(entry(n as u64 + 1, *term));
+            log.extend(vec![entry(n as u64 + 1, *term)]);
         }
         log
     }

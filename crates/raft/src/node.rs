@@ -126,25 +126,22 @@ impl Node {
             Input::PeerGone(peer) => self.on_peer_gone(peer),
             Input::Restored(id) => self.on_restored(id),
         };
-        self.turn(next);
+        if next != Next::Stay {
+            self.turn(next);
+        }
     }
 
     /// Takes what the node wants done; `None` if there is nothing.
     pub fn ready(&mut self) -> Option<Ready> {
-        let mut ready = Ready::default();
-        self.ready_into(&mut ready).then_some(ready)
+        self.has_ready().then(|| std::mem::take(self.core.gather_ready()))
     }
 
     /// Like [`Self::ready`], but writes into `ready` and returns true if there is anything. The old contents
     /// are dropped and the memory of the vectors is used again, so that a busy caller allocates nothing.
     pub fn ready_into(&mut self, ready: &mut Ready) -> bool {
-        // Not in `step`: proposals that arrive together are to leave together.
-        if let Role::Leader(leader) = &mut self.role {
-            leader.replicate(&mut self.core);
-        }
-        let has_ready = self.core.has_ready();
+        let has_ready = self.has_ready();
         if has_ready {
-            self.core.take_ready(ready);
+            self.core.gather_ready().move_into(ready);
         }
         has_ready
     }
@@ -238,6 +235,14 @@ impl Node {
             Role::Follower(follower) => follower.check(&self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
+    }
+
+    fn has_ready(&mut self) -> bool {
+        // Not in `step`: proposals that arrive together are to leave together.
+        if let Role::Leader(leader) = &mut self.role {
+            leader.replicate(&mut self.core);
+        }
+        self.core.has_ready()
     }
 
     fn role_kind(&self) -> RoleKind {

@@ -21,7 +21,7 @@ use crate::core::Core;
 use crate::entry::{Entry, LogSlice, weight_of};
 use crate::event::Event;
 use crate::io::{LogReadError, Purpose, ReadLog};
-use crate::log::Splice;
+use crate::log::{EntryBatch, Splice};
 use crate::members::membership::MemberKind;
 use crate::message::{LogSuffix, Message, PreVerdict};
 use crate::node::{Next, Node, Role};
@@ -197,7 +197,7 @@ impl Node {
         let max_bytes = core.config.limits.max_message_bytes;
         if first > last {
             send_suffix(core, from, prev, Vec::new());
-        } else if let Some(entries) = core.log.window_entries(first, last, max_bytes) {
+        } else if let Some(EntryBatch { entries, .. }) = core.log.window_entries(first, last, max_bytes) {
             send_suffix(core, from, prev, entries);
         } else if !std::mem::replace(&mut core.reading_for_fetch, true) {
             // One read at a time: if a question is dropped, the pre-candidate asks again.

@@ -4,17 +4,18 @@ use std::mem;
 use std::sync::Arc;
 
 use super::Core;
-use crate::entry::Entry;
 use crate::event::Event;
 use crate::io::{Purpose, ReadLog, Ready, Write};
-use crate::log::measure;
+use crate::log::EntryBatch;
 use crate::types::Index;
 
 impl Core {
-    /// True if [`Core::take_ready`] has anything to return.
+    /// True if [`Core::gather_ready`] has anything to return.
     pub(crate) fn has_ready(&mut self) -> bool {
         // Here and not at each cause, which may be a commit, a finished write, or entries that were applied.
-        self.queue_apply();
+        if self.log.handed_index() < self.log.appliable_index() {
+            self.queue_apply();
+        }
         self.announced.is_none()
             || self.writes.hard_state_dirty
             || self.commit_to_store().is_some()
@@ -23,18 +24,18 @@ impl Core {
             || !self.out.is_empty()
     }
 
-    /// Moves everything that this node wants done into `ready`, and keeps the vectors of `ready` for the next
-    /// time.
-    pub(crate) fn take_ready(&mut self, ready: &mut Ready) {
+    /// Completes the work that this node wants done. The caller takes it, and leaves an empty `Ready` in its place.
+    pub(crate) fn gather_ready(&mut self) -> &mut Ready {
         self.announce();
         // Before `take_write`: after it, the entries of this write would count as given out.
         self.out.committed = self.take_commit();
         self.out.write = self.take_write();
-        self.requests
-            .take_outcomes(&mut self.out.resolved, &mut self.out.reads);
+        if self.requests.has_outcomes() {
+            self.requests
+                .take_outcomes(&mut self.out.resolved, &mut self.out.reads);
+        }
         self.log.evict(self.config.limits.window_bytes);
-        ready.clear();
-        mem::swap(&mut self.out, ready);
+        &mut self.out
     }
 
     /// Tells the caller who the members are, if they have changed since it was last told.
@@ -97,6 +98,7 @@ impl Core {
 
     /// Hands out committed entries to be applied, within the limit, and asks the caller for those not in
     /// memory.
+    #[inline(never)]
     fn queue_apply(&mut self) {
         let limit = self.config.limits.max_applying_bytes;
         while self.restoring.is_none() && !self.apply.reading && self.apply.bytes < limit {
@@ -105,7 +107,7 @@ impl Core {
                 return;
             }
             match self.log.window_entries(from, to, limit) {
-                Some(entries) => self.hand_out(entries),
+                Some(batch) => self.hand_out(batch),
                 None => {
                     self.apply.reading = true;
                     let max_bytes = self.config.limits.max_message_bytes;
@@ -120,8 +122,9 @@ impl Core {
         }
     }
 
-    pub(super) fn hand_out(&mut self, mut entries: Vec<Entry>) {
-        if let Some((last, bytes)) = measure(&entries) {
+    pub(super) fn hand_out(&mut self, batch: EntryBatch) {
+        let EntryBatch { mut entries, bytes } = batch;
+        if let Some(last) = entries.last().map(|entry| entry.id.index) {
             // The caller needs these outcomes in the same `Ready` as the entries.
             self.requests.on_committed(&entries);
             self.log.hand_out(last);

@@ -16,17 +16,21 @@ impl Uncommitted {
         self.bytes
     }
 
-    pub(crate) fn push(&mut self, index: Index, bytes: u64) {
-        self.batches.push_back((index, bytes));
-        self.bytes += bytes;
+    /// Counts consecutive entries from `first` on.
+    pub(crate) fn extend(&mut self, first: Index, weights: impl Iterator<Item = u64> + Clone) {
+        self.bytes += weights.clone().sum::<u64>();
+        self.batches.extend(
+            weights
+                .enumerate()
+                .map(move |(n, bytes)| (Index(first.0 + n as u64), bytes)),
+        );
     }
 
     pub(crate) fn free_to(&mut self, index: Index) {
-        while let Some((last, bytes)) = self.batches.front().copied()
-            && last <= index
-        {
-            self.batches.pop_front();
-            self.bytes -= bytes;
+        let freed = self.batches.partition_point(|(last, _)| *last <= index);
+        if freed > 0 {
+            self.bytes -= self.batches.range(..freed).map(|(_, bytes)| bytes).sum::<u64>();
+            self.batches.drain(..freed);
         }
     }
 

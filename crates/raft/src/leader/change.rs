@@ -67,9 +67,9 @@ impl Leader {
         if !self.may_change(core) {
             return Next::Stay;
         }
-        let configuration = Arc::clone(core.log.configuration());
+        let configuration = core.configuration();
         match configuration.stage() {
-            Stage::CatchingUp(target) if self.have_caught_up(core, &configuration) => {
+            Stage::CatchingUp(target) if self.have_caught_up(core, configuration) => {
                 self.append_configuration(core, configuration.enter(target));
                 Next::Stay
             }

@@ -18,7 +18,7 @@ pub(crate) mod replicate;
 use std::collections::BTreeMap;
 
 use crate::core::Core;
-use crate::entry::{Entry, Payload};
+use crate::entry::{Entry, Payload, command_weight};
 use crate::event::{Event, StepDown};
 use crate::io::{Delivery, LogReadError, Proposal, ReadLog, Rejection, SnapshotSent};
 use crate::leader::admission::{AcceptedForwards, Uncommitted};
@@ -127,19 +127,28 @@ impl Leader {
     }
 
     /// Appends commands of this node's clients. They are answered once they are committed.
-    pub(crate) fn propose(&mut self, core: &mut Core, proposals: Vec<Proposal>) {
-        for proposal in proposals {
+    pub(crate) fn propose(&mut self, core: &mut Core, mut proposals: Vec<Proposal>) {
+        let mut uncommitted = self.uncommitted.bytes();
+        proposals.retain(|proposal| {
             let bytes = proposal.command.len() as u64;
             let too_large = bytes > core.config.limits.max_command_bytes;
             let refusal = too_large.then_some(Rejection::TooLarge);
-            match refusal.or_else(|| self.refusal(core, bytes)) {
-                Some(rejection) => core.requests.reject(proposal.ticket, rejection),
-                None => {
-                    let id = self.append(core, Payload::Command(proposal.command));
-                    core.requests.appended(proposal.ticket, id);
-                }
+            if let Some(rejection) = refusal.or_else(|| self.refusal(core, uncommitted, bytes)) {
+                core.requests.reject(proposal.ticket, rejection);
+                return false;
             }
-        }
+            uncommitted += command_weight(&proposal.command);
+            true
+        });
+        let first = EntryId::new(core.log.last().index.next(), core.term());
+        core.requests
+            .all_appended(proposals.iter().map(|proposal| proposal.ticket), first);
+        self.uncommitted.extend(
+            first.index,
+            proposals.iter().map(|proposal| command_weight(&proposal.command)),
+        );
+        let commands = proposals.into_iter().map(|proposal| proposal.command);
+        core.log.append_commands(first.term, commands);
     }
 
     /// Appends commands that a follower forwarded, at most once however often the message arrives.
@@ -148,16 +157,16 @@ impl Leader {
             return;
         }
         let bytes = msg.commands.iter().map(|command| command.len() as u64).sum();
-        let outcome = match self.refusal(core, bytes) {
+        let outcome = match self.refusal(core, self.uncommitted.bytes(), bytes) {
             // Followers check sizes by their own limits, so the protocol has no answer for a command that is
             // too large.
             Some(Rejection::Overloaded | Rejection::TooLarge) => Forwarded::Overloaded,
             Some(_) => Forwarded::Refused,
             None => {
                 let first = core.log.last().index.next();
-                for command in msg.commands {
-                    self.append(core, Payload::Command(command));
-                }
+                self.uncommitted
+                    .extend(first, msg.commands.iter().map(command_weight));
+                core.log.append_commands(core.term(), msg.commands.into_iter());
                 Forwarded::Appended { first }
             }
         };
@@ -253,7 +262,7 @@ impl Leader {
                 {
                     let kind = kind_of(core, &self.removed_members, to);
                     let last = core.log.last().index;
-                    send_entries(core, Replica { peer: to, kind, last }, progress, entries);
+                    send_entries(core, Replica { peer: to, kind, last }, progress, entries.into());
                 }
             }
         }
@@ -418,6 +427,9 @@ impl Leader {
     /// Paper §5.3 and §5.4.2: commits up to the last entry that a quorum has stored, if that one is of this
     /// term. An entry of an earlier term could still be overwritten (figure 8).
     fn advance_commit(&mut self, core: &mut Core) {
+        if core.log.commit_index() == core.log.last().index {
+            return;
+        }
         let me = core.id();
         let reached = |node| {
             if node == me {
@@ -449,21 +461,19 @@ impl Leader {
         };
         let weight = entry.weight();
         let id = core.append(entry.payload);
-        self.uncommitted.push(id.index, weight);
+        self.uncommitted.extend(id.index, [weight].into_iter());
         id
     }
 
-    /// The reason why commands of `bytes` in total cannot be accepted now, if there is one.
-    fn refusal(&self, core: &Core, bytes: u64) -> Option<Rejection> {
+    /// The reason why commands of `bytes` in total cannot be accepted on top of `uncommitted` bytes, if there is one.
+    fn refusal(&self, core: &Core, uncommitted: u64, bytes: u64) -> Option<Rejection> {
         let limits = &core.config.limits;
         if self.handover.is_some() {
             Some(Rejection::Transferring)
         } else if bytes > limits.max_command_bytes.max(limits.max_message_bytes) {
             // A forward has several commands, as many as fit into a message.
             Some(Rejection::TooLarge)
-        } else if self.uncommitted.bytes() > 0
-            && self.uncommitted.bytes() + bytes > limits.max_uncommitted_bytes
-        {
+        } else if uncommitted > 0 && uncommitted + bytes > limits.max_uncommitted_bytes {
             // With nothing else uncommitted, a command is taken whatever its size: otherwise it never could
             // be.
             Some(Rejection::Overloaded)

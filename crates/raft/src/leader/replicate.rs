@@ -5,9 +5,10 @@
 //! - Entries that are not in memory are read from the disk by the caller, which reports them later.
 
 use crate::core::Core;
-use crate::entry::{Entry, LogSlice, weight_of};
+use crate::entry::{Entry, LogSlice};
 use crate::io::{Purpose, ReadLog};
 use crate::leader::progress::Progress;
+use crate::log::EntryBatch;
 use crate::members::membership::MemberKind;
 use crate::message::{AppendEntries, Message};
 use crate::types::{EntryId, Index, NodeId};
@@ -34,12 +35,12 @@ pub(crate) fn send_append(core: &mut Core, to: Replica, progress: &mut Progress)
     let max_bytes = core.config.limits.max_message_bytes;
     // Probing compares the logs even if there is nothing new to send.
     if from > to.last {
-        send_entries(core, to, progress, Vec::new());
+        send_entries(core, to, progress, EntryBatch::default());
         return false;
     }
     match core.log.window_entries(from, to.last, max_bytes) {
-        Some(entries) => {
-            send_entries(core, to, progress, entries);
+        Some(batch) => {
+            send_entries(core, to, progress, batch);
             true
         }
         None => {
@@ -55,18 +56,17 @@ pub(crate) fn send_append(core: &mut Core, to: Replica, progress: &mut Progress)
     }
 }
 
-/// Sends `entries`, which follow those that the follower was sent before.
-pub(crate) fn send_entries(core: &mut Core, to: Replica, progress: &mut Progress, entries: Vec<Entry>) {
+/// Sends entries that follow those that the follower was sent before.
+pub(crate) fn send_entries(core: &mut Core, to: Replica, progress: &mut Progress, batch: EntryBatch) {
     let prev_index = progress.next_index().prev();
     // The entry may have been compacted while those after it were read. `send_append` then sends a snapshot.
     let Some(prev_term) = core.log.term_at(prev_index) else {
         return;
     };
-    let entries = match to.kind {
-        MemberKind::Full => entries,
-        MemberKind::Witness => entries.iter().map(Entry::stripped).collect(),
+    let EntryBatch { entries, bytes } = match to.kind {
+        MemberKind::Full => batch,
+        MemberKind::Witness => Vec::from_iter(batch.entries.iter().map(Entry::stripped)).into(),
     };
-    let bytes = weight_of(&entries);
     let slice = LogSlice::new(EntryId::new(prev_index, prev_term), entries)
         .expect("entries that the log contains follow each other");
     let commit = core.log.commit_index();

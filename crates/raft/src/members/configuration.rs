@@ -333,6 +333,7 @@ impl Configuration {
 
     /// The size that counts towards [`crate::Limits`], in bytes.
     #[must_use]
+    #[cold]
     pub fn weight(&self) -> u64 {
         let pending = self.pending.as_deref().map_or(0, Target::weight);
         let members = self.voters.len() + self.outgoing.len() + self.learners.len();

@@ -80,6 +80,8 @@ impl Requests {
         self.resolved.push(Resolved { ticket, outcome });
     }
 
+    #[cold]
+    #[inline(never)]
     pub(crate) fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
         self.resolve(ticket, Outcome::Rejected(rejection));
     }
@@ -101,8 +103,24 @@ impl Requests {
         std::mem::swap(&mut self.ready_reads, reads);
     }
 
+    /// The commands of `tickets` are in the log as consecutive entries from `first` on.
+    pub(crate) fn all_appended(&mut self, tickets: impl Iterator<Item = Ticket>, first: EntryId) {
+        let id = move |n: usize| EntryId::new(Index(first.index.0 + n as u64), first.term);
+        let places = tickets.enumerate().map(move |(n, ticket)| (id(n), ticket));
+        if self
+            .appended
+            .back()
+            .is_none_or(|(last, _)| last.index < first.index)
+        {
+            self.appended.extend(places);
+        } else {
+            // Commands of an earlier term still wait for the same indexes.
+            places.for_each(|(id, ticket)| self.appended(ticket, id));
+        }
+    }
+
     /// The command of `ticket` is in the log as the entry `id`.
-    pub(crate) fn appended(&mut self, ticket: Ticket, id: EntryId) {
+    fn appended(&mut self, ticket: Ticket, id: EntryId) {
         let before = |(other, _): &(EntryId, Ticket)| (other.index, other.term) < (id.index, id.term);
         if self.appended.back().is_none_or(before) {
             self.appended.push_back((id, ticket));
@@ -119,6 +137,34 @@ impl Requests {
 
     /// `entries` are committed and handed out to be applied. Must be called in the order of the log.
     pub(crate) fn on_committed(&mut self, entries: &[Entry]) {
+        let Some(last) = entries.last() else { return };
+        if !self.changes.is_empty() || !self.forwards.is_empty() {
+            self.resolve_by_entry(entries);
+        } else if !self.appended.is_empty() {
+            self.resolve_appended(entries, last.id.index);
+        }
+        if last.id.term > self.committed_term {
+            self.reject_before(last.id.term);
+        }
+    }
+
+    /// The usual case: only commands with a known place wait. `entries` end at `last`.
+    fn resolve_appended(&mut self, entries: &[Entry], last: Index) {
+        let count = self.appended.partition_point(|(id, _)| id.index <= last);
+        let mut at = 0;
+        self.resolved
+            .extend(self.appended.range(..count).map(move |&(id, ticket)| {
+                while entries[at].id.index < id.index {
+                    at += 1;
+                }
+                let outcome = outcome_of(id, &entries[at]);
+                Resolved { ticket, outcome }
+            }));
+        self.appended.drain(..count);
+    }
+
+    /// Shows each entry to all kinds of requests, so that their outcomes are in the order of the log.
+    fn resolve_by_entry(&mut self, entries: &[Entry]) {
         for entry in entries {
             let mut is_anothers = false;
             while let Some((id, ticket)) = self.appended.front().copied()
@@ -141,11 +187,6 @@ impl Requests {
                 }
                 self.forwards.end_passed(entry.id.index, &mut self.resolved);
             }
-        }
-        if let Some(last) = entries.last()
-            && last.id.term > self.committed_term
-        {
-            self.reject_before(last.id.term);
         }
     }
 
@@ -435,6 +476,30 @@ mod tests {
         requests.on_committed(&[Entry { id, payload }]);
         let outcome = |resolved: Resolved| (resolved.ticket.0, resolved.outcome);
         requests.resolved.into_iter().map(outcome).collect()
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn batches_have_the_outcomes_of_single_commands(
+            batches in proptest::collection::vec((1..9_u64, 1..4_u64, 0..5_u64), 0..5),
+            committed in 1..12_u64,
+            second_term in 1..12_u64,
+        ) {
+            let (mut batched, mut single) = (Requests::new(Session(1)), Requests::new(Session(1)));
+            for ((first, term, count), batch) in batches.into_iter().zip(0..) {
+                let ticket = |n| Ticket(10 * batch + n);
+                let id = |n| EntryId::new(Index(first + n), Term(term));
+                batched.all_appended((0..count).map(ticket), id(0));
+                (0..count).for_each(|n| single.appended(ticket(n), id(n)));
+            }
+            let entries = Vec::from_iter((1..=committed).map(|index| Entry {
+                id: EntryId::new(Index(index), Term(1 + u64::from(index >= second_term))),
+                payload: if index == second_term { Payload::Noop } else { Payload::Command(Bytes::new()) },
+            }));
+            batched.resolve_appended(&entries, Index(committed));
+            single.resolve_by_entry(&entries);
+            proptest::prop_assert_eq!((batched.resolved, batched.appended), (single.resolved, single.appended));
+        }
     }
 
     #[test]

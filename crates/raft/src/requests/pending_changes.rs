@@ -35,6 +35,10 @@ enum State {
 }
 
 impl PendingChanges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// True if another change may be asked for.
     pub(crate) fn have_room(&self) -> bool {
         self.waiting.len() < MAX_PENDING_CHANGES
