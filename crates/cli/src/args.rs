@@ -11,7 +11,7 @@
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{bench, called, dev, lab, learn, man, member, sim, snapshot, start};
+use crate::{called, dev, lab, learn, man, member, sim, snapshot, start};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -61,7 +61,7 @@ pub(crate) enum Command {
     /// Read and change the data of a cluster, with etcdctl's commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
     /// Measure a running cluster
-    Bench(bench::Options),
+    Bench(quorate_bench::Options),
     /// Run the simulator: the real code on simulated time, network and disks
     Sim(sim::Options),
     /// Serve the laboratory: watch, steer and break a cluster in a browser

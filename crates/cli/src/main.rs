@@ -8,7 +8,6 @@
 //! - It decides nothing about the cluster: it turns flags into configurations and hands them on.
 
 mod args;
-mod bench;
 mod called;
 mod dev;
 mod lab;
@@ -45,7 +44,7 @@ fn main() -> ExitCode {
             Ok(code) => return code,
             Err(error) => Err(error),
         },
-        Command::Bench(options) => block_on(bench::run(options)),
+        Command::Bench(options) => block_on(quorate_bench::run(options)),
         Command::Sim(options) => sim::run(options),
         Command::Lab(options) => block_on(lab::run(options)),
         Command::Learn(options) => learn::run(&options),

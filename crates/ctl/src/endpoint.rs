@@ -19,8 +19,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
@@ -51,7 +51,14 @@ pub struct Target {
     connector: Option<Arc<Connector>>,
     /// As in [`Tls::name`].
     name: Option<String>,
+    /// The path of a `unix://` endpoint.
+    socket: Option<PathBuf>,
 }
+
+/// A connection of any kind: TCP, TLS or a Unix socket.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
 
 /// The TLS settings for endpoints.
 #[derive(Clone, Default)]
@@ -118,6 +125,7 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
         endpoint: change(endpoint),
         connector,
         name: tls.name.clone(),
+        socket: address.strip_prefix("unix://").map(PathBuf::from),
     })
 }
 
@@ -265,6 +273,20 @@ impl Target {
         }
     }
 
+    /// Connects, for a caller that speaks HTTP/2 itself.
+    ///
+    /// # Errors
+    ///
+    /// If no server listens there, or the TLS handshake fails.
+    pub async fn open_socket(&self) -> io::Result<Box<dyn Socket>> {
+        let uri = self.endpoint.uri();
+        Ok(match (&self.socket, self.connector.clone()) {
+            (Some(path), _) => Box::new(UnixStream::connect(path).await?),
+            (None, Some(tls)) => Box::new(dial(tls, self.name.clone(), uri.clone()).await?.into_inner()),
+            (None, None) => Box::new(dial_tcp(uri, HTTP_PORT).await?.1),
+        })
+    }
+
     /// A channel that connects when it is used.
     pub fn connect_lazy(&self) -> Channel {
         match self.connector.clone() {
@@ -323,14 +345,20 @@ pub fn cause(error: &dyn std::error::Error) -> String {
     last.to_string()
 }
 
-async fn dial(connector: Arc<Connector>, name: Option<String>, uri: Uri) -> io::Result<TokioIo<Stream>> {
+/// The host of `uri`, and a connection to it.
+async fn dial_tcp(uri: &Uri, default_port: u16) -> io::Result<(&str, TcpStream)> {
     let host = uri.host().unwrap_or_default();
     let host = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
         .unwrap_or(host);
-    let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(HTTPS_PORT))).await?;
+    let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(default_port))).await?;
     stream.set_nodelay(true)?;
+    Ok((host, stream))
+}
+
+async fn dial(connector: Arc<Connector>, name: Option<String>, uri: Uri) -> io::Result<TokioIo<Stream>> {
+    let (host, stream) = dial_tcp(&uri, HTTPS_PORT).await?;
     let connected = connector
         .connect(name.as_deref().unwrap_or(host), stream, HANDSHAKE)
         .await;
@@ -380,6 +408,7 @@ const PROBE: Duration = Duration::from_secs(1);
 /// The time for which an endpoint alone is tried before the next one is tried too.
 const HEAD_START: Duration = Duration::from_millis(50);
 const MAX_PAGE_BYTES: u64 = 16 << 20;
+const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 const HANDSHAKE: Duration = Duration::from_secs(5);
 

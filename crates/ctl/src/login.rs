@@ -44,6 +44,11 @@ pub struct Token(Option<AsciiMetadataValue>);
 pub type AuthenticatedChannel = InterceptedService<Channel, Token>;
 
 impl Token {
+    /// The value for the metadata `token` of each call, or `None` without a login.
+    pub fn as_bytes(&self) -> Option<&[u8]> {
+        self.0.as_ref().map(AsciiMetadataValue::as_bytes)
+    }
+
     /// The channel, with this token added to each call.
     pub fn on(&self, channel: Channel) -> AuthenticatedChannel {
         InterceptedService::new(channel, self.clone())

@@ -61,9 +61,11 @@ const ALLOWED: [(&str, &[&str]); 19] = [
         ],
     ),
     ("quorate-ctl", &["quorate-etcd-api", "quorate-tls"]),
+    ("quorate-bench", &["quorate-ctl", "quorate-etcd-api"]),
     (
         "quorate-cli",
         &[
+            "quorate-bench",
             "quorate-ctl",
             "quorate-server",
             "quorate-sim",

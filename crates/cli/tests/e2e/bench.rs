@@ -1,11 +1,14 @@
-//! `quorate bench` against a real node.
+//! `quorate bench` against real nodes.
 
 use crate::binary;
 use crate::harness::block_on;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::run;
-use anyhow::ensure;
-use std::process::Command;
+use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 #[test]
 fn bench_writes_what_it_reads_and_counts_it() {
@@ -27,7 +30,7 @@ fn bench_writes_what_it_reads_and_counts_it() {
             let output = ["--output", "json", "--endpoints", endpoint.as_str()];
             let mut command = Command::new(binary());
             command.args(["bench", workload]).args(common).args(output);
-            anyhow::Ok(serde_json::from_str::<serde_json::Value>(&run(&mut command)?)?)
+            anyhow::Ok(serde_json::from_str::<Value>(&run(&mut command)?)?)
         };
         for workload in ["put", "range"] {
             let figures = bench(workload)?;
@@ -45,5 +48,67 @@ fn bench_writes_what_it_reads_and_counts_it() {
             all.len()
         );
         Ok(())
+    });
+}
+
+fn bench(cluster: &Cluster, line: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.arg("bench").args(line.split(' '));
+    command.args("--clients 7 --conns 3 --threads 2 --key-space 150 --output json".split(' '));
+    command.args((0..cluster.size()).map(|node| format!("--endpoints={}", cluster.endpoint(node))));
+    command
+}
+
+#[test]
+fn each_workload_is_answered_and_keeps_to_its_prefix() {
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
+        cluster.leader().await?;
+        for (line, requests, events) in [
+            ("fill", 2, None),
+            ("mixed --total 200", 200, None),
+            ("txn --total 200", 200, None),
+            ("lease --total 20", 20, None),
+            ("watch --total 20 --watchers 100", 20, Some(2000)),
+            ("node-leases --total 200", 200, Some(1000)),
+        ] {
+            let figures: Value = serde_json::from_str(&run(&mut bench(&cluster, line))?)?;
+            ensure!(figures["answered"] == requests, "{figures}");
+            ensure!(figures["watch"]["events"].as_u64() == events, "{figures}");
+            let buckets = figures["histogram_us"].as_array().context("no histogram")?;
+            let counted: u64 = buckets.iter().filter_map(|bucket| bucket[1].as_u64()).sum();
+            ensure!(counted == requests, "{figures}");
+        }
+        // `fill` and `mixed` share their keys, and `lease` leaves none.
+        let all = cluster.client(0).everything(0).await?;
+        ensure!(all.len() == 4 * 150, "{} keys", all.len());
+        ensure!(all.iter().all(|kv| kv.key.starts_with(b"_qb/")));
+        Ok(())
+    });
+}
+
+#[test]
+fn watchers_outlive_the_leader_and_an_interrupted_run_reports() {
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
+        let leader = cluster.leader().await?;
+        let mut command = bench(&cluster, "watch --watchers 30 --duration 2m --progress json");
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut answered = BufReader::new(child.stderr.take().context("no pipe")?)
+            .lines()
+            .map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok())
+            .filter(|progress| progress["phase"] == "load")
+            .filter_map(|progress| progress["answered"].as_u64());
+        let before = answered.find(|count| *count > 0).context("no answer")?;
+        let killed = cluster.kill(leader);
+        let after = answered.find(|count| *count > before + 500);
+        kill_process(Pid::from_child(&child), Signal::INT)?;
+        let figures: Value = serde_json::from_slice(&child.wait_with_output()?.stdout)?;
+        let after = after.context("the answers did not resume")?;
+        ensure!(
+            figures["watch"]["events"].as_u64() >= Some(after * 30),
+            "{figures}"
+        );
+        killed
     });
 }
