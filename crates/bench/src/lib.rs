@@ -36,9 +36,13 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
-pub async fn run(options: Options) -> anyhow::Result<()> {
-    let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
-    measure(&load, workload).await
+#[inline(never)]
+pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
+    // An `async fn` would be compiled in the caller's crate, which is not optimized.
+    Box::pin(async {
+        let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
+        measure(&load, workload).await
+    })
 }
 
 /// Runs a workload, and prints its figures. SIGINT ends the run early; a second one ends it without figures.

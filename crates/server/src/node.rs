@@ -173,7 +173,7 @@ impl Node {
         let Answer::Later(read) = answer else {
             return Ok(answer);
         };
-        self.read_files(read).await
+        Box::pin(self.read_files(read)).await
     }
 
     /// Does work that may wait for a disk, on one of a few threads.
