@@ -55,13 +55,9 @@ impl Reactor {
     pub(super) fn wait<M: Machine>(&mut self, inbox: &Inbox<M>, wait: Wait) {
         let mut is_first = true;
         self.runtime.block_on(poll_fn(|context| {
-            let gathers = wait.under_way >= KNOB[0]
-                && !has_come(
-                    &mut self.gathered,
-                    wait.last_batch + Duration::from_micros(KNOB[1] as u64),
-                    context,
-                );
-            let batch = if gathers { wait.under_way * KNOB[2] / 4 } else { 1 };
+            let gathers =
+                wait.under_way >= BUSY && !has_come(&mut self.gathered, wait.last_batch + GATHER, context);
+            let batch = if gathers { wait.under_way } else { 1 };
             let is_over =
                 inbox.poll(batch, context.waker()) || has_come(&mut self.tick, wait.next_tick, context);
             if !std::mem::take(&mut is_first) {
@@ -99,11 +95,7 @@ fn has_come(timer: &mut Pin<Box<Sleep>>, moment: Instant, context: &mut Context<
     timer.as_mut().poll(context).is_ready()
 }
 
-static KNOB: std::sync::LazyLock<Vec<usize>> = std::sync::LazyLock::new(|| {
-    std::env::var("KNOB")
-        .unwrap_or("2,1000,4".into())
-        .split(',')
-        .map(|x| x.parse().unwrap())
-        .collect()
-});
+/// With fewer requests under way, a new one never waits.
+const BUSY: usize = 8;
+const GATHER: Duration = Duration::from_millis(1);
 const LAST_WRITES: Duration = Duration::from_secs(10);
