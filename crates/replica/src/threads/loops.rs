@@ -27,6 +27,8 @@ pub(super) struct MainLoop<M: Machine> {
     pub(super) inbox: Arc<Inbox<M>>,
     status: watch::Sender<Arc<Status>>,
     ticker: Ticker,
+    /// The ticks by which the first election timeout is shortened. `None` once that is done.
+    head_start: Option<u32>,
     upkeep: UpkeepTimer,
     /// `None` once it is done.
     settings_check: Option<SettingsCheck>,
@@ -39,17 +41,15 @@ impl<M: Machine> MainLoop<M> {
     /// Time begins for the node.
     pub(super) fn new(
         config: &Config,
-        mut driver: Driver<ThreadPorts<M>>,
+        driver: Driver<ThreadPorts<M>>,
         inbox: Arc<Inbox<M>>,
         apply: &Arc<Queue<ApplyWork<M>>>,
         status: watch::Sender<Arc<Status>>,
     ) -> Self {
-        // If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it. But
-        // a promise for a leader's lease may date from before the start, and needs the whole timeout.
-        if config.leases.is_none() && driver.status().term.0 > 0 {
-            (0..config.election_ticks / 2).for_each(|_| driver.handle(DriverInput::Tick));
-        }
+        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
+        let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
         Self {
+            head_start: may_hurry.then_some(config.election_ticks / 2),
             driver,
             inbox,
             status,
@@ -97,6 +97,7 @@ impl<M: Machine> MainLoop<M> {
             for _ in 0..ticks {
                 self.driver.handle(DriverInput::Tick);
             }
+            self.shorten_first_timeout();
             // A node that ends acknowledges nothing more: its disk may have failed.
             if running {
                 self.flush();
@@ -119,6 +120,20 @@ impl<M: Machine> MainLoop<M> {
                 self.driver.handle(input);
             }
             self.driver.flush();
+        }
+    }
+
+    /// If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
+    fn shorten_first_timeout(&mut self) {
+        // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
+        let Some(ticks) = self
+            .head_start
+            .take_if(|_| self.driver.ports().has_tried_all_peers())
+        else {
+            return;
+        };
+        if self.driver.status().leader.is_none() {
+            (0..ticks).for_each(|_| self.driver.handle(DriverInput::Tick));
         }
     }
 

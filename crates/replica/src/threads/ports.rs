@@ -103,6 +103,14 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
+    /// True once the transport has tried to reach every member.
+    pub(super) fn has_tried_all_peers(&self) -> bool {
+        match &self.post {
+            PeerOutbox::Sockets(outbox) => outbox.has_tried_all(),
+            PeerOutbox::Local(_) => true,
+        }
+    }
+
     /// The text of an event about `node`, with the node's name if that is known.
     fn with_name(&self, event: &Event, node: NodeId) -> String {
         let name = self.observer.as_ref().and_then(|observer| observer.name_of(node));

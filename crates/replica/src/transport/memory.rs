@@ -59,9 +59,12 @@ impl StartChecks {
 
     /// Notes an attempt to reach a member.
     pub(super) fn tried(&self, peer: NodeId) {
-        if !self.may_vote() {
-            self.tried.lock().insert(peer);
-        }
+        self.tried.lock().insert(peer);
+    }
+
+    pub(super) fn has_tried_all(&self, roster: &Roster) -> bool {
+        let tried = self.tried.lock();
+        roster.contacts().keys().all(|member| tried.contains(member))
     }
 
     /// True if requests for votes are handled: the peers had the time to report an outdated directory.
@@ -71,9 +74,7 @@ impl StartChecks {
 
     /// Removes requests for votes as long as some member was not tried. The candidates repeat them.
     pub(super) fn drop_vote_requests(&self, roster: &Roster, envelopes: &mut Vec<Envelope>) {
-        let tried = self.tried.lock();
-        let mut members = roster.contacts().keys();
-        if Instant::now() >= self.votes_from || members.all(|member| tried.contains(member)) {
+        if Instant::now() >= self.votes_from || self.has_tried_all(roster) {
             self.may_vote.store(true, Ordering::Relaxed);
             return;
         }

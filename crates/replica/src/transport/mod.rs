@@ -111,6 +111,11 @@ impl Outbox {
         self.start_checks.retire(reason)
     }
 
+    /// True once this node has tried to reach every member.
+    pub(crate) fn has_tried_all(&self) -> bool {
+        self.start_checks.has_tried_all(&self.roster.borrow())
+    }
+
     /// Sets the members.
     pub(crate) fn configure(&self, members: Arc<Configuration>) {
         let roster = Roster::new(self.own, members, &self.settings);
@@ -234,7 +239,7 @@ impl TransportContext {
     /// With another directory it has forgotten its votes and its log, and must not take part under its old id.
     /// This holds for former members too, since an id is never used again.
     ///
-    /// The first contact with a peer is written to the disk here, on the transport's thread: it happens only once
+    /// The first contact with a peer is written to the disk here, on the loop's thread: it happens only once
     /// for each peer.
     fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
         let known = self.known.lock().first_seen(node, incarnation);
