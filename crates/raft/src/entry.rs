@@ -77,6 +77,8 @@ impl fmt::Display for Entry {
 pub struct LogSlice {
     prev: EntryId,
     entries: Vec<Entry>,
+    /// True if all entries are commands, as most are. It spares the searches for other entries.
+    only_commands: bool,
 }
 
 /// The reason why entries are not a slice of any log.
@@ -109,6 +111,7 @@ impl LogSlice {
     /// If the entries do not follow `prev` and each other.
     pub fn new(prev: EntryId, entries: Vec<Entry>) -> Result<Self, SliceError> {
         let mut last = prev;
+        let mut only_commands = true;
         for entry in &entries {
             let found = entry.id;
             if found.index != last.index.next() {
@@ -118,8 +121,13 @@ impl LogSlice {
                 return Err(SliceError::TermFell { prev: last, found });
             }
             last = found;
+            only_commands &= matches!(entry.payload, Payload::Command(_));
         }
-        Ok(Self { prev, entries })
+        Ok(Self {
+            prev,
+            entries,
+            only_commands,
+        })
     }
 
     /// The id of the entry before the first one.
@@ -155,9 +163,16 @@ impl LogSlice {
     /// True if a command's bytes were removed from the slice, as for a witness.
     #[must_use]
     pub fn is_stripped(&self) -> bool {
-        self.entries
-            .iter()
+        self.non_commands()
             .any(|entry| matches!(entry.payload, Payload::Stripped))
+    }
+
+    /// The entries that are not commands.
+    pub(crate) fn non_commands(&self) -> impl Iterator<Item = &Entry> {
+        let entries = if self.only_commands { &[] } else { self.entries() };
+        entries
+            .iter()
+            .filter(|entry| !matches!(entry.payload, Payload::Command(_)))
     }
 
     /// The highest term in the slice, `prev` included.

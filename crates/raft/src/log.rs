@@ -463,18 +463,21 @@ impl Log {
             return;
         };
         self.note_appended(first.id, last.id);
-        let mut term = first.id.term;
-        for entry in &entries {
-            if entry.id.term > term {
-                term = entry.id.term;
-                self.terms.push_back(entry.id);
-            }
+        if first.id.term < last.id.term {
+            let runs = entries.chunk_by(|a, b| a.id.term == b.id.term);
+            self.terms.extend(runs.skip(1).map(|run| run[0].id));
+        }
+        let from = first.id.index;
+        self.window.extend(entries);
+        if self.window.has_only_commands(from) {
+            return;
+        }
+        for entry in self.window.since(from) {
             if let Payload::Configuration(configuration) = &entry.payload {
                 self.configurations
                     .push_back((entry.id.index, Arc::clone(configuration)));
             }
         }
-        self.window.extend(entries);
     }
 
     /// Moves the end of the log over the entries from `first` to `last`, and remembers the term of `first`.
@@ -616,6 +619,17 @@ mod tests {
             .map(|(term, index)| entry(index, *term))
             .collect();
         LogSlice::new(prev, entries).unwrap()
+    }
+
+    #[test]
+    fn one_append_brings_several_terms_and_a_configuration_among_commands() {
+        let mut log = log_of(&[1, 1]);
+        let mut entries = slice_after(EntryId::ZERO, &[1, 1, 1, 2, 2, 4, 4]).into_entries();
+        entries[4].payload = Payload::Configuration(Arc::clone(log.configuration()));
+        log.splice(LogSlice::new(EntryId::ZERO, entries.clone()).unwrap());
+        log.check();
+        assert_eq!(log.configuration_index(), Index(5));
+        assert_eq!(log.take_unwritten(WriteSeq(1)).1, entries);
     }
 
     #[test]

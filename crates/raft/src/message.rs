@@ -326,7 +326,7 @@ impl Envelope {
     /// True if the message would leave the receiver without members.
     fn names_no_voter(&self) -> bool {
         let unknown = |payload: &Payload| matches!(payload, Payload::Configuration(c) if c.is_unknown());
-        let names_none = |slice: &LogSlice| slice.entries().iter().any(|entry| unknown(&entry.payload));
+        let names_none = |slice: &LogSlice| slice.non_commands().any(|entry| unknown(&entry.payload));
         if let Message::AppendEntries(append) = &self.message {
             return names_none(&append.slice);
         }

@@ -4,13 +4,14 @@
 //! - A running sum of weights is kept beside them. So each entry is weighed once, however often it is read.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::ops::Range;
 
 use crate::entry::{Entry, Payload, command_weight, weight_of};
 use crate::types::Index;
 
 /// Consecutive entries, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Window {
     entries: VecDeque<Entry>,
     /// For each entry, the weight of all entries before it, including those that have left the window.
@@ -43,6 +44,16 @@ impl Window {
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
+    }
+
+    /// The entries from `from` on.
+    pub(super) fn since(&self, from: Index) -> impl Iterator<Item = &Entry> {
+        self.entries.range(self.count_before(from)..)
+    }
+
+    /// True if all entries from `from` on are known to be commands.
+    pub(super) fn has_only_commands(&self, from: Index) -> bool {
+        from >= self.commands_from
     }
 
     /// Adds entries that follow the last one.
@@ -83,7 +94,7 @@ impl Window {
             bytes = self.offset(end) - offset;
         }
         let mut entries = Vec::with_capacity(end - start);
-        if from >= self.commands_from {
+        if self.has_only_commands(from) {
             for_each_slice(&self.entries, start..end, |part| {
                 clone_commands(part, &mut entries)
             });
@@ -123,7 +134,7 @@ impl Window {
             assert_eq!(*offset, end, "log: offset of {}", entry.id);
             end += entry.weight();
         }
-        let mut commands = self.entries.range(self.count_before(self.commands_from)..);
+        let mut commands = self.since(self.commands_from);
         assert!(
             commands.all(|entry| matches!(entry.payload, Payload::Command(_))),
             "log: not all entries from {} on are commands",
@@ -145,6 +156,14 @@ impl Window {
 
     fn offset(&self, place: usize) -> u64 {
         self.offsets.get(place).copied().unwrap_or(self.end)
+    }
+}
+
+/// Shows the entries alone. The other fields depend on earlier entries, and the model checker tells states apart
+/// by this text.
+impl fmt::Debug for Window {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entries.fmt(f)
     }
 }
 
@@ -172,9 +191,10 @@ fn clone_commands(entries: &[Entry], out: &mut Vec<Entry>) {
         let Payload::Command(command) = &entry.payload else {
             unreachable!("the window took another entry for a command")
         };
+        let command = command.slice(..);
         Entry {
             id: entry.id,
-            payload: Payload::Command(command.slice(..)),
+            payload: Payload::Command(command),
         }
     }));
 }
