@@ -70,11 +70,14 @@ const LOOK_EVERY: u64 = 10_000;
 /// How many entries are applied between two compactions of a log.
 pub const COMPACT_EVERY: u64 = 10_000;
 
+/// The entries that a compaction leaves: as many as Quorate keeps by default.
+pub const RETAINED: u64 = 5_000;
+
 /// The command of the libraries that replicate bytes: shared and static, so that no allocator is measured.
 pub const COMMAND: &[u8; 8] = b"8 bytes!";
 
 /// The state machine: the sum of the commands, and how many there were.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Sum {
     pub total: u64,
     pub count: u64,

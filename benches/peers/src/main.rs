@@ -1,4 +1,4 @@
-//! Quorate's core beside raft-rs and OmniPaxos: how many 8-byte commands a second three replicas commit in
+//! Quorate's core beside raft-rs, openraft and OmniPaxos: how many 8-byte commands a second three replicas commit in
 //! one thread.
 //!
 //! See the README beside this for the rules, which are the same for all.
@@ -7,6 +7,7 @@
 mod allocations;
 mod cluster;
 mod omni;
+mod open_raft;
 mod quorate;
 mod raft_rs;
 mod report;
@@ -18,7 +19,7 @@ use clap::{Parser, ValueEnum};
 use cluster::{Clock, Cluster, measure};
 use report::{Report, Row};
 
-/// Measures Quorate's core beside raft-rs and OmniPaxos, all in this one run.
+/// Measures Quorate's core beside raft-rs, openraft and OmniPaxos, all in this one run.
 #[derive(Parser)]
 struct Args {
     /// How many commands are under way at a time; each is measured.
@@ -59,6 +60,8 @@ enum Library {
     OmnipaxosBytes,
     /// omnipaxos 0.2, with commands by value.
     OmnipaxosValue,
+    /// openraft 0.10, with commands as bytes.
+    Openraft,
 }
 
 impl Library {
@@ -68,6 +71,7 @@ impl Library {
             Self::RaftRs => Box::new(raft_rs::RaftRs::new()),
             Self::OmnipaxosBytes => Box::new(omni::Omni::<omni::AsBytes>::new()),
             Self::OmnipaxosValue => Box::new(omni::Omni::<omni::ByValue>::new()),
+            Self::Openraft => Box::new(open_raft::OpenRaft::new()),
         }
     }
 
@@ -77,6 +81,7 @@ impl Library {
             Self::RaftRs => "raft-rs",
             Self::OmnipaxosBytes => "omnipaxos (bytes)",
             Self::OmnipaxosValue => "omnipaxos (by value)",
+            Self::Openraft => "openraft",
         }
     }
 }

@@ -95,6 +95,7 @@ impl Member {
             seed: id,
             election_ticks: 10,
             heartbeat_ticks: 1,
+            leases: None,
             limits: Limits::default(),
         };
         let voters = Configuration::new([1, 2, 3].map(NodeId), []).expect("three voters");

@@ -8,7 +8,7 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use slog::{Discard, Logger, o};
 
-use crate::cluster::{COMMAND, COMPACT_EVERY, Cluster, Sum};
+use crate::cluster::{COMMAND, COMPACT_EVERY, Cluster, RETAINED, Sum};
 
 pub struct RaftRs {
     members: [Member; 3],
@@ -136,6 +136,3 @@ impl Member {
         }
     }
 }
-
-/// As many as Quorate keeps by default.
-const RETAINED: u64 = 5_000;
