@@ -241,7 +241,7 @@ impl<P: Ports> Driver<P> {
             (&mut self.lease_reads, Consistency::Lease),
         ] {
             if !reads.is_empty() {
-                let tickets = std::mem::take(reads);
+                let tickets = next_batch(reads);
                 self.node.step(Input::Read { tickets, consistency });
             }
         }
@@ -371,8 +371,8 @@ impl<P: Ports> Driver<P> {
     }
 }
 
-/// Takes the waiting proposals, and reserves as much memory again: the next batch is probably of a similar size.
-fn next_batch(waiting: &mut Vec<Proposal>) -> Vec<Proposal> {
+/// Takes the waiting requests, and reserves as much memory again: the next batch is probably of a similar size.
+fn next_batch<T>(waiting: &mut Vec<T>) -> Vec<T> {
     let room = Vec::with_capacity(waiting.len());
     std::mem::replace(waiting, room)
 }
