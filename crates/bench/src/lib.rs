@@ -28,6 +28,7 @@ pub use outcome::Answer;
 
 use crate::options::Format;
 use anyhow::Context;
+use futures::future::LocalBoxFuture;
 use quorate_ctl::output;
 use std::sync::Arc;
 
@@ -36,9 +37,13 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
-pub async fn run(options: Options) -> anyhow::Result<()> {
-    let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
-    measure(&load, workload).await
+// The body of an `async fn` would be compiled in the caller's crate, at that crate's level of optimization.
+#[inline(never)]
+pub fn run(options: Options) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(async {
+        let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
+        measure(&load, workload).await
+    })
 }
 
 /// Runs a workload, and prints its figures. SIGINT ends the run early; a second one ends it without figures.

@@ -65,13 +65,13 @@ struct Run {
 }
 
 #[derive(Default)]
-struct Counters {
+pub(crate) struct Counters {
     next: AtomicU64,
-    answered: AtomicU64,
-    failed: AtomicU64,
+    pub(crate) answered: AtomicU64,
+    pub(crate) failed: AtomicU64,
     /// Microseconds from the start to the latest answer.
     last_answer: AtomicU64,
-    longest_gap: AtomicU64,
+    pub(crate) longest_gap: AtomicU64,
     is_interrupted: AtomicBool,
 }
 
@@ -111,13 +111,7 @@ pub(crate) async fn run(
         _ = interrupts.recv() => anyhow::bail!(INTERRUPTED),
     };
     let (progress, counters) = (Progress::new(load, phase), &run.counters);
-    let show = |elapsed| {
-        progress.show(
-            elapsed,
-            counters.answered.load(Relaxed),
-            counters.failed.load(Relaxed),
-        )
-    };
+    let show = |elapsed| progress.show(elapsed, counters);
     show(Duration::ZERO);
     let started = Instant::now();
     start.send_replace(started);

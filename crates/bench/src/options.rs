@@ -17,7 +17,13 @@ pub struct Options {
 pub(crate) enum Command {
     /// Write values
     #[command(after_help = "Example:\n  quorate bench put --clients 100 --conns 10 --total 100000")]
-    Put(Writes),
+    Put {
+        #[command(flatten)]
+        writes: Writes,
+        /// Choose the keys at random instead of in turn
+        #[arg(long)]
+        random: bool,
+    },
     /// Read single keys, as `bench put` with the same --key-size and --key-space wrote them
     #[command(after_help = "Example:\n  quorate bench range --clients 100 --total 100000 --serializable")]
     Range {
@@ -26,6 +32,9 @@ pub(crate) enum Command {
         /// Let each node answer from its own data, which may be old, instead of linearizable reads
         #[arg(long)]
         serializable: bool,
+        /// Choose the keys at random instead of in turn
+        #[arg(long)]
+        random: bool,
     },
     /// Read and write random keys, and check that no read is stale
     #[command(after_help = "Example:\n  quorate bench mixed --clients 1000 --conns 30 --duration 10s")]

@@ -1,9 +1,11 @@
 //! The progress of a run on standard error: a bar for people, or lines of JSON for programs.
 
+use crate::load::Counters;
 use crate::options::{Format, Load};
 use crate::outcome::{micros, per_second};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_ctl::output;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) struct Progress<'a> {
@@ -25,12 +27,13 @@ impl<'a> Progress<'a> {
         Self { load, phase, bar }
     }
 
-    pub(crate) fn show(&self, elapsed: Duration, answered: u64, failed: u64) {
+    pub(crate) fn show(&self, elapsed: Duration, counters: &Counters) {
+        let (answered, failed) = (counters.answered.load(Relaxed), counters.failed.load(Relaxed));
         let phase = self.phase;
         if self.load.progress == Format::Json {
-            let seconds = elapsed.as_secs_f64();
+            let (seconds, gap) = (elapsed.as_secs_f64(), counters.longest_gap.load(Relaxed));
             return output::print_to_stderr(&format!(
-                r#"{{"phase":"{phase}","seconds":{seconds:.6},"answered":{answered},"failed":{failed}}}"#
+                r#"{{"phase":"{phase}","seconds":{seconds:.6},"answered":{answered},"failed":{failed},"longest_gap_us":{gap}}}"#
             ));
         }
         let by_count = self.load.limit().map(|total| (answered + failed) * STEPS / total);

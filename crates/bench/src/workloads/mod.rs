@@ -37,6 +37,7 @@ struct EtcdWorkload {
     operation: Operation,
     cluster: Cluster,
     keys: Keys,
+    is_random: bool,
     value_size: usize,
     /// Makes a value for a place in the key space, of a size.
     value: fn(u64, usize) -> Bytes,
@@ -47,11 +48,16 @@ struct EtcdWorkload {
 
 /// Reaches the cluster, and writes the keys that the workload expects.
 pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn Workload>)> {
+    let is_random = matches!(
+        command,
+        Command::Put { random: true, .. } | Command::Range { random: true, .. } | Command::Mixed { .. }
+    );
     let (operation, folder, Common { mut load, cluster }, value_size) = parts(command);
     let mut workload = EtcdWorkload {
         operation,
         cluster: Cluster::reach(&cluster).await?,
         keys: Keys::new(&load, folder),
+        is_random,
         value_size,
         value: |_, size| random_value(size),
         revisions: Arc::default(),
@@ -84,8 +90,10 @@ pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn W
 /// The operation of a command, the folder of its keys, its flags, and the size of its values.
 fn parts(command: Command) -> (Operation, &'static str, Common, usize) {
     let (operation, folder, writes) = match command {
-        Command::Range { common, serializable } => return (Operation::Range { serializable }, "", common, 0),
-        Command::Put(writes) => (Operation::Put, "", writes),
+        Command::Range {
+            common, serializable, ..
+        } => return (Operation::Range { serializable }, "", common, 0),
+        Command::Put { writes, .. } => (Operation::Put, "", writes),
         Command::Fill(writes) => (Operation::Fill, "", writes),
         Command::Mixed { writes, reads } => (Operation::Mixed { reads }, "", writes),
         Command::Txn(writes) => (Operation::Txn, "txn/", writes),

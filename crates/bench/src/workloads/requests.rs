@@ -38,14 +38,14 @@ impl Session for EtcdSession {
 impl EtcdSession {
     async fn send(&self, turn: Turn) -> Result<Answer, Status> {
         let keys = &self.workload.keys;
-        let place = turn.index % keys.count();
+        let place = match self.workload.is_random {
+            true => fastrand::u64(..keys.count()),
+            false => turn.index % keys.count(),
+        };
         match self.workload.operation {
             Operation::Range { .. } => return self.get(place).await,
-            Operation::Mixed { reads } if fastrand::u8(..100) < reads => {
-                return self.get(fastrand::u64(..keys.count())).await;
-            }
-            Operation::Mixed { .. } => _ = self.put(fastrand::u64(..keys.count()), None).await?,
-            Operation::Put => _ = self.put(place, None).await?,
+            Operation::Mixed { reads } if fastrand::u8(..100) < reads => return self.get(place).await,
+            Operation::Put | Operation::Mixed { .. } => _ = self.put(place, None).await?,
             Operation::Txn => _ = self.compare_and_put(keys.own_places(turn, TXN_KEYS)).await?,
             Operation::Lease => self.use_lease(keys.own_places(turn, 1).start).await?,
             Operation::Fill => self.fill(turn.index % self.workload.batches()).await?,

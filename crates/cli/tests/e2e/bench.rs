@@ -66,6 +66,7 @@ fn each_workload_is_answered_and_keeps_to_its_prefix() {
         cluster.leader().await?;
         for (line, requests, events) in [
             ("fill", 2, None),
+            ("put --total 200 --random", 200, None),
             ("mixed --total 200", 200, None),
             ("txn --total 200", 200, None),
             ("lease --total 20", 20, None),
@@ -79,7 +80,7 @@ fn each_workload_is_answered_and_keeps_to_its_prefix() {
             let counted: u64 = buckets.iter().filter_map(|bucket| bucket[1].as_u64()).sum();
             ensure!(counted == requests, "{figures}");
         }
-        // `fill` and `mixed` share their keys, and `lease` leaves none.
+        // `fill`, `put` and `mixed` share their keys, and `lease` leaves none.
         let all = cluster.client(0).everything(0).await?;
         ensure!(all.len() == 4 * 150, "{} keys", all.len());
         ensure!(all.iter().all(|kv| kv.key.starts_with(b"_qb/")));

@@ -1,0 +1,91 @@
+"""The command line."""
+
+import argparse
+import shutil
+import time
+from pathlib import Path
+
+from .growth import AXES
+from .process import TARGET
+from .systems import NAMES
+from .workloads import WORKLOADS
+
+PARTS = ["servers", "libraries", "growth"]
+
+
+def parse():
+    parser = define()
+    options = parser.parse_args()
+    systems = [name for name in NAMES if name != "baseline" or options.baseline]
+    if options.quick:
+        etcd = options.etcd or shutil.which("etcd")
+        systems = [name for name in systems if name in ("quorate", "baseline") or (name == "etcd" and etcd)]
+        # A patient client costs etcd seven seconds.
+        workloads = [name for name in WORKLOADS if name != "outage"]
+        parser.set_defaults(etcd=etcd, rounds=1, seconds=0.2, jvm_warm_up=1, no_plots=True)
+        parser.set_defaults(parts=["servers"], workloads=workloads)
+    parser.set_defaults(systems=systems)
+    options = parser.parse_args()
+    if "baseline" in options.systems + options.growth_systems and not options.baseline:
+        parser.error("the system baseline needs its program: give --baseline")
+    return options
+
+
+def define():
+    parser = argparse.ArgumentParser(description="Compares Quorate with etcd, ZooKeeper and other Raft libraries.")
+    add = parser.add_argument
+
+    def add_list(flag, choices, default=None):
+        text = f"some of {', '.join(choices)} (default: {default or 'all'})"
+        add(flag, type=some_of(choices), default=default or list(choices), metavar="LIST", help=text)
+
+    add_list("--parts", PARTS)
+    add_list("--systems", NAMES)
+    add_list("--workloads", WORKLOADS)
+    add_list("--axes", AXES)
+    add_list("--growth-systems", ["quorate", "baseline", "etcd", "etcd-debian"], "quorate")
+    add("--rounds", type=positive(int), default=3, metavar="N", help="turns of each system (default: %(default)s)")
+    add("--seconds", type=positive(float), default=1.5, metavar="S", help="time of a workload (default: %(default)s)")
+    add("--jvm-warm-up", type=positive(float), default=40, metavar="S", help="ZooKeeper's warm-up (default: %(default)s)")
+    add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
+    add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
+    add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")
+    add("--client", type=program, metavar="BINARY", help="use the `bench` command of this Quorate")
+    add("--etcd", type=program, metavar="BINARY", help="use this as the newer etcd")
+    add("--no-build", action="store_true", help="use our programs as they were last built")
+    add("--no-plots", action="store_true", help="write only JSON and Markdown")
+    add("--install-only", action="store_true", help="build and install, but measure nothing")
+    add("--data-dir", type=directory, default=TARGET / "compare/data", metavar="DIR", help="a place on the disk to measure")
+    out = TARGET / "compare" / time.strftime("%Y%m%d-%H%M%S")
+    add("--out", type=directory, default=out, metavar="DIR", help="the place of the results; earlier ones there are updated")
+    add("--redraw", type=directory, metavar="DIR", help="only write tables and plots from DIR/results.json")
+    return parser
+
+
+def some_of(choices):
+    def names(text):
+        for name in text.split(","):
+            if name not in choices:
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(choices)}")
+        return list(dict.fromkeys(text.split(",")))
+
+    return names
+
+
+def positive(kind):
+    def number(text):
+        if not 0 < kind(text) <= 500:
+            raise argparse.ArgumentTypeError("it must be above 0, and at most 500")
+        return kind(text)
+
+    return number
+
+
+def program(text):
+    if not (path := shutil.which(text)):
+        raise argparse.ArgumentTypeError(f"{text} is not a program: give the path of an executable file")
+    return Path(path).absolute()
+
+
+def directory(text):
+    return Path(text).resolve()

@@ -1,0 +1,89 @@
+"""The report in Markdown."""
+
+from . import goals, limits
+from .growth import AXES
+from .results import METRICS, Metric, show
+from .workloads import WORKLOADS
+
+EXTRAS = [
+    Metric("events/s", ("watch", "per_second")),
+    Metric("watchers' lag at the end, ms", ("watch", "lag_us"), 1000),
+    Metric("disturbance, s", ("event_seconds",)),
+]
+
+
+def summary(results):
+    text = "# Quorate beside others\n\n"
+    for run in results.runs:
+        text += f"- {run['date']}, {run['machine']}: `{run['command']}`\n"
+    if any(run["quick"] for run in results.runs):
+        text += "\n**This is a smoke run with small data. Its figures mean nothing.**\n"
+    text += "\nFigures are medians of the rounds. Brackets hold the lowest and the highest.\n"
+    text += table("Goals", ["work", "figure", "baseline", "Quorate", "goal", "verdict"], goals.rows(results))
+    text += overview(results, "Requests per second", "throughput", WORKLOADS)
+    text += overview(results, "Milliseconds without a write", "gap", ["outage", "outage-retry"])
+    rows = [[title, spread(results, "machine", "limits", Metric("", (key,)))] for key, title in limits.TITLES.items()]
+    text += table("Limits of the machine", ["limit", "µs"], rows)
+    return text + cores(results) + table("Failures", ["step", "error"], failures(results))
+
+
+def details(results):
+    return "".join([*(workload(results, name) for name in WORKLOADS), *(growth(results, name) for name in AXES)])
+
+
+def overview(results, title, metric, names):
+    systems = results.systems()
+    rows = [[WORKLOADS[name].title, *(spread(results, system, name, METRICS[metric]) for system in systems)] for name in names]
+    return table(title, ["work", *map(results.labels.get, systems)], rows)
+
+
+def cores(results):
+    first = next(iter(results.figures("quorate", "cores").values()), {})
+    counts = first.get("quorate", {})
+    rows = [[core, *(spread(results, "quorate", "cores", Metric("", (core, count))) for count in counts)] for core in first]
+    return table("Cores: commits per second", ["library", *(f"{count} outstanding" for count in counts)], rows)
+
+
+def failures(results):
+    for record in results.records:
+        if error := record.get("error") or record["figures"].get("errors"):
+            yield [f"{record['system']}, {record['name']}, {record['number']}", str(error).replace("|", "/")]
+
+
+def workload(results, name):
+    metrics, rows = [*METRICS.values(), *EXTRAS], []
+    for system in results.systems():
+        if rounds := results.figures(system, name).values():
+            medians = [show(results.median(system, name, metric)) for metric in metrics]
+            failed = sum(figures["failed"] for figures in rounds)
+            rows.append([results.labels[system], *medians, show(failed), show(len(rounds))])
+    header = ["system", *(metric.title for metric in metrics), "failed in all", "rounds"]
+    return table(WORKLOADS[name].title.capitalize(), header, rows)
+
+
+def growth(results, name):
+    metrics = METRICS.values()
+    rows = [
+        [f"{results.labels[system]}, {kind}", show(point), *(show(metric.of(figures[kind])) for metric in metrics)]
+        for system in results.systems()
+        for kind in ("put", "read")
+        for point, figures in results.figures(system, name).items()
+        if kind in figures
+    ]
+    title = AXES[name].title
+    return table(f"Growth: {title}", ["work", title, *(metric.title for metric in metrics)], rows)
+
+
+def spread(results, system, name, metric):
+    values, median = results.values(system, name, metric), show(results.median(system, name, metric))
+    return f"{median} ({show(min(values))} to {show(max(values))})" if len(values) > 1 else median
+
+
+def table(title, header, rows):
+    """A section with a table, without the rows and columns that have no figures."""
+    nothing = {show(None)}
+    rows = [row for row in rows if set(row[1:]) != nothing]
+    if not rows:
+        return ""
+    columns = [[name, "---", *cells] for name, *cells in zip(header, *rows) if set(cells) != nothing]
+    return f"\n## {title}\n\n" + "".join(f"| {' | '.join(line)} |\n" for line in zip(*columns))

@@ -1,0 +1,126 @@
+"""The workloads of the comparison. Each is a function of a cluster and the options, and returns figures."""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from .client import Client, fill, measure, write
+from .clusters import EmptyServer, EtcdCluster, ZooKeeperCluster
+from .process import Failure, wait_until
+
+KEYS = 10_000
+# A load that every system carries easily, so that latency shows the disturbance alone.
+PACED = {"clients": 100, "rate": 1000}
+# A run that the comparison interrupts.
+ENDLESS = "10m"
+
+
+def saturate(workload, clients):
+    return lambda cluster, options: measure(cluster, workload, options.seconds, clients=clients)
+
+
+def transactions(cluster, options):
+    flags = {}
+    if isinstance(cluster, ZooKeeperCluster):
+        flags["prefix"] = f"/_qb{time.time_ns() % 16**6:06x}-"
+        fill(cluster, 2000, **flags)
+    return measure(cluster, "txn", options.seconds, clients=100, key_space=2000, **flags)
+
+
+def fan_out(cluster, options):
+    return measure(cluster, "watch", options.seconds, conns=9, watchers=100 if options.quick else 10_000)
+
+
+def node_leases(cluster, options):
+    nodes = 2000 if options.quick else 130_000
+    return measure(cluster, "node-leases", 4 * options.seconds, clients=400, conns=5, key_space=nodes)
+
+
+def during(cluster, options, event):
+    """Measures paced puts until `event` has returned, and at least for the usual time."""
+    with Client(cluster, "put", duration=ENDLESS, **PACED) as client:
+        client.wait_for(seconds=0)
+        began = time.monotonic()
+        event()
+        event_seconds = time.monotonic() - began
+        client.wait_for(seconds=options.seconds, answered=1)
+        client.interrupt()
+        return client.figures() | {"event_seconds": event_seconds}
+
+
+def undisturbed(cluster, options):
+    return measure(cluster, "put", options.seconds, **PACED)
+
+
+def compaction(cluster, options):
+    fill(cluster, KEYS, total=20 if options.quick else 500)
+    return during(cluster, options, cluster.compact)
+
+
+def snapshot(cluster, options):
+    leader = cluster.leader()
+    follower = (leader + 1) % len(cluster.members)
+    cluster.kill(follower)
+    fill(cluster, 100 if options.quick else 10_000, val_size=4096, prefix="/_qb-state")
+    # The leader's log must drop the follower's place: etcd and Quorate keep 5,000 entries before a snapshot.
+    write(cluster, "put", clients=500, conns=2, total=16_000, val_size=1024)
+
+    def rejoin():
+        cluster.start(follower)
+        wait_until("the follower has caught up", lambda: cluster.has_caught_up(follower, leader), pause=0.1)
+
+    figures = during(cluster, options, rejoin)
+    if not cluster.got_snapshot(follower):
+        raise Failure("the follower caught up without a snapshot")
+    return figures
+
+
+def outage(cluster, _options, timeout):
+    for member in cluster.members:
+        if member not in cluster.processes:
+            cluster.start(member)
+    cluster.wait_until_ready()
+    leader = cluster.leader()
+    with Client(cluster, "put", clients=8, conns=8, duration=ENDLESS, timeout=timeout) as client:
+        client.wait_for(seconds=0.3, answered=100)
+        cluster.kill(leader)
+        # Only a count from after the kill can prove that writes have resumed.
+        client.wait_for(seconds=client.progress["seconds"] + 0.2)
+        client.wait_for(answered=client.progress["answered"] + 100)
+        # The silence after the interrupt, in which a stuck request waits for its error, is no outage.
+        gap = client.progress["longest_gap_us"]
+        return {"longest_gap_us": gap, "failed": client.progress["failed"]}
+
+
+@dataclass
+class Workload:
+    title: str
+    # The workloads of a group share one cluster.
+    group: str
+    clusters: tuple
+    run: Callable
+
+
+ETCD = (EtcdCluster,)
+STORES = (*ETCD, ZooKeeperCluster)
+ALL = (*STORES, EmptyServer)
+WORKLOADS = {
+    "get-100": Workload("linearizable read, 100 clients", "basic", ALL, saturate("range", 100)),
+    "get-1000": Workload("linearizable read, 1000 clients", "basic", ALL, saturate("range", 1000)),
+    "put-1": Workload("put, 1 client", "basic", ALL, saturate("put", 1)),
+    "paced": Workload("1000 puts/s", "basic", STORES, undisturbed),
+    "put-100": Workload("put, 100 clients", "basic", ALL, saturate("put", 100)),
+    "put-1000": Workload("put, 1000 clients", "basic", ALL, saturate("put", 1000)),
+    "mixed": Workload("90 reads to 10 puts, 1000 clients", "basic", STORES, saturate("mixed", 1000)),
+    "txn": Workload("transaction, 100 clients", "basic", STORES, transactions),
+    "lease": Workload("life of a lease, 100 clients", "basic", ETCD, saturate("lease", 100)),
+    "watch": Workload("put to 10,000 watchers", "basic", ETCD, fan_out),
+    "node-leases": Workload("renewal of node leases", "kubernetes", ETCD, node_leases),
+    "compaction": Workload("1000 puts/s, compaction", "faults", ETCD, compaction),
+    "snapshot": Workload("1000 puts/s, snapshot travels", "faults", STORES, snapshot),
+    "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
+    "outage-retry": Workload("kill -9, clients wait 250 ms", "faults", STORES, partial(outage, timeout="250ms")),
+}
+# The settings of each group's cluster.
+GROUPS = {"basic": {}, "kubernetes": {}, "faults": {"snapshot_count": 5000}}
