@@ -21,7 +21,9 @@ class Client:
         self.complaint = ""
         flags = {"conns": math.ceil(flags.get("clients", 1) / 10), "timeout": "20s", **flags}
         flags |= {"endpoints": cluster.endpoints(), "output": "json", "progress": "json"}
-        words = [f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}") for name, value in flags.items()]
+        words = [
+            f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}") for name, value in flags.items()
+        ]
         self.process = spawn([*cluster.system.client, workload, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
@@ -105,3 +107,8 @@ def fill(cluster, keys, **flags):
     if isinstance(cluster, ZooKeeperCluster):
         flags["total"] = math.ceil(keys / 100)
     write(cluster, "fill", patience=90 + keys / 30_000, clients=16, conns=1, key_space=keys, **flags)
+
+
+def prime(cluster, keys):
+    """Writes about 6 MB. A new cluster does some work only once: Quorate trains its first dictionary."""
+    fill(cluster, keys, total=200)

@@ -4,14 +4,16 @@ import contextlib
 import http.client
 import itertools
 import json
+import os
 import random
 import re
 import shutil
 import socket
 import tempfile
+import time
 from pathlib import Path
 
-from .process import Failure, spawn, wait_until
+from .process import Failure, cpu_seconds, spawn, wait_until
 
 HOST = "127.0.0.1"
 # These are below the ports of outgoing connections, so a member finds its own free when it restarts.
@@ -77,6 +79,17 @@ class Cluster:
             return all(map(self.serves, self.processes))
 
         wait_until("all members serve", is_ready)
+
+    def settle(self, seconds=2):
+        """Waits at most so long for the background work of a preparation to end."""
+        before = 0
+        for _ in range(seconds * 10):
+            used = sum(cpu_seconds(process.pid) for process in self.processes.values())
+            if used - before < 0.02:
+                break
+            before = used
+            time.sleep(0.1)
+        os.sync()
 
     def leader(self):
         return wait_until("a member leads", lambda: list(filter(self.leads, self.processes)))[0]

@@ -1,10 +1,9 @@
 """The growth of costs with one parameter at a time. Each point has a fresh cluster."""
 
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .client import fill, measure
+from .client import fill, measure, prime
 
 
 def value_size(cluster, size, seconds):
@@ -18,6 +17,7 @@ def value_size(cluster, size, seconds):
 
 def keys(cluster, count, seconds):
     fill(cluster, count, val_size=32)
+    cluster.settle(10)
     flags = {"clients": 100, "key_space": count, "random": True}
     # Followers answer this read only when they have applied the fill.
     measure(cluster, "range", seconds / 3, **flags)
@@ -63,5 +63,6 @@ def compare(systems, options, results):
                     results.step("growth", system.name, name, point) as figures,
                     system.cluster(system, options.data_dir, size=point if name == "members" else 3) as cluster,
                 ):
-                    os.sync()
+                    prime(cluster, 100)
+                    cluster.settle()
                     figures |= AXES[name].run(cluster, point, options.seconds)

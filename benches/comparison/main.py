@@ -38,12 +38,14 @@ def measure(options, results):
     ready, programs = prepare(options, results)
     if options.install_only:
         return
-    results.runs.append({
-        "date": time.strftime("%Y-%m-%d %H:%M"),
-        "machine": describe_machine(options.data_dir),
-        "command": shlex.join(["benches/compare", *sys.argv[1:]]),
-        "quick": options.quick,
-    })
+    results.runs.append(
+        {
+            "date": time.strftime("%Y-%m-%d %H:%M"),
+            "machine": describe_machine(options.data_dir),
+            "command": shlex.join(["benches/compare", *sys.argv[1:]]),
+            "quick": options.quick,
+        }
+    )
     try:
         if "servers" in options.parts:
             servers.compare([ready[name] for name in options.systems if name in ready], options, results)

@@ -46,7 +46,13 @@ def define():
     add_list("--growth-systems", ["quorate", "baseline", "etcd", "etcd-debian"], "quorate")
     add("--rounds", type=positive(int), default=3, metavar="N", help="turns of each system (default: %(default)s)")
     add("--seconds", type=positive(float), default=1.5, metavar="S", help="time of a workload (default: %(default)s)")
-    add("--jvm-warm-up", type=positive(float), default=40, metavar="S", help="ZooKeeper's warm-up (default: %(default)s)")
+    add(
+        "--jvm-warm-up",
+        type=positive(float),
+        default=40,
+        metavar="S",
+        help="ZooKeeper's warm-up (default: %(default)s)",
+    )
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
     add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")
@@ -55,9 +61,21 @@ def define():
     add("--no-build", action="store_true", help="use our programs as they were last built")
     add("--no-plots", action="store_true", help="write only JSON and Markdown")
     add("--install-only", action="store_true", help="build and install, but measure nothing")
-    add("--data-dir", type=directory, default=TARGET / "compare/data", metavar="DIR", help="a place on the disk to measure")
+    add(
+        "--data-dir",
+        type=directory,
+        default=TARGET / "compare/data",
+        metavar="DIR",
+        help="a place on the disk to measure",
+    )
     out = TARGET / "compare" / time.strftime("%Y%m%d-%H%M%S")
-    add("--out", type=directory, default=out, metavar="DIR", help="the place of the results; earlier ones there are updated")
+    add(
+        "--out",
+        type=directory,
+        default=out,
+        metavar="DIR",
+        help="the place of the results; earlier ones there are updated",
+    )
     add("--redraw", type=directory, metavar="DIR", help="only write tables and plots from DIR/results.json")
     return parser
 

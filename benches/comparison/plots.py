@@ -70,7 +70,9 @@ def bar_panels(title, panels):
         for row, (_, color, values) in enumerate(bars):
             axes.barh(row, statistics.median(values), color=color)
             axes.hlines(row, min(values), max(values), color="black", linewidth=1)
-            axes.annotate(show(statistics.median(values)), (max(values), row), (3, 0), textcoords="offset points", va="center")
+            axes.annotate(
+                show(statistics.median(values)), (max(values), row), (3, 0), textcoords="offset points", va="center"
+            )
         axes.set_yticks(range(len(bars)), [label for label, _, _ in bars])
         longest = max(max(values) for _, _, values in bars) or 1
         axes.set(xticks=[], xlim=(0, longest * 1.25), ylim=(most - 0.5, -0.5))

@@ -1,11 +1,10 @@
 """The rounds in which the servers take turns."""
 
 import contextlib
-import os
 import signal
 
 from . import limits
-from .client import fill, measure
+from .client import measure, prime
 from .clusters import ZooKeeperCluster
 from .workloads import GROUPS, KEYS, STORES, WORKLOADS, transactions
 
@@ -50,7 +49,7 @@ class Clusters:
         if key not in self.started:
             self.started[key] = system.cluster(system, self.options.data_dir, **GROUPS[group]).__enter__()
             self.warm_up(self.started[key], group)
-            os.sync()
+            self.started[key].settle()
         elif key in self.suspended:
             self.suspended.remove(key)
             self.started[key].signal(signal.SIGCONT)
@@ -59,7 +58,7 @@ class Clusters:
 
     def warm_up(self, cluster, group):
         if isinstance(cluster, STORES) and group != "kubernetes":
-            fill(cluster, KEYS)
+            prime(cluster, KEYS)
         if group != "basic":
             return
         if isinstance(cluster, ZooKeeperCluster):

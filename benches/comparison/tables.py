@@ -33,14 +33,19 @@ def details(results):
 
 def overview(results, title, metric, names):
     systems = results.systems()
-    rows = [[WORKLOADS[name].title, *(spread(results, system, name, METRICS[metric]) for system in systems)] for name in names]
+    rows = [
+        [WORKLOADS[name].title, *(spread(results, system, name, METRICS[metric]) for system in systems)]
+        for name in names
+    ]
     return table(title, ["work", *map(results.labels.get, systems)], rows)
 
 
 def cores(results):
     first = next(iter(results.figures("quorate", "cores").values()), {})
     counts = first.get("quorate", {})
-    rows = [[core, *(spread(results, "quorate", "cores", Metric("", (core, count))) for count in counts)] for core in first]
+    rows = [
+        [core, *(spread(results, "quorate", "cores", Metric("", (core, count))) for count in counts)] for core in first
+    ]
     return table("Cores: commits per second", ["library", *(f"{count} outstanding" for count in counts)], rows)
 
 

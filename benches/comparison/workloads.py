@@ -54,7 +54,8 @@ def undisturbed(cluster, options):
 
 
 def compaction(cluster, options):
-    fill(cluster, KEYS, total=20 if options.quick else 500)
+    fill(cluster, KEYS, total=20 if options.quick else 400)
+    cluster.settle()
     return during(cluster, options, cluster.compact)
 
 
@@ -88,9 +89,8 @@ def outage(cluster, _options, timeout):
         # Only a count from after the kill can prove that writes have resumed.
         client.wait_for(seconds=client.progress["seconds"] + 0.2)
         client.wait_for(answered=client.progress["answered"] + 100)
-        # The silence after the interrupt, in which a stuck request waits for its error, is no outage.
-        gap = client.progress["longest_gap_us"]
-        return {"longest_gap_us": gap, "failed": client.progress["failed"]}
+        # The final report would wait for each stuck request, and count that silence as a gap.
+        return {name: client.progress[name] for name in ("longest_gap_us", "failed")}
 
 
 @dataclass

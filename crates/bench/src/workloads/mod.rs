@@ -203,10 +203,12 @@ impl Workload for EtcdWorkload {
                     .start(usize::try_from(number)?, connection.clone())
                     .await?;
             }
-            Ok(Rc::new(EtcdSession {
+            let session = EtcdSession {
                 workload: self,
                 connection,
-            }) as Rc<dyn Session>)
+            };
+            session.wait_for_fill().await;
+            Ok(Rc::new(session) as Rc<dyn Session>)
         })
     }
 

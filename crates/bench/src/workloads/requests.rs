@@ -17,7 +17,8 @@ use quorate_etcd_api::etcdserverpb::{
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 pub(super) struct EtcdSession {
@@ -36,6 +37,14 @@ impl Session for EtcdSession {
 }
 
 impl EtcdSession {
+    /// Lets this connection's member apply the fill, if there was one, before the clock starts.
+    pub(super) async fn wait_for_fill(&self) {
+        if self.workload.revision(0) > 0 {
+            // If the member has a lasting problem, the run reports it.
+            let _ = timeout(CATCH_UP, self.get(0)).await;
+        }
+    }
+
     async fn send(&self, turn: Turn) -> Result<Answer, Status> {
         let keys = &self.workload.keys;
         let place = match self.workload.is_random {
@@ -206,6 +215,7 @@ fn revision_after(header: Option<ResponseHeader>, known: i64) -> Result<i64, Sta
     revision.ok_or_else(|| Status::data_loss("a write made no new revision"))
 }
 
+const CATCH_UP: Duration = Duration::from_secs(10);
 const LEASE_SECONDS: i64 = 60;
 
 #[cfg(test)]
