@@ -63,7 +63,7 @@ def bar_panels(title, panels):
     rows, most = math.ceil(len(panels) / 3), max(map(len, panels.values()))
     height = 0.75 + rows * (0.5 + 0.22 * most)
     figure = Figure(figsize=(12, height))
-    figure.subplots_adjust(left=0.12, right=0.98, top=1 - 0.75 / height, bottom=0.15 / height, wspace=0.6, hspace=0.4)
+    figure.subplots_adjust(left=0.135, right=0.98, top=1 - 0.75 / height, bottom=0.15 / height, wspace=0.7, hspace=0.4)
     figure.suptitle(f"{title}: median and range of the rounds", y=1 - 0.1 / height, fontsize=12)
     for place, (name, bars) in enumerate(panels.items(), 1):
         axes = figure.add_subplot(rows, 3, place)

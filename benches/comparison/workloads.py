@@ -63,9 +63,11 @@ def snapshot(cluster, options):
     leader = cluster.leader()
     follower = (leader + 1) % len(cluster.members)
     cluster.kill(follower)
-    fill(cluster, 100 if options.quick else 10_000, val_size=4096, prefix="/_qb-state")
     # The leader's log must drop the follower's place: etcd and Quorate keep 5,000 entries before a snapshot.
-    write(cluster, "put", clients=500, conns=2, total=16_000, val_size=1024)
+    write(cluster, "put", clients=500, conns=2, total=8000, val_size=1024)
+    # Such a snapshot is due after enough bytes and enough entries.
+    fill(cluster, 100 if options.quick else 10_000, val_size=4096, prefix="/_qb-state")
+    write(cluster, "put", clients=500, conns=2, total=8000, val_size=1024)
 
     def rejoin():
         cluster.start(follower)
