@@ -28,7 +28,6 @@ pub use outcome::Answer;
 
 use crate::options::Format;
 use anyhow::Context;
-use futures::future::LocalBoxFuture;
 use quorate_ctl::output;
 use std::sync::Arc;
 
@@ -37,9 +36,9 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
-// The body of an `async fn` would be compiled in the caller's crate, at that crate's level of optimization.
 #[inline(never)]
-pub fn run(options: Options) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
+    // An `async fn` would be compiled in the caller's crate, which is not optimized.
     Box::pin(async {
         let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
         measure(&load, workload).await
