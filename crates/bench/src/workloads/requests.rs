@@ -17,7 +17,8 @@ use quorate_etcd_api::etcdserverpb::{
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 pub(super) struct EtcdSession {
@@ -36,16 +37,24 @@ impl Session for EtcdSession {
 }
 
 impl EtcdSession {
+    /// Lets this connection's member apply the fill, if there was one, before the clock starts.
+    pub(super) async fn wait_for_fill(&self) {
+        if self.workload.revision(0) > 0 {
+            // If the member has a lasting problem, the run reports it.
+            let _ = timeout(CATCH_UP, self.get(0)).await;
+        }
+    }
+
     async fn send(&self, turn: Turn) -> Result<Answer, Status> {
         let keys = &self.workload.keys;
-        let place = turn.index % keys.count();
+        let place = match self.workload.is_random {
+            true => fastrand::u64(..keys.count()),
+            false => turn.index % keys.count(),
+        };
         match self.workload.operation {
             Operation::Range { .. } => return self.get(place).await,
-            Operation::Mixed { reads } if fastrand::u8(..100) < reads => {
-                return self.get(fastrand::u64(..keys.count())).await;
-            }
-            Operation::Mixed { .. } => _ = self.put(fastrand::u64(..keys.count()), None).await?,
-            Operation::Put => _ = self.put(place, None).await?,
+            Operation::Mixed { reads } if fastrand::u8(..100) < reads => return self.get(place).await,
+            Operation::Put | Operation::Mixed { .. } => _ = self.put(place, None).await?,
             Operation::Txn => _ = self.compare_and_put(keys.own_places(turn, TXN_KEYS)).await?,
             Operation::Lease => self.use_lease(keys.own_places(turn, 1).start).await?,
             Operation::Fill => self.fill(turn.index % self.workload.batches()).await?,
@@ -206,6 +215,7 @@ fn revision_after(header: Option<ResponseHeader>, known: i64) -> Result<i64, Sta
     revision.ok_or_else(|| Status::data_loss("a write made no new revision"))
 }
 
+const CATCH_UP: Duration = Duration::from_secs(10);
 const LEASE_SECONDS: i64 = 60;
 
 #[cfg(test)]
