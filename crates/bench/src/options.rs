@@ -17,6 +17,7 @@ pub struct Options {
 pub(crate) enum Command {
     /// Write values
     #[command(after_help = "Example:\n  quorate bench put --clients 100 --conns 10 --total 100000")]
+    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Put {
         #[command(flatten)]
         writes: Writes,
@@ -26,6 +27,7 @@ pub(crate) enum Command {
     },
     /// Read single keys, as `bench put` with the same --key-size and --key-space wrote them
     #[command(after_help = "Example:\n  quorate bench range --clients 100 --total 100000 --serializable")]
+    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Range {
         #[command(flatten)]
         common: Common,
@@ -38,6 +40,7 @@ pub(crate) enum Command {
     },
     /// Read and write random keys, and check that no read is stale
     #[command(after_help = "Example:\n  quorate bench mixed --clients 1000 --conns 30 --duration 10s")]
+    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Mixed {
         #[command(flatten)]
         writes: Writes,
@@ -74,6 +77,7 @@ pub(crate) enum Command {
     /// Write each key once, up to 100 in a transaction
     #[command(after_help = "Example:\n  quorate bench fill --key-space 1000000 --clients 16")]
     #[command(mut_arg("total", |arg| arg.help("Total number of transactions [default: enough for all keys]")))]
+    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Fill(Writes),
 }
 
@@ -112,7 +116,7 @@ pub struct Load {
     /// Threads that share the connections [default: one for four cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// Beginning of all keys. Keys that begin with it are overwritten
+    /// Beginning of all keys. A number follows it, and such keys are overwritten
     #[arg(long, value_name = "TEXT", default_value = "_qb/")]
     pub(crate) prefix: String,
     /// Bytes in each key, or more if its prefix and number need more; at least 8
