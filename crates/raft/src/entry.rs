@@ -35,13 +35,13 @@ impl Entry {
     /// The size of the entry that counts towards [`crate::Limits`], in bytes: its payload, its index and its
     /// term.
     #[must_use]
+    #[inline]
     pub fn weight(&self) -> u64 {
-        let payload = match &self.payload {
-            Payload::Noop | Payload::Stripped => 0,
-            Payload::Command(bytes) => bytes.len() as u64,
-            Payload::Configuration(configuration) => configuration.weight(),
-        };
-        payload + IDENTITY_BYTES
+        match &self.payload {
+            Payload::Command(bytes) => command_weight(bytes),
+            Payload::Configuration(configuration) => configuration.weight() + IDENTITY_BYTES,
+            Payload::Noop | Payload::Stripped => IDENTITY_BYTES,
+        }
     }
 }
 
@@ -77,6 +77,8 @@ impl fmt::Display for Entry {
 pub struct LogSlice {
     prev: EntryId,
     entries: Vec<Entry>,
+    /// True if all entries are commands, as most are. It spares the searches for other entries.
+    only_commands: bool,
 }
 
 /// The reason why entries are not a slice of any log.
@@ -109,6 +111,7 @@ impl LogSlice {
     /// If the entries do not follow `prev` and each other.
     pub fn new(prev: EntryId, entries: Vec<Entry>) -> Result<Self, SliceError> {
         let mut last = prev;
+        let mut only_commands = true;
         for entry in &entries {
             let found = entry.id;
             if found.index != last.index.next() {
@@ -118,8 +121,13 @@ impl LogSlice {
                 return Err(SliceError::TermFell { prev: last, found });
             }
             last = found;
+            only_commands &= matches!(entry.payload, Payload::Command(_));
         }
-        Ok(Self { prev, entries })
+        Ok(Self {
+            prev,
+            entries,
+            only_commands,
+        })
     }
 
     /// The id of the entry before the first one.
@@ -155,9 +163,16 @@ impl LogSlice {
     /// True if a command's bytes were removed from the slice, as for a witness.
     #[must_use]
     pub fn is_stripped(&self) -> bool {
-        self.entries
+        self.non_commands()
+            .any(|entry| matches!(entry.payload, Payload::Stripped))
+    }
+
+    /// The entries that are not commands.
+    pub(crate) fn non_commands(&self) -> impl Iterator<Item = &Entry> {
+        let entries = if self.only_commands { &[] } else { self.entries() };
+        entries
             .iter()
-            .any(|entry| entry.payload == Payload::Stripped)
+            .filter(|entry| !matches!(entry.payload, Payload::Command(_)))
     }
 
     /// The highest term in the slice, `prev` included.
@@ -181,6 +196,11 @@ impl fmt::Display for LogSlice {
 #[must_use]
 pub fn weight_of(entries: &[Entry]) -> u64 {
     entries.iter().map(Entry::weight).sum()
+}
+
+/// The [`Entry::weight`] of an entry with `command`.
+pub(crate) fn command_weight(command: &Bytes) -> u64 {
+    command.len() as u64 + IDENTITY_BYTES
 }
 
 /// The encoded size of a term and an index.

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use quorate_raft::{EntryId, ReadLog, RoleKind, SnapshotMeta, Status};
 use tokio::sync::watch;
 
-use super::inbox::{Inbox, LoopInput, StopSignal};
+use super::inbox::{Inbox, LoopInput};
 use super::ports::{ApplyWork, LogWork, SnapshotWork, ThreadPorts};
+use super::reactor::{Reactor, Wait};
 use super::requests::Asker;
 use super::settings::SettingsCheck;
 use super::snapshot_retry::SnapshotRetry;
+use super::stop_signal::StopSignal;
 use crate::apply::{Applier, ApplyFailure};
 use crate::clock::read_clocks;
 use crate::config::{Config, Observer};
@@ -25,6 +27,8 @@ pub(super) struct MainLoop<M: Machine> {
     pub(super) inbox: Arc<Inbox<M>>,
     status: watch::Sender<Arc<Status>>,
     ticker: Ticker,
+    /// The ticks by which the first election timeout is shortened. `None` once that is done.
+    head_start: Option<u32>,
     upkeep: UpkeepTimer,
     /// `None` once it is done.
     settings_check: Option<SettingsCheck>,
@@ -42,7 +46,10 @@ impl<M: Machine> MainLoop<M> {
         apply: &Arc<Queue<ApplyWork<M>>>,
         status: watch::Sender<Arc<Status>>,
     ) -> Self {
+        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
+        let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
         Self {
+            head_start: may_hurry.then_some(config.election_ticks / 2),
             driver,
             inbox,
             status,
@@ -55,16 +62,26 @@ impl<M: Machine> MainLoop<M> {
     }
 
     /// Runs until the node is to end, and then fails all waiting requests.
-    pub(super) fn run(&mut self) {
-        let mut batch = Vec::new();
+    pub(super) fn run(&mut self, reactor: &mut Reactor) {
+        let (mut others, mut requests) = (Vec::new(), Vec::new());
+        let mut last_batch = Instant::now();
         let mut running = true;
         while running {
-            self.inbox.take(&mut batch, self.ticker.next);
+            let wait = Wait {
+                next_tick: self.ticker.next,
+                last_batch,
+                under_way: self.driver.under_way(),
+            };
+            reactor.wait(&self.inbox, wait);
+            self.inbox.take(&mut others, &mut requests);
+            if !requests.is_empty() {
+                last_batch = Instant::now();
+            }
             // After the inputs have arrived, and before the first is handled: see `Driver::tell_time`.
             if let Some(since) = self.leases_since {
                 self.driver.tell_time(read_clocks(since));
             }
-            for input in batch.drain(..) {
+            for input in others.drain(..).chain(requests.drain(..)) {
                 match input {
                     LoopInput::Driver(input) => self.driver.handle(input),
                     LoopInput::Status(asker) => {
@@ -80,6 +97,7 @@ impl<M: Machine> MainLoop<M> {
             for _ in 0..ticks {
                 self.driver.handle(DriverInput::Tick);
             }
+            self.shorten_first_timeout();
             // A node that ends acknowledges nothing more: its disk may have failed.
             if running {
                 self.flush();
@@ -102,6 +120,20 @@ impl<M: Machine> MainLoop<M> {
                 self.driver.handle(input);
             }
             self.driver.flush();
+        }
+    }
+
+    /// If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
+    fn shorten_first_timeout(&mut self) {
+        // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
+        let Some(ticks) = self
+            .head_start
+            .take_if(|_| self.driver.ports().has_tried_all_peers())
+        else {
+            return;
+        };
+        if self.driver.status().leader.is_none() {
+            (0..ticks).for_each(|_| self.driver.handle(DriverInput::Tick));
         }
     }
 

@@ -9,9 +9,9 @@ use quorate_raft::{
 };
 use tokio::sync::oneshot;
 
-use super::inbox::StopSignal;
 use super::requests::{Operator, Proposer, Reader, Request, refuse};
 use super::snapshot_retry::SnapshotRetry;
+use super::stop_signal::StopSignal;
 use crate::apply::ApplyTask;
 use crate::config::Observer;
 use crate::driver::{DriverInput, Failure, Ports};
@@ -100,6 +100,14 @@ impl<M: Machine> ThreadPorts<M> {
     pub(super) fn note_acknowledged(&self, status: &Status) {
         if let PeerOutbox::Sockets(outbox) = &self.post {
             outbox.note_acknowledged(status);
+        }
+    }
+
+    /// True once the transport has tried to reach every member.
+    pub(super) fn has_tried_all_peers(&self) -> bool {
+        match &self.post {
+            PeerOutbox::Sockets(outbox) => outbox.has_tried_all(),
+            PeerOutbox::Local(_) => true,
         }
     }
 
