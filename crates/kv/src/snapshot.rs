@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::index::{Bookmark, KeyIndex};
+use crate::index::{Bookmark, Branch};
 use crate::reader::IN_MEMORY;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::{MemberMessage, alarm_to_wire, resource_to_wire};
@@ -143,10 +143,8 @@ enum Keys {
         _open: Arc<()>,
         last: Bookmark,
     },
-    Index {
-        index: KeyIndex,
-        branches: usize,
-    },
+    /// The branches that are left. Each is dropped once it is encoded: dropping all at the end would hold up commands.
+    Index(std::vec::IntoIter<Arc<Branch>>),
 }
 
 impl Keyspace {
@@ -170,10 +168,7 @@ impl Keyspace {
     pub fn begin_index_snapshot(&mut self) -> Snapshot {
         self.begin(
             FORMAT_OF_INDEX,
-            Keys::Index {
-                index: self.store.index.clone(),
-                branches: 0,
-            },
+            Keys::Index(self.store.index.branches().into_iter()),
         )
     }
 
@@ -297,11 +292,10 @@ impl Keyspace {
                 *last = cursor.bookmark();
                 FrameKind::Records
             }
-            Keys::Index { index, branches } => {
-                for block in index.branch(*branches).unwrap_or_default() {
+            Keys::Index(branches) => {
+                for block in branches.next().iter().flat_map(|branch| branch.blocks()) {
                     put_block(&mut payload, block.bytes());
                 }
-                *branches += 1;
                 FrameKind::Index
             }
         };

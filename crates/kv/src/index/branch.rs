@@ -13,7 +13,7 @@ use crate::record::Position;
 
 /// Blocks in order.
 #[derive(Clone, Debug)]
-pub(super) struct Branch {
+pub(crate) struct Branch {
     blocks: Vec<Block>,
     prefix: Box<[u8]>,
     hints: Vec<u64>,
@@ -35,7 +35,7 @@ impl Branch {
         }
     }
 
-    pub(super) fn blocks(&self) -> &[Block] {
+    pub(crate) fn blocks(&self) -> &[Block] {
         &self.blocks
     }
 

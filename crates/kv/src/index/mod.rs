@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub(crate) use block::Block;
 use block::Builder;
-use branch::Branch;
+pub(crate) use branch::Branch;
 pub(crate) use cursor::{Bookmark, Cursor, Keys};
 pub(crate) use entry::Entry;
 
@@ -113,9 +113,9 @@ impl KeyIndex {
         }
     }
 
-    /// The blocks of one branch, for a snapshot. Returns `None` after the last branch.
-    pub(crate) fn branch(&self, number: usize) -> Option<&[Block]> {
-        self.branches.get(number).map(|branch| branch.blocks())
+    /// The branches as they are now, for a snapshot.
+    pub(crate) fn branches(&self) -> Vec<Arc<Branch>> {
+        self.branches.to_vec()
     }
 
     /// Adds a block of a snapshot. Returns false, and adds nothing, unless it comes after all others.
@@ -186,7 +186,7 @@ impl KeyIndex {
     }
 
     fn block(&self, address: Address) -> Option<&Block> {
-        self.branch(address.branch)?.get(address.block)
+        self.branches.get(address.branch)?.blocks().get(address.block)
     }
 
     fn following(&self, Address { branch, block }: Address) -> Address {
