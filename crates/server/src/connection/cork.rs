@@ -90,6 +90,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
         let before = buffered.bytes.len();
         for slice in slices {
             let count = slice.len().min(MAX_BYTES - buffered.bytes.len());
+            if count > KEPT_BYTES {
+                // More large frames usually follow, and growing by steps would copy them.
+                let room = MAX_BYTES - buffered.bytes.len();
+                buffered.bytes.reserve_exact(room);
+            }
             buffered.bytes.extend_from_slice(&slice[..count]);
         }
         Poll::Ready(Ok(buffered.bytes.len() - before))

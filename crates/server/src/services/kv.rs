@@ -29,9 +29,9 @@ impl Kv {
     async fn propose(
         &self,
         session: &Session,
-        command: Command,
+        command: &Command,
     ) -> Result<(pb::ResponseHeader, Applied), Status> {
-        session.note(&command);
+        session.note(command);
         session
             .act(&self.node, |caller| self.node.propose(caller, command.clone()))
             .await
@@ -97,7 +97,7 @@ impl KvRpc for Kv {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let session = session(&request);
         let command = Command::Put(translate::put(request.into_inner())?);
-        let (header, Applied::Put(response)) = self.propose(&session, command).await? else {
+        let (header, Applied::Put(response)) = self.propose(&session, &command).await? else {
             return Err(unexpected());
         };
         Ok(Response::new(translate::put_response(header, response)))
@@ -109,7 +109,7 @@ impl KvRpc for Kv {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let session = session(&request);
         let command = Command::DeleteRange(translate::delete_range(request.into_inner())?);
-        let (header, Applied::DeleteRange(response)) = self.propose(&session, command).await? else {
+        let (header, Applied::DeleteRange(response)) = self.propose(&session, &command).await? else {
             return Err(unexpected());
         };
         Ok(Response::new(translate::delete_range_response(header, response)))
@@ -122,14 +122,14 @@ impl KvRpc for Kv {
         // A transaction that writes nothing needs no log entry and is answered like a range.
         let txn = match translate::txn(request, self.node.limits().max_txn_ops)?.into_read_only() {
             Ok(txn) => {
-                return self
-                    .read_txn(&session, txn, is_serializable)
+                // Boxed, so that the future of a writing transaction stays small.
+                return Box::pin(self.read_txn(&session, txn, is_serializable))
                     .await
                     .map(Response::new);
             }
             Err(txn) => txn,
         };
-        let (header, Applied::Txn(response)) = self.propose(&session, Command::Txn(txn)).await? else {
+        let (header, Applied::Txn(response)) = self.propose(&session, &Command::Txn(txn)).await? else {
             return Err(unexpected());
         };
         Ok(Response::new(translate::txn_response(header, response)))
@@ -142,7 +142,7 @@ impl KvRpc for Kv {
         let session = session(&request);
         let request = request.into_inner();
         let revision = Revision(request.revision);
-        let (header, _) = self.propose(&session, Command::Compact { revision }).await?;
+        let (header, _) = self.propose(&session, &Command::Compact { revision }).await?;
         if request.physical {
             // The client wants to wait until the history is removed, and not only unreadable.
             crate::background::tasks::finish_removal(&self.node).await?;
