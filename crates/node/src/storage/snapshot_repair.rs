@@ -4,7 +4,7 @@
 //! node, or one of another member. The start then finds what a crash right after a transfer would have left.
 //!
 //! - Term, vote and log are not changed here. A log that has lost its end is refused first, so no snapshot hides that.
-//! - The node does not go back: an older snapshot is used only if the log has the damaged one's entry as committed.
+//! - An older snapshot replaces a damaged one only if the log has the damaged one's entry as committed.
 //! - A damaged file is removed only when its replacement is durable.
 
 use std::path::Path;

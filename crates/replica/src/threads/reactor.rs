@@ -54,7 +54,7 @@ impl Reactor {
     /// Sends the queued messages, and serves the sockets until the inbox has work or a tick is due.
     pub(super) fn wait<M: Machine>(&mut self, inbox: &Inbox<M>, wait: Wait) {
         let mut is_first = true;
-        self.runtime.block_on(poll_fn(|context| {
+        let over = poll_fn(|context| {
             let gathers =
                 wait.under_way >= BUSY && !has_come(&mut self.gathered, wait.last_batch + GATHER, context);
             let batch = if gathers { wait.under_way } else { 1 };
@@ -71,7 +71,14 @@ impl Reactor {
                 context.waker().wake_by_ref();
             }
             Poll::Pending
-        }));
+        });
+        self.runtime.block_on(async {
+            over.await;
+            // The sockets have just been polled. A heartbeat in one of them must be read before the tick.
+            if wait.next_tick <= Instant::now() {
+                tokio::task::yield_now().await;
+            }
+        });
     }
 
     /// Closes all connections.

@@ -5,7 +5,7 @@
 //!   entries. It is refused with the reason, records that in its directory, and ends.
 //! - After a start, a node handles no requests for votes until it has tried to reach each member once, or an
 //!   election timeout has passed. By then every reachable peer that remembers more has said so.
-//! - Files are written on threads that may wait for a disk, never on the thread of the sockets.
+//! - The peers' starts are written on threads that may wait for a disk, not on the loop's thread.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -69,6 +69,7 @@ async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> i
     peers.retain(|peer, _| roster.configuration().kind(*peer) == MemberKind::Full);
     loop {
         let is_last = peers.is_empty() || Instant::now() >= deadline;
+        check_own_start(shared).await?;
         for (peer, contact) in &peers {
             let Err(error) = ask(shared, *peer, &contact.address, least).await else {
                 return Ok(());
@@ -91,6 +92,20 @@ async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> i
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Shows the log's end to every member before a snapshot can hide it. Only a leader remembers the entries that this
+/// node has acknowledged, and another member may be the first to answer.
+async fn check_own_start(shared: &TransportContext) -> io::Result<()> {
+    for (peer, contact) in shared.roster().contacts() {
+        if let Err(error) = Connection::dial(shared, *peer, &contact.address, StreamKind::Bulk).await
+            && let Some(reason) = error.says_outdated()
+        {
+            shared.retire(&shared.describe(*peer), reason);
+            return Err(io::Error::other(error));
+        }
+    }
+    Ok(())
 }
 
 async fn ask(

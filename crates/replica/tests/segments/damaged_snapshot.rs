@@ -99,3 +99,32 @@ async fn a_repair_does_not_hide_that_the_log_has_lost_its_end() {
     let error = member.try_start().await.unwrap_err();
     assert!(error.contains("this node had entries up to"), "{error}");
 }
+
+/// Only the leader remembers the acknowledged entries, and the follower is asked for a snapshot before it.
+#[tokio::test]
+async fn a_repair_does_not_hide_an_old_copy_from_the_leader() {
+    let [mut member, follower, leader] = cluster(3).await;
+    write(member.node(), (100, 1)).await;
+    snapshot(&[member.node()]).await;
+    let (own, wanted) = (member.node().node(), leader.node().node());
+    while leader.node().status().await.unwrap().leader != Some(wanted) {
+        for node in [member.node(), follower.node()] {
+            let _ = node.transfer_leadership(wanted).await;
+        }
+    }
+    let earlier = member.disk.fork();
+    write(follower.node(), (300, 1)).await;
+    snapshot(&[follower.node()]).await;
+    let committed = leader.node().status().await.unwrap().commit_index;
+    let mut status = leader.node().watch_status();
+    let noted = status.wait_for(|status| {
+        let mut progress = status.progress.iter();
+        status.commit_index >= committed
+            && progress.any(|(peer, has)| *peer == own && has.match_index >= committed)
+    });
+    drop(noted.await.unwrap());
+    member.stop().await;
+    member.disk = earlier;
+    member.damage_snapshot(60);
+    assert!(member.try_start().await.is_err());
+}
