@@ -93,7 +93,10 @@ class Client:
 
 def measure(cluster, workload, seconds, **flags):
     with Client(cluster, workload, duration=f"{seconds:f}s", **flags) as client:
-        return client.figures(patience=90 + seconds)
+        figures = client.figures(patience=90 + seconds)
+        if figures["failed"]:
+            raise Failure(client.complaint)
+        return figures
 
 
 def write(cluster, workload, patience=90, **flags):

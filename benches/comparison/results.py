@@ -55,7 +55,7 @@ class Results:
                 saved = json.loads(self.path.read_text())
                 self.runs, self.labels, self.records = saved["runs"], saved["labels"], saved["records"]
             except (ValueError, KeyError, TypeError) as error:
-                raise Failure(f"{self.path} holds no results ({error}): give another --out") from error
+                raise Failure(f"{self.path} holds no results ({error}): give another directory") from error
 
     @contextlib.contextmanager
     def step(self, part, system, name, number=0):

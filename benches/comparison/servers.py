@@ -62,7 +62,8 @@ class Clusters:
         if group != "basic":
             return
         if isinstance(cluster, ZooKeeperCluster):
-            transactions(cluster, self.options)
+            for _ in range(3):
+                transactions(cluster, self.options)
             for workload in ("put", "mixed"):
                 measure(cluster, workload, self.options.jvm_warm_up / 2, clients=300)
         measure(cluster, "range", self.options.seconds / 5, clients=100)

@@ -7,7 +7,7 @@ from functools import partial
 
 from .client import Client, fill, measure, write
 from .clusters import EmptyServer, EtcdCluster, ZooKeeperCluster
-from .process import Failure, wait_until
+from .process import wait_until
 
 KEYS = 10_000
 # A load that every system carries easily, so that latency shows the disturbance alone.
@@ -74,8 +74,7 @@ def snapshot(cluster, options):
         wait_until("the follower has caught up", lambda: cluster.has_caught_up(follower, leader), pause=0.1)
 
     figures = during(cluster, options, rejoin)
-    if not cluster.got_snapshot(follower):
-        raise Failure("the follower caught up without a snapshot")
+    wait_until("the follower reports a snapshot", lambda: cluster.got_snapshot(follower), pause=0.1)
     return figures
 
 

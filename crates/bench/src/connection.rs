@@ -223,7 +223,7 @@ async fn reachable(endpoints: &[Target]) -> anyhow::Result<(Vec<Target>, Channel
         return Err(reason.context("there is no endpoint to send requests to")?);
     };
     for error in failures {
-        output::print_error(&format!("{error}; the other ones are used"));
+        output::print_error(&format!("the run goes on without one endpoint: {error}"));
     }
     Ok((living, first))
 }

@@ -74,7 +74,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N", default_value = "5", value_parser = parse_count)]
         watchers: NonZeroU64,
     },
-    /// Write each key once, up to 100 in a transaction
+    /// Write all keys, up to 100 in a transaction
     #[command(after_help = "Example:\n  quorate bench fill --key-space 1000000 --clients 16")]
     #[command(mut_arg("total", |arg| arg.help("Total number of transactions [default: enough for all keys]")))]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]

@@ -39,6 +39,8 @@ pub(crate) struct Node {
     space: Space,
     /// The turns of the threads that read files.
     readers: Arc<Semaphore>,
+    /// The same for the responses to writes, which must not wait behind long ranges.
+    response_readers: Arc<Semaphore>,
     marks: Marks,
     replica: Replica<KvMachine>,
     raft: watch::Receiver<Arc<RaftStatus>>,
@@ -79,6 +81,7 @@ impl Node {
             },
             space: Space::of(&parts.config.limits),
             readers: Arc::new(Semaphore::new(READERS)),
+            response_readers: Arc::new(Semaphore::new(READERS)),
             marks: Marks::new(),
             raft: parts.replica.watch_status(),
             passwords: Passwords::new(
@@ -115,9 +118,8 @@ impl Node {
             // Boxed, so that the future of every put does not grow by this rare case.
             Box::pin(self.check_deletions(&caller, &command)).await?;
         }
-        if !command.needed_values().is_empty() {
-            Box::pin(self.read_local(Query::ReadAhead(caller.clone(), Box::new(command.clone())))).await?;
-        }
+        let ahead =
+            (!command.needed_values().is_empty()).then(|| (caller.clone(), Box::new(command.clone())));
         let may_grow = command.may_grow();
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.
@@ -129,6 +131,11 @@ impl Node {
         // Commands that cannot grow the keyspace are always accepted: deletions and compactions free space.
         if may_grow && !self.space.admits(bytes.len(), &self.shared) {
             return Err(EtcdError::NoSpace.into());
+        }
+        if let Some((caller, command)) = ahead {
+            // It only saves time, so the command goes on without it.
+            let read = self.read_local(Query::ReadAhead(caller, command));
+            let _ = Box::pin(tokio::time::timeout(SLOW_READ, read)).await;
         }
         let pending = Pending::begin(&self.metrics);
         let outcome = self.replica.propose(bytes).await;
@@ -142,7 +149,10 @@ impl Node {
             deferred,
         } = outcome.map_err(|error| translate::propose_failed(&error))?;
         if let Some(deferred) = deferred {
-            result = Box::pin(self.read_files(move || deferred.complete(result?))).await?;
+            result = Box::pin(read_in_turn(&self.response_readers, move || {
+                deferred.complete(result?)
+            }))
+            .await?;
         }
         let response = result.map_err(|error| translate::refused(&error))?;
         Ok((self.header(revision), response))
@@ -181,13 +191,7 @@ impl Node {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let turn = Arc::clone(&self.readers).acquire_owned().await;
-        // The turn goes along, because the work goes on if the client gives up.
-        let done = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            read()
-        });
-        done.await.map_err(|_cancelled| EtcdError::Stopped.into())
+        read_in_turn(&self.readers, read).await
     }
 
     /// The header of an answer at this revision.
@@ -378,6 +382,20 @@ impl Node {
     pub(crate) fn stop(&self) -> watch::Receiver<bool> {
         self.stop.clone()
     }
+}
+
+/// Waits for one of `turns`, and does the work on a thread that may block.
+async fn read_in_turn<T: Send + 'static>(
+    turns: &Arc<Semaphore>,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let turn = Arc::clone(turns).acquire_owned().await;
+    // The turn goes along, because the work goes on if the client gives up.
+    let done = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        read()
+    });
+    done.await.map_err(|_cancelled| EtcdError::Stopped.into())
 }
 
 /// Generates marks for proposals. Counting starts at a random number, so that no two members or runs of a

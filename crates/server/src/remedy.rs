@@ -187,7 +187,10 @@ impl fmt::Display for RepairSteps {
         } = self;
         let otherwise = match self.is_empty {
             true => "start those that are down first",
-            false => "keep the directory: `quorate snapshot save --data-dir` saves the state in it",
+            false => {
+                "keep the directory, start the others, and start this one again: it can fetch a snapshot from any of \
+                 them. `quorate snapshot save --data-dir DIR --partial` saves the part that is readable"
+            }
         };
         match &self.source {
             DataSource::Others(endpoints) => write!(

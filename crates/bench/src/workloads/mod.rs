@@ -190,7 +190,7 @@ impl Workload for EtcdWorkload {
             Operation::Lease => "lease",
             Operation::Watch { watchers } => &format!("watch, {watchers} watchers"),
             Operation::NodeLeases { watchers } => &format!("node-leases, {watchers} watchers"),
-            Operation::Fill => &format!("fill, {} keys in a request", self.batch_size()),
+            Operation::Fill => &format!("fill, up to {} keys in a request", self.batch_size()),
         };
         format!("{name}, {} byte values", self.value_size)
     }
