@@ -9,6 +9,7 @@
 use crate::authorities;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use quorate_etcd_api::etcdserverpb::StatusRequest;
@@ -239,7 +240,13 @@ impl Target {
     /// # Errors
     ///
     /// If it does not within `patience`, or cannot be used: the reason, for the user.
-    pub async fn connect_served(&self, patience: Duration) -> anyhow::Result<Channel> {
+    #[inline(never)]
+    pub fn connect_served(&self, patience: Duration) -> BoxFuture<'_, anyhow::Result<Channel>> {
+        // Boxed, so that tonic's client is compiled once, and not again in each crate that awaits this.
+        Box::pin(self.connect_and_wait(patience))
+    }
+
+    async fn connect_and_wait(&self, patience: Duration) -> anyhow::Result<Channel> {
         let address = self.address();
         let reason = match self.connect().await {
             Ok(channel) => match timeout(patience, wait_until_served(&channel)).await {
