@@ -28,3 +28,11 @@ fn a_seed_is_one_run() {
         assert_eq!(check(seed, 0).hash, check(seed, 10).hash, "seed {seed}");
     }
 }
+
+/// A node ends right after it has renamed a received snapshot, and loses power during its next start.
+#[test]
+fn the_log_is_reset_only_to_a_snapshot_whose_name_is_durable() {
+    for seed in [42_566, 114_804] {
+        check(seed, 0);
+    }
+}

@@ -128,6 +128,11 @@ impl Storage {
             directory: options.directory.clone(),
             source,
         })?;
+        if matches!(verdict, recovery::Verdict::Reset) {
+            // The last process may have ended before the snapshot's name was durable. The log is about to rely on it.
+            disk.sync_dir(Path::new(snapshots::DIR))
+                .map_err(|error| StorageError::io(snapshots::DIR, error))?;
+        }
         let (stored, committed) = recover(&mut wal, options.group, log, newest, verdict)?;
         let name = name_of(options.identity.incarnation);
         let held = Held {
