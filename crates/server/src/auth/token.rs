@@ -10,6 +10,7 @@ use tonic::Status;
 use super::config::{AuthConfig, AuthTokenError, TokenKind};
 use super::jwt::Jwt;
 use super::password::no_randomness;
+use crate::routing::headers::header;
 
 /// A token as the client presents it. Its `Debug` output hides the text.
 #[derive(Clone)]
@@ -31,7 +32,12 @@ impl Token {
     /// The token in the headers of a request. gRPC clients send it as `token`, HTTP clients as
     /// `authorization`.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Token> {
-        let text = |name: &str| headers.get(name)?.to_str().ok().filter(|text| !text.is_empty());
+        let text = |name: &str| {
+            header(headers, name)?
+                .to_str()
+                .ok()
+                .filter(|text| !text.is_empty())
+        };
         let bearer = |text| str::strip_prefix(text, "Bearer ").unwrap_or(text);
         let token = text("token").or_else(|| text("authorization").map(bearer))?;
         Some(Token(token.to_owned()))

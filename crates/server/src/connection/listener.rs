@@ -266,6 +266,8 @@ fn http2_builder(door: &ListenerSettings, executor: CallExecutor) -> http2::Buil
     let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
+        // Go's gRPC servers send no date either.
+        .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(door.max_concurrent_streams)

@@ -9,7 +9,7 @@ use quorate_connections::LogThrottle;
 use quorate_kv::{AuthCommand, Change, Command, Error, Response};
 
 use crate::keyspace::machine::Answer;
-use crate::metrics::{Metrics, RemovalStep};
+use crate::metrics::{LastCommand, Metrics, RemovalStep};
 
 /// Measures the work on the keyspace.
 #[derive(Clone)]
@@ -22,6 +22,7 @@ pub(crate) struct Meter {
     batch: Option<Instant>,
     /// The start of the current removal of compacted history.
     removal: Option<Instant>,
+    last: LastCommand,
 }
 
 /// A command that is being applied.
@@ -51,6 +52,7 @@ impl Meter {
             warned: Arc::new(LogThrottle::once_a_second()),
             batch: None,
             removal: None,
+            last: LastCommand::default(),
         }
     }
 
@@ -58,7 +60,7 @@ impl Meter {
     pub(crate) fn applied(&mut self, work: &Work, result: &Result<Response, Error>, changes: &[Change]) {
         self.batch.get_or_insert(work.begun);
         let (took, applied) = (work.begun.elapsed(), &self.metrics.applied);
-        applied.count_command(work.op, took, result.as_ref().ok());
+        applied.count_command(&mut self.last, work.op, took, result.as_ref().ok());
         applied.count_changes(changes);
         self.warn_if_slow(work.op, took, Some(work.bytes));
     }

@@ -116,13 +116,23 @@ impl Applied {
     }
 
     /// Counts an applied command. `response` is `None` if the command was refused.
-    pub(crate) fn count_command(&self, op: &'static str, took: Duration, response: Option<&Response>) {
+    pub(crate) fn count_command(
+        &self,
+        last: &mut LastCommand,
+        op: &'static str,
+        took: Duration,
+        response: Option<&Response>,
+    ) {
         let labels = CommandLabels {
             version: "v3",
             op,
             success: success(response.is_some()),
         };
-        self.commands.get_or_create(&labels).observe(took.as_secs_f64());
+        last.0.take_if(|(known, _)| *known != labels);
+        let (_, durations) = last
+            .0
+            .get_or_insert_with(|| (labels.clone(), self.commands.get_or_create_owned(&labels)));
+        durations.observe(took.as_secs_f64());
         let Some(response) = response else {
             return;
         };
@@ -226,6 +236,10 @@ impl Applied {
         self.removal.last.set(now);
     }
 }
+
+/// The histogram of the last command. The next is mostly of the same kind, and then needs no lookup.
+#[derive(Clone, Default)]
+pub(crate) struct LastCommand(Option<(CommandLabels, Histogram)>);
 
 /// One step of the removal of compacted history.
 pub(crate) struct RemovalStep {

@@ -14,7 +14,7 @@ mod process;
 mod register;
 mod text;
 
-pub(crate) use applied::{Applied, RemovalStep};
+pub(crate) use applied::{Applied, LastCommand, RemovalStep};
 pub(crate) use health::HealthCounts;
 pub(crate) use peers::PeerCounts;
 pub(crate) use process::{max_fds, memory_limit};

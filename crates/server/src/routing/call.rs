@@ -17,6 +17,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::routing::headers::header;
 use crate::routing::rpc::{Kind, Method, code_label};
 
 /// A call that has not been answered yet. If it is dropped, the call counts as cancelled.
@@ -111,7 +112,7 @@ impl State {
 
 /// The gRPC status in the trailers, or in the headers of a response without a body.
 pub(crate) fn status_of(headers: &HeaderMap) -> Option<Code> {
-    let status = headers.get("grpc-status")?;
+    let status = header(headers, "grpc-status")?;
     Some(Code::from_bytes(status.as_bytes()))
 }
 
@@ -183,8 +184,8 @@ impl HttpBody for ResponseBody {
                 let passed = self.messages.pass(data);
                 self.bytes += passed.bytes;
                 self.state.method.count_sent(passed);
-            } else if let Some(code) = frame.trailers_ref().and_then(status_of)
-                && matches!(self.rest, AfterResponse::End)
+            } else if matches!(self.rest, AfterResponse::End)
+                && let Some(code) = frame.trailers_ref().and_then(status_of)
             {
                 self.rest = self.state.end(code);
             }
@@ -259,7 +260,8 @@ impl Messages {
     }
 }
 
-const PREFIX: usize = 5;
+/// The bytes before each message: a flag for compression, and the length.
+pub(super) const PREFIX: usize = 5;
 
 #[cfg(test)]
 mod tests {

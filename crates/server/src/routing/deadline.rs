@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use tonic::Status;
 
+use crate::routing::headers::header;
 use crate::routing::request_router::ResponseFuture;
 
 /// The timeout in the headers of a request; `None` if the client set none.
@@ -13,7 +14,7 @@ use crate::routing::request_router::ResponseFuture;
 /// # Errors
 /// If the header `grpc-timeout` is malformed.
 pub(crate) fn patience(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
-    let Some(value) = headers.get("grpc-timeout") else {
+    let Some(value) = header(headers, "grpc-timeout") else {
         return Ok(None);
     };
     let text = value.to_str().unwrap_or_default();

@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 pub(crate) mod deadline;
+pub(crate) mod headers;
 pub(crate) mod read_filter;
 pub(crate) mod request_router;
 pub(crate) mod rpc;

@@ -32,6 +32,7 @@ use crate::pages::http::Pages;
 use crate::pages::web::allow_origin;
 use crate::routing::call::{Call, status_of};
 use crate::routing::deadline;
+use crate::routing::headers::header;
 use crate::routing::rpc::{Handler, Kind, Method, Methods, ServiceName};
 use crate::services::{Lease, Services};
 
@@ -139,10 +140,8 @@ impl RequestRouter {
     fn answer_call(self: &Arc<Self>, method: &Arc<Method>, mut request: Request<Body>) -> CountedResponse {
         // Like Go's gRPC servers, this one compresses responses only for clients that compress their
         // requests. Others may merely be able to decompress.
-        if request
-            .headers()
-            .get("grpc-encoding")
-            .is_none_or(|encoding| encoding != "gzip")
+        if header(request.headers(), "grpc-accept-encoding").is_some()
+            && header(request.headers(), "grpc-encoding").is_none_or(|encoding| encoding != "gzip")
         {
             request.headers_mut().remove("grpc-accept-encoding");
         }
@@ -262,7 +261,7 @@ impl RequestRouter {
     /// True if the client asked to fail rather than wait for a leader (`WithRequireLeader`) and none is
     /// known.
     fn lacks_required_leader(&self, headers: &HeaderMap) -> bool {
-        headers.get("hasleader").is_some_and(|value| value == "true") && !self.node.has_leader()
+        header(headers, "hasleader").is_some_and(|value| value == "true") && !self.node.has_leader()
     }
 }
 

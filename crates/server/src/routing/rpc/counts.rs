@@ -13,6 +13,7 @@ use quorate_connections::LogThrottle;
 use tonic::Code;
 
 use crate::metrics::{add, counter};
+use crate::routing::headers::header;
 
 /// The metrics that each method has.
 pub(super) struct Families {
@@ -124,7 +125,7 @@ pub(super) enum ClientVersion {
 
 impl ClientVersion {
     pub(super) fn of(headers: &HeaderMap) -> ClientVersion {
-        let version = headers.get("client-api-version");
+        let version = header(headers, "client-api-version");
         let minor = version.and_then(|version| version.to_str().ok()?.strip_prefix("3.")?.parse().ok());
         match minor {
             Some(minor @ 0..100) => ClientVersion::Three { minor },

@@ -1,11 +1,12 @@
 //! The step from an HTTP request to the method of a service.
 //!
-//! tonic frames, limits and compresses the messages. It sees them without their types, so its code exists once and
-//! not once for each method. Its buffers begin small, because most calls have some hundred bytes.
+//! tonic frames, limits and compresses the messages, except those of [`plain`] calls. It sees them without their types,
+//! so its code exists once and not once for each method. Its buffers begin small, because most messages are.
 
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use prost::Message;
 use tonic::body::Body;
@@ -15,7 +16,7 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-use super::Kind;
+use super::{Kind, plain};
 use crate::routing::request_router::ResponseFuture;
 use crate::services::Services;
 
@@ -45,9 +46,15 @@ impl Handler {
         self,
         services: &Arc<Services>,
         max_bytes: usize,
-        request: http::Request<Body>,
+        mut request: http::Request<Body>,
     ) -> ResponseFuture {
         let services = Arc::clone(services);
+        if let Handler::Unary(method) = self
+            && let Some(message) = plain::take_message(&mut request, max_bytes)
+        {
+            let answer = method(services, Request::from_http(request.map(|_| message)));
+            return Box::pin(answer.map(|answer| Ok(plain::respond(answer))));
+        }
         let mut grpc = Grpc::new(UntypedCodec)
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
@@ -74,14 +81,35 @@ pub(super) fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Re
 }
 
 /// A message of any type that waits to be encoded.
-pub(crate) struct Reply(Box<dyn FnOnce(&mut EncodeBuf<'_>) + Send>);
+pub(crate) struct Reply(Box<dyn AnyMessage>);
 
 impl Reply {
     pub(super) fn new(message: impl Message + 'static) -> Reply {
-        Reply(Box::new(move |buffer| {
-            buffer.reserve(message.encoded_len());
-            message.encode_raw(buffer);
-        }))
+        Reply(Box::new(message))
+    }
+
+    pub(super) fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
+
+    pub(super) fn encode(self, bytes: &mut Vec<u8>) {
+        self.0.append_to(bytes);
+    }
+}
+
+/// The encoding of a message, which [`Message`] does not offer on a trait object.
+trait AnyMessage: Message {
+    fn append_to(&self, bytes: &mut Vec<u8>);
+    fn append_to_buffer(&self, buffer: &mut EncodeBuf<'_>);
+}
+
+impl<M: Message> AnyMessage for M {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.encode_raw(bytes);
+    }
+
+    fn append_to_buffer(&self, buffer: &mut EncodeBuf<'_>) {
+        self.encode_raw(buffer);
     }
 }
 
@@ -106,8 +134,9 @@ impl Encoder for UntypedCodec {
     type Item = Reply;
     type Error = Status;
 
-    fn encode(&mut self, Reply(encode): Reply, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        encode(buffer);
+    fn encode(&mut self, Reply(message): Reply, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(message.encoded_len());
+        message.append_to_buffer(buffer);
         Ok(())
     }
 

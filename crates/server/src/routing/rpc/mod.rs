@@ -7,6 +7,7 @@
 
 mod counts;
 mod handler;
+mod plain;
 mod table;
 
 pub(crate) use counts::code_label;
