@@ -45,15 +45,22 @@ impl<T> Queue<T> {
     /// # Errors
     /// If the queue is closed. Returns the item.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
+        self.push_quietly(item).inspect(|()| self.wake())
+    }
+
+    /// As [`Self::push`], but a taker that sleeps sees the item only after the next push or [`Self::wake`].
+    pub(crate) fn push_quietly(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(item);
         }
         state.items.push(item);
-        // Unlocked first, because the thread that is woken needs the lock.
-        drop(state);
-        self.filled.notify_one();
         Ok(())
+    }
+
+    /// Wakes the taker.
+    pub(crate) fn wake(&self) {
+        self.filled.notify_one();
     }
 
     /// Waits for items until `deadline`, and swaps all of them into `batch`, which must be empty.

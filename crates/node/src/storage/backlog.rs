@@ -65,12 +65,11 @@ impl Backlog {
         let rest = self.writes.split_off(count);
         let writes = std::mem::replace(&mut self.writes, rest);
         let known = self.committed.partition_point(|(before, _)| *before <= count);
-        let rest = self.committed.split_off(known);
-        let committed = std::mem::replace(&mut self.committed, rest);
-        self.committed.iter_mut().for_each(|(before, _)| *before -= count);
-        if !writes.is_empty() || !committed.is_empty() {
-            storage.append_with(&writes, &committed)?;
+        if count > 0 || known > 0 {
+            storage.append_with(&writes, &self.committed[..known])?;
         }
+        self.committed.drain(..known);
+        self.committed.iter_mut().for_each(|(before, _)| *before -= count);
         Ok(writes)
     }
 

@@ -96,10 +96,11 @@ impl<M: Machine> Inbox<M> {
     }
 
     /// See [`Mailbox::take`].
-    pub(super) fn take(&self, others: &mut Vec<LoopInput<M>>, requests: &mut Vec<LoopInput<M>>) {
-        if let Some(mailbox) = &mut *self.mailbox.lock() {
-            mailbox.take(others, requests);
-        }
+    pub(super) fn take(&self, others: &mut Vec<LoopInput<M>>, requests: &mut Vec<LoopInput<M>>) -> usize {
+        self.mailbox
+            .lock()
+            .as_mut()
+            .map_or(0, |mailbox| mailbox.take(others, requests))
     }
 
     /// Refuses new inputs, and drops the waiting ones. Their callers learn that the node stopped.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_raft::{EntryId, ReadLog, RoleKind, SnapshotMeta, Status};
 use tokio::sync::watch;
 
+use super::batching::{Batching, Turn};
 use super::inbox::{Inbox, LoopInput};
 use super::ports::{ApplyWork, LogWork, SnapshotWork, ThreadPorts};
 use super::reactor::{Reactor, Wait};
@@ -64,19 +65,22 @@ impl<M: Machine> MainLoop<M> {
     /// Runs until the node is to end, and then fails all waiting requests.
     pub(super) fn run(&mut self, reactor: &mut Reactor) {
         let (mut others, mut requests) = (Vec::new(), Vec::new());
-        let mut last_batch = Instant::now();
+        let mut batching = Batching::new(Instant::now());
+        let mut delayed_until = None;
         let mut running = true;
         while running {
             let wait = Wait {
                 next_tick: self.ticker.next,
-                last_batch,
-                under_way: self.driver.under_way(),
+                delayed_until,
+                batch: batching.next(),
             };
             reactor.wait(&self.inbox, wait);
-            self.inbox.take(&mut others, &mut requests);
-            if !requests.is_empty() {
-                last_batch = Instant::now();
-            }
+            let left = self.inbox.take(&mut others, &mut requests);
+            let turn = Turn {
+                under_way: self.driver.under_way(),
+                taken: requests.len(),
+                left,
+            };
             // After the inputs have arrived, and before the first is handled: see `Driver::tell_time`.
             if let Some(since) = self.leases_since {
                 self.driver.tell_time(read_clocks(since));
@@ -91,9 +95,11 @@ impl<M: Machine> MainLoop<M> {
                     LoopInput::Stop => running = false,
                 }
             }
+            let now = Instant::now();
+            batching.note(turn, now);
             // Ticks come after the messages: otherwise a node could campaign against a leader whose heartbeat is
             // waiting here.
-            let ticks = self.ticker.due(Instant::now());
+            let ticks = self.ticker.due(now);
             for _ in 0..ticks {
                 self.driver.handle(DriverInput::Tick);
             }
@@ -101,6 +107,7 @@ impl<M: Machine> MainLoop<M> {
             // A node that ends acknowledges nothing more: its disk may have failed.
             if running {
                 self.flush();
+                delayed_until = self.driver.ports_mut().end_turn(now);
                 self.publish(ticks > 0);
                 if ticks > 0 {
                     self.call_to_upkeep();

@@ -87,8 +87,8 @@ impl<T> Mailbox<T> {
         self.taker.take_if(|_| is_due)
     }
 
-    /// Swaps the inputs into the two empty vectors. Requests stay unless they make a batch.
-    pub(super) fn take(&mut self, others: &mut Vec<T>, requests: &mut Vec<T>) {
+    /// Swaps the inputs into the two empty vectors. Requests stay unless they make a batch. Returns the number that stay.
+    pub(super) fn take(&mut self, others: &mut Vec<T>, requests: &mut Vec<T>) -> usize {
         std::mem::swap(&mut self.others, others);
         self.held_messages = Amount::default();
         self.is_urgent = false;
@@ -96,6 +96,7 @@ impl<T> Mailbox<T> {
             std::mem::swap(&mut self.requests, requests);
             self.held_requests = Amount::default();
         }
+        self.requests.len()
     }
 
     fn is_due(&self) -> bool {

@@ -15,6 +15,8 @@
 //!   other threads.
 //! - A panic in a thread ends the node the same way.
 
+mod batching;
+mod commit_delay;
 mod inbox;
 mod log;
 mod loops;

@@ -1,7 +1,7 @@
 //! The driver's ports in a running node: queues, each with a thread at its other end.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_raft::{
     Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, NodeId, ReadLog, SendSnapshot,
@@ -9,6 +9,7 @@ use quorate_raft::{
 };
 use tokio::sync::oneshot;
 
+use super::commit_delay::CommitDelay;
 use super::requests::{Operator, Proposer, Reader, Request, refuse};
 use super::snapshot_retry::SnapshotRetry;
 use super::stop_signal::StopSignal;
@@ -91,11 +92,31 @@ pub(crate) struct ThreadPorts<M: Machine> {
     pub(super) apply: Arc<Queue<ApplyWork<M>>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     pub(super) stop_signal: Arc<StopSignal<M>>,
+    pub(super) commit_delay: CommitDelay,
+    /// True if the log has a commit index in its queue, and was not woken for it.
+    pub(super) must_wake_log: bool,
     /// True if the status must be published before the next tick.
     pub(super) role_changed: bool,
 }
 
 impl<M: Machine> ThreadPorts<M> {
+    /// Wakes the log for a commit index, and sends delayed messages. Returns the time at which the next is due.
+    pub(super) fn end_turn(&mut self, now: Instant) -> Option<Instant> {
+        self.wake_log();
+        let PeerOutbox::Sockets(outbox) = &self.post else {
+            return None;
+        };
+        self.commit_delay.send_due(now, |envelope| outbox.send(envelope))
+    }
+
+    fn wake_log(&mut self) {
+        if std::mem::take(&mut self.must_wake_log)
+            && let Log::Disk { writes, .. } = &self.log
+        {
+            writes.wake();
+        }
+    }
+
     /// Tells the transport which entries the followers have acknowledged. It checks them when a follower restarts.
     pub(super) fn note_acknowledged(&self, status: &Status) {
         if let PeerOutbox::Sockets(outbox) = &self.post {
@@ -127,19 +148,24 @@ impl<M: Machine> Ports for ThreadPorts<M> {
 
     fn send(&mut self, envelope: Envelope) {
         match &self.post {
-            PeerOutbox::Sockets(outbox) => outbox.send(envelope),
+            PeerOutbox::Sockets(outbox) => self
+                .commit_delay
+                .send(envelope, Instant::now(), |envelope| outbox.send(envelope)),
             PeerOutbox::Local(outbox) => outbox.send(envelope),
         }
     }
 
     fn keep_committed(&mut self, index: Index) {
+        // A write often follows. A log that is woken now would write twice.
+        self.must_wake_log = true;
         match &self.log {
-            Log::Disk { writes, .. } => drop(writes.push(LogWork::Committed(index))),
+            Log::Disk { writes, .. } => drop(writes.push_quietly(LogWork::Committed(index))),
             Log::Memory(_) => {}
         }
     }
 
     fn write(&mut self, write: Write) {
+        self.must_wake_log = false;
         match &mut self.log {
             Log::Disk { writes, .. } => drop(writes.push(LogWork::Write(write))),
             Log::Memory(log) => self.done.push(DriverInput::Persisted(log.write(write))),
@@ -147,6 +173,8 @@ impl<M: Machine> Ports for ThreadPorts<M> {
     }
 
     fn apply(&mut self, task: ApplyTask<Proposer<M>, Reader<M>>) {
+        // The commit index is on its way to the disk before anybody sees these entries (ADR 0022).
+        self.wake_log();
         let _ = self.apply.push(ApplyWork::Task(task));
     }
 
@@ -176,7 +204,10 @@ impl<M: Machine> Ports for ThreadPorts<M> {
 
     fn configure(&mut self, members: Arc<Configuration>) {
         match &self.post {
-            PeerOutbox::Sockets(outbox) => outbox.configure(members),
+            PeerOutbox::Sockets(outbox) => {
+                self.commit_delay.reset(|envelope| outbox.send(envelope));
+                outbox.configure(members);
+            }
             // All replicas in the process can be reached anyway.
             PeerOutbox::Local(_) => {}
         }

@@ -2,8 +2,6 @@
 //!
 //! - The tasks and the sockets get a turn in every wait, however busy the loop is.
 //! - The loop itself runs outside of the runtime, and so do the observer's calls for events.
-//! - A batch costs every member some wake-ups and a sync, whatever its size. So a busy node lets requests gather
-//!   until they are as many as those under way, or until [`GATHER`] has passed since the last batch (ADR 0035).
 
 use std::future::poll_fn;
 use std::io;
@@ -14,6 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Sleep, sleep};
 
+use super::batching::BatchTarget;
 use super::inbox::Inbox;
 use crate::machine::Machine;
 use crate::transport::{RunningTransport, Transport};
@@ -22,6 +21,7 @@ use crate::transport::{RunningTransport, Transport};
 pub(super) struct Reactor {
     tick: Pin<Box<Sleep>>,
     gathered: Pin<Box<Sleep>>,
+    delayed: Pin<Box<Sleep>>,
     transport: Option<RunningTransport>,
     runtime: Runtime,
 }
@@ -30,9 +30,9 @@ pub(super) struct Reactor {
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
     pub(super) next_tick: Instant,
-    pub(super) last_batch: Instant,
-    /// The number of requests that the core has not resolved yet.
-    pub(super) under_way: usize,
+    /// The time at which a delayed message is due.
+    pub(super) delayed_until: Option<Instant>,
+    pub(super) batch: Option<BatchTarget>,
 }
 
 impl Reactor {
@@ -46,20 +46,25 @@ impl Reactor {
         Ok(Self {
             tick: Box::pin(sleep(Duration::ZERO)),
             gathered: Box::pin(sleep(Duration::ZERO)),
+            delayed: Box::pin(sleep(Duration::ZERO)),
             transport: transport.map(Transport::spawn).transpose()?,
             runtime,
         })
     }
 
-    /// Sends the queued messages, and serves the sockets until the inbox has work or a tick is due.
+    /// Sends the queued messages, and serves the sockets until the inbox has work or a timer is due.
     pub(super) fn wait<M: Machine>(&mut self, inbox: &Inbox<M>, wait: Wait) {
         let mut is_first = true;
         let over = poll_fn(|context| {
-            let gathers =
-                wait.under_way >= BUSY && !has_come(&mut self.gathered, wait.last_batch + GATHER, context);
-            let batch = if gathers { wait.under_way } else { 1 };
-            let is_over =
-                inbox.poll(batch, context.waker()) || has_come(&mut self.tick, wait.next_tick, context);
+            let batch = wait
+                .batch
+                .filter(|batch| !has_come(&mut self.gathered, batch.until, context));
+            let batch = batch.map_or(1, |batch| batch.requests);
+            let is_over = inbox.poll(batch, context.waker())
+                || has_come(&mut self.tick, wait.next_tick, context)
+                || wait
+                    .delayed_until
+                    .is_some_and(|due| has_come(&mut self.delayed, due, context));
             if !std::mem::take(&mut is_first) {
                 return if is_over { Poll::Ready(()) } else { Poll::Pending };
             }
@@ -102,7 +107,4 @@ fn has_come(timer: &mut Pin<Box<Sleep>>, moment: Instant, context: &mut Context<
     timer.as_mut().poll(context).is_ready()
 }
 
-/// With fewer requests under way, a new one never waits.
-const BUSY: usize = 8;
-const GATHER: Duration = Duration::from_millis(1);
 const LAST_WRITES: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@ use std::time::Instant;
 use quorate_raft::ReadLog;
 use quorate_wal::DirLock;
 
+use super::commit_delay::CommitDelay;
 use super::inbox::Inbox;
 use super::log::{LogLoop, Schedule};
 use super::loops::{ApplyLoop, Attempt, ReadLoop, SnapshotLoop};
@@ -56,6 +57,8 @@ impl<M: Machine> Queues<M> {
             apply: Arc::clone(&self.apply),
             observer,
             stop_signal: Arc::clone(stop_signal),
+            commit_delay: CommitDelay::default(),
+            must_wake_log: false,
             role_changed: false,
         }
     }
