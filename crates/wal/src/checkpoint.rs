@@ -530,4 +530,4 @@ const DRAFT_SUFFIX: &str = ".ckpt.tmp";
 const MAX_NAME: usize = 200;
 const MAX_META: u64 = 1 << 20;
 const MAX_CHUNK: u64 = 16 << 20;
-const SYNC_EVERY: u64 = 4 << 20;
+const SYNC_EVERY: u64 = 1 << 20;

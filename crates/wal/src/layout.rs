@@ -73,12 +73,16 @@ impl FilePosition {
     }
 
     /// The checksum of `bytes` at this position.
-    fn crc(self, bytes: &[u8]) -> u32 {
-        let mut place = [0; 32];
+    /// `bytes` are a header or a footer, and so at most [`FRAME_HEADER`].
+    fn header_crc(self, bytes: &[u8]) -> u32 {
+        // One buffer, because starting a checksum costs more than a header's bytes.
+        let mut place = [0; 32 + FRAME_HEADER];
         place[..16].copy_from_slice(&self.wal_id.to_le_bytes());
         put_u64(&mut place, 16, u64::from(self.segment.0));
         put_u64(&mut place, 24, self.offset);
-        crc32c::crc32c_append(crc32c::crc32c(&place), bytes)
+        let end = 32 + bytes.len();
+        place[32..end].copy_from_slice(bytes);
+        crc32c::crc32c(&place[..end])
     }
 }
 
@@ -187,14 +191,14 @@ impl FrameHeader {
         put_u32(buf, 48, self.records);
         put_u32(buf, 52, self.chain);
         put_u32(buf, 56, 0);
-        self.crc = place.crc(&buf[..FRAME_HEADER - 4]);
+        self.crc = place.header_crc(&buf[..FRAME_HEADER - 4]);
         put_u32(buf, FRAME_HEADER - 4, self.crc);
     }
 
     /// Decodes a header. Returns `None` if the bytes are not a frame header of this log, segment and offset.
     pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<FrameHeader> {
         let crc = get_u32(buf, FRAME_HEADER - 4);
-        if &buf[..4] != FRAME_MAGIC || place.crc(&buf[..FRAME_HEADER - 4]) != crc {
+        if &buf[..4] != FRAME_MAGIC || place.header_crc(&buf[..FRAME_HEADER - 4]) != crc {
             return None;
         }
         Some(FrameHeader {
@@ -268,7 +272,7 @@ impl RecordHeader {
         put_u64(&mut buf, 16, self.index);
         put_u64(&mut buf, 24, self.term);
         put_u32(&mut buf, 32, self.body_crc);
-        let crc = place.crc(&buf[..RECORD_HEADER - 4]);
+        let crc = place.header_crc(&buf[..RECORD_HEADER - 4]);
         put_u32(&mut buf, RECORD_HEADER - 4, crc);
         buf
     }
@@ -276,7 +280,7 @@ impl RecordHeader {
     /// Decodes a header. Returns `None` if the bytes are not a record header of this log, segment and offset.
     pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<RecordHeader> {
         let crc = get_u32(buf, RECORD_HEADER - 4);
-        if &buf[..3] != RECORD_MAGIC || place.crc(&buf[..RECORD_HEADER - 4]) != crc {
+        if &buf[..3] != RECORD_MAGIC || place.header_crc(&buf[..RECORD_HEADER - 4]) != crc {
             return None;
         }
         Some(RecordHeader {
@@ -374,14 +378,14 @@ impl Footer {
         put_u32(buf, 32, self.digest);
         put_u32(buf, 36, self.runs_crc);
         put_u32(buf, 40, 0);
-        let crc = place.crc(&buf[..FOOTER - 4]);
+        let crc = place.header_crc(&buf[..FOOTER - 4]);
         put_u32(buf, FOOTER - 4, crc);
     }
 
     /// Decodes a footer. Returns `None` if the bytes are not a footer of this log, segment and offset.
     pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<Footer> {
         let crc = get_u32(buf, FOOTER - 4);
-        if &buf[..4] != FOOTER_MAGIC || place.crc(&buf[..FOOTER - 4]) != crc {
+        if &buf[..4] != FOOTER_MAGIC || place.header_crc(&buf[..FOOTER - 4]) != crc {
             return None;
         }
         Some(Footer {

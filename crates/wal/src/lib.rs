@@ -40,6 +40,8 @@ pub mod numbers;
 mod open_segment;
 #[cfg(not(target_family = "wasm"))]
 pub mod os_disk;
+#[cfg(not(target_family = "wasm"))]
+mod os_reclaim;
 pub mod read_only;
 pub mod reader;
 pub mod record;

@@ -5,6 +5,7 @@
 //! - `allocate` reserves the blocks at once, so that a full disk is noticed when a segment is created, not in the
 //!   middle of writing one. File systems that copy on write (btrfs, ZFS) may need new blocks even for overwriting.
 //!   There, only free space is a reserve.
+//! - The space of a large file is freed in the background, unless the disk is nearly full.
 //! - A call that was interrupted by a signal is repeated. The standard library does that for reads, writes, syncs
 //!   and opening files; the rest is done here.
 
@@ -23,17 +24,22 @@ use rustix::io::{Errno, retry_on_intr};
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 pub use crate::error::LockError;
+use crate::os_reclaim::{Reclaimer, protect};
 
 /// A directory of the file system. Every path given to it must stay inside the directory.
 #[derive(Debug)]
 pub struct OsDisk {
     root: PathBuf,
+    reclaimer: Reclaimer,
 }
 
 impl OsDisk {
     /// Opens `root`. If it does not exist, it is created with its parents, durably.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<OsDisk> {
-        let disk = OsDisk { root: root.into() };
+        let disk = OsDisk {
+            root: root.into(),
+            reclaimer: Reclaimer::default(),
+        };
         // Before the directories are created, because it looks for those that are missing.
         let parents = parents_to_sync(&disk.root);
         disk.create_dir(Path::new(""))?;
@@ -85,7 +91,10 @@ impl Disk for OsDisk {
             OpenMode::ReadWrite => options.write(true),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(OsFile(options.open(self.at(path))?)))
+        let path = self.at(path);
+        let file = options.open(&path)?;
+        protect(&file, &path)?;
+        Ok(Arc::new(OsFile(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -93,7 +102,7 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(self.at(path))
+        self.reclaimer.remove(&self.at(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
