@@ -27,6 +27,11 @@ impl ResponseBudget {
         }
     }
 
+    /// True if this amount needs no [`Reservation`].
+    pub(crate) fn is_small(&self, bytes: usize) -> bool {
+        bytes <= self.limit / SMALL_PART
+    }
+
     /// As [`Self::spend`]. Large amounts also count in `all`, which holds two of the largest responses.
     pub(crate) fn reserve(
         &mut self,
@@ -34,7 +39,7 @@ impl ResponseBudget {
         all: &Arc<AtomicUsize>,
     ) -> Result<Option<Reservation>, Error> {
         self.spend(bytes)?;
-        if bytes <= self.limit / SMALL_PART {
+        if self.is_small(bytes) {
             return Ok(None);
         }
         let before = all.fetch_add(bytes, Ordering::Relaxed);

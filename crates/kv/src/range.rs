@@ -216,13 +216,15 @@ impl Store {
         Ok(kvs)
     }
 
-    /// Returns versions with their values, if they are few, in memory, and within the budget.
+    /// Returns versions with their values, if they are few, small, in memory, and within the budget.
     pub(crate) fn load_at_once(
         &self,
         chosen: &[Chosen],
         budget: &mut ResponseBudget,
     ) -> Option<Vec<KeyValue>> {
-        if chosen.len() > SHORT_RANGE {
+        if chosen.len() > SHORT_RANGE
+            || !budget.is_small(chosen.iter().map(|(key, entry)| entry.size(key)).sum())
+        {
             return None;
         }
         let load = |(key, entry): &Chosen| {

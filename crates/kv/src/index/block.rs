@@ -79,6 +79,7 @@ impl Block {
             shared: 0,
             before: None,
         };
+        let mut before = None;
         while let Some(row) = Row::take(&mut rest) {
             // The row differs from the one before in a byte which that one shares with the key: it is greater.
             if row.shared < gap.shared {
@@ -90,16 +91,15 @@ impl Block {
                 let common = common_prefix(row.suffix, wanted);
                 match row.suffix.get(common).cmp(&wanted.get(common)) {
                     Ordering::Greater => break,
-                    Ordering::Equal => match row.entry() {
-                        entry if entry.position > position => break,
-                        entry => gap.before = Some(entry),
-                    },
+                    Ordering::Equal if row.is_after(position) => break,
+                    Ordering::Equal => before = Some(row),
                     Ordering::Less => {}
                 }
                 gap.shared += common;
             }
             gap.offset = self.0.len() - rest.len();
         }
+        gap.before = before.map(|row| row.entry());
         gap
     }
 
@@ -224,6 +224,11 @@ impl<'a> Row<'a> {
     /// True if this row has `key`, which is the key of the row before.
     pub(super) fn repeats(&self, key: &[u8]) -> bool {
         key[self.shared..] == *self.suffix
+    }
+
+    /// True if this version is newer than `position`. Mostly the revision decides, and the rest is not decoded.
+    fn is_after(&self, position: Position) -> bool {
+        Entry::decode_revision(self.numbers) >= Some(position.main) && self.entry().position > position
     }
 
     pub(super) fn entry(&self) -> Entry {

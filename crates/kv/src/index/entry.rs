@@ -88,6 +88,11 @@ impl Entry {
         out[start] = u8::try_from(out.len() - start - 1).expect("six numbers take at most 60 bytes");
     }
 
+    /// Decodes only the revision, which is the first number.
+    pub(super) fn decode_revision(mut bytes: &[u8]) -> Option<Revision> {
+        take_varint(&mut bytes).map(|number| Revision(number.cast_signed()))
+    }
+
     /// Decodes the numbers, without the byte of length. Returns `None` if no version can have them.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut next = || {

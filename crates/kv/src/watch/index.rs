@@ -1,6 +1,6 @@
 //! Finding the watchers of a key, without looking at all others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -11,14 +11,16 @@ use crate::KeyRange;
 /// Watchers by their keys: those of single keys in a map, those of ranges in a tree.
 #[derive(Debug, Default)]
 pub(super) struct WatchIndex {
-    keys: BTreeMap<Bytes, Vec<WatcherKey>>,
+    keys: BTreeMap<Bytes, BTreeSet<WatcherKey>>,
     ranges: IntervalTree,
 }
 
 impl WatchIndex {
     pub(super) fn insert(&mut self, keys: &KeyRange, watcher: WatcherKey) {
         match keys {
-            KeyRange::Single(key) => self.keys.entry(key.clone()).or_default().push(watcher),
+            KeyRange::Single(key) => {
+                self.keys.entry(key.clone()).or_default().insert(watcher);
+            }
             KeyRange::Span { .. } | KeyRange::From(_) => self.ranges.insert(keys, watcher),
         }
     }
@@ -32,7 +34,10 @@ impl WatchIndex {
 
     /// The watchers of a key, in no particular order.
     pub(super) fn matching(&self, key: &[u8]) -> Vec<WatcherKey> {
-        let mut found = self.keys.get(key).cloned().unwrap_or_default();
+        let mut found = self
+            .keys
+            .get(key)
+            .map_or_else(Vec::new, |all| all.iter().copied().collect());
         self.ranges.matching(key, &mut found);
         found
     }
@@ -41,7 +46,7 @@ impl WatchIndex {
         let Some(watchers) = self.keys.get_mut(key) else {
             return;
         };
-        watchers.retain(|other| *other != watcher);
+        watchers.remove(&watcher);
         if watchers.is_empty() {
             self.keys.remove(key);
         }

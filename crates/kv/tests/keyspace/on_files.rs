@@ -229,6 +229,10 @@ fn large_responses_share_their_memory_and_small_ones_pass() {
     put(&mut keyspace, "small", "x");
     let held = [(); 2].map(|()| keyspace.range(&large).unwrap());
     assert_eq!(keyspace.range(&large), Err(Error::TooManyResponses));
+    assert!(
+        keyspace.range_at_once(&large).is_none(),
+        "values in memory count too"
+    );
     assert!(get(&keyspace, "small").is_some());
     drop(held);
     assert_eq!(get(&keyspace, "large").unwrap().key, "large");
