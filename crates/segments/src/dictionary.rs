@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::background::Background;
 use crate::packing::{CAN_UNPACK, Packer, TRIED_EVERY, Unpacker, train};
+use crate::segments::Options;
 use crate::small_records::SmallRecords;
 
 /// A dictionary, ready for unpacking. An empty one stands for records that are packed without any.
@@ -75,12 +76,14 @@ impl Training {
     }
 }
 
-impl Background {
+impl Options {
     /// The bytes of records that a training waits for. A small tail never holds all the samples.
     pub(crate) fn least_samples(&self) -> usize {
-        (self.options.dictionary_bytes * SAMPLES).min(self.options.tail_bytes / 4)
+        (self.dictionary_bytes * SAMPLES).min(self.tail_bytes / 4)
     }
+}
 
+impl Background {
     /// Trains a dictionary on the newest records, if it is time to and they are enough.
     pub(crate) fn train(&mut self) {
         if !CAN_UNPACK || self.training.left > 0 {
@@ -90,7 +93,7 @@ impl Background {
         // Samples share the memory of their records, so the lock is free during the training.
         let samples = {
             let state = self.state.lock();
-            if state.tail.bytes() < self.least_samples() {
+            if state.tail.bytes() < self.options.least_samples() {
                 return;
             }
             state.tail.samples(wanted, self.options.dictionary_bytes)

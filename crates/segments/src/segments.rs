@@ -145,7 +145,10 @@ impl Segments {
         }
         state.tail.push(position, record.clone());
         state.pushed += 1;
-        let becomes_due = (waiting + 1..=state.tail.waiting_bytes()).contains(&self.options.write_at());
+        let passed = waiting + 1..=state.tail.waiting_bytes();
+        // A writer that lacks samples declines at the first mark.
+        let becomes_due =
+            passed.contains(&self.options.write_at()) || passed.contains(&self.options.least_samples());
         drop(state);
         if becomes_due && let Some(owner) = self.directory.repairer.owner() {
             owner.wake();

@@ -245,6 +245,12 @@ impl Tail {
     }
 
     fn find(&self, position: Position) -> Option<usize> {
+        // Most revisions have one record. A guess then saves a search that misses the processor's cache at each step.
+        let age = usize::try_from(self.last.main.saturating_sub(position.main)).unwrap_or(usize::MAX);
+        let guess = self.records.len().checked_sub(1)?.saturating_sub(age);
+        if self.records[guess].position == position {
+            return Some(guess);
+        }
         self.records
             .binary_search_by_key(&position, |record| record.position)
             .ok()

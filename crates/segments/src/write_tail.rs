@@ -27,9 +27,10 @@ impl Background {
             // Once nothing waits, there is room for new records again.
             state.behind &= waiting_bytes > 0;
             // A new segment keeps the dictionary that it begins with, so it waits for the samples of a training.
-            let lacks_samples =
-                self.draft.is_none() && self.training.left == 0 && state.tail.bytes() < self.least_samples();
-            let due = state.behind || waiting_bytes >= self.options.write_at() && !lacks_samples;
+            let lacks_samples = self.draft.is_none()
+                && self.training.left == 0
+                && state.tail.bytes() < self.options.least_samples();
+            let due = state.behind || (waiting_bytes >= self.options.write_at() && !lacks_samples);
             if through.is_none() && !due {
                 return Ok(false);
             }

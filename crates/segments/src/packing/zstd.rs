@@ -133,6 +133,7 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
         Some(packed.len())
     };
     let without = size_with(present)?;
+    let worthwhile = without - without / 10;
     let beginnings = learned
         .iter()
         .flat_map(|(_, sample)| sample.iter().take(limit / 2));
@@ -143,11 +144,14 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
         let samples: Vec<&[u8]> = learned.iter().map(|(_, sample)| &sample[..]).collect();
         let lengths: Vec<usize> = samples.iter().map(|sample| sample.len()).collect();
         let mut trained = Vec::with_capacity(limit);
-        train_from_buffer(&mut trained, &samples.concat(), &lengths).ok()?;
+        let is_trained = train_from_buffer(&mut trained, &samples.concat(), &lengths).is_ok();
         // The trained one brings tables, which make packing faster. But it can miss long runs that all records share.
-        if let Some(size) = size_with(Some(&trained)).filter(|size| *size < with + with / 4) {
+        if is_trained
+            && let Some(size) = size_with(Some(&trained))
+            && size < worthwhile.min(with + with / 4)
+        {
             (dictionary, with) = (trained, size);
         }
     }
-    (with < without - without / 10).then_some(dictionary)
+    (with < worthwhile).then_some(dictionary)
 }
