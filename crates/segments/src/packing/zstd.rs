@@ -144,10 +144,10 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
         let samples: Vec<&[u8]> = learned.iter().map(|(_, sample)| &sample[..]).collect();
         let lengths: Vec<usize> = samples.iter().map(|sample| sample.len()).collect();
         let mut trained = Vec::with_capacity(limit);
-        let is_trained = train_from_buffer(&mut trained, &samples.concat(), &lengths).is_ok();
+        // The trainer fails if the samples are too few.
+        train_from_buffer(&mut trained, &samples.concat(), &lengths).ok()?;
         // The trained one brings tables, which make packing faster. But it can miss long runs that all records share.
-        if is_trained
-            && let Some(size) = size_with(Some(&trained))
+        if let Some(size) = size_with(Some(&trained))
             && size < worthwhile.min(with + with / 4)
         {
             (dictionary, with) = (trained, size);
