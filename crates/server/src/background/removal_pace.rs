@@ -1,7 +1,7 @@
 //! The pace at which compacted history is removed while clients write.
 //!
 //! Each written version pays for examining a few old ones. So the removal costs every load the same small share, and
-//! outruns it: a pass through the index ends before the index has grown by a third.
+//! outruns it: a pass through the index ends before the index has grown by a seventh.
 
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ impl RemovalPace {
 
 /// The number of versions that are examined for removal between two batches of commands.
 pub(crate) const REMOVED_AT_ONCE: usize = 1000;
-const EXAMINED_PER_WRITE: usize = 4;
-const PAUSE: Duration = Duration::from_millis(125);
+const EXAMINED_PER_WRITE: usize = 8;
+const PAUSE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
@@ -59,10 +59,10 @@ mod tests {
 
     #[test]
     fn removal_yields_to_writes_and_outruns_them() {
-        assert!(steps(1, 50) < 100);
+        assert!(steps(1, 50) < 200);
         for rate in [5, 30, 100] {
             let per_write = steps(rate, 50) * REMOVED_AT_ONCE / (rate * 10_000);
-            assert!((3..=4).contains(&per_write), "{per_write} at {rate}");
+            assert!((7..=8).contains(&per_write), "{per_write} at {rate}");
         }
     }
 
