@@ -213,7 +213,7 @@ pub(super) const GROUPS: &[Group] = &[
         &["max-snapshots"],
     ),
     noted(
-        "Quorate keeps the log from the older of its two snapshots on",
+        "Quorate keeps the log that its snapshots need",
         &[],
         &["max-wals"],
     ),
