@@ -73,6 +73,12 @@ pub trait DiskFile: Send + Sync {
     /// Writes all of `buf` at `offset`. The file grows if necessary.
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()>;
 
+    /// As [`DiskFile::write_at`], where the `unused` bytes of the file after `buf` have no meaning. Some of them may
+    /// become zero, if that saves reading them from the disk.
+    fn write_before_unused(&self, offset: u64, buf: &[u8], _unused: u64) -> io::Result<()> {
+        self.write_at(offset, buf)
+    }
+
     /// Makes the file `len` bytes long and reserves all of them on the disk, so that later writes within this
     /// length cannot fail for lack of space. New bytes are zero.
     fn allocate(&self, len: u64) -> io::Result<()>;

@@ -10,7 +10,7 @@
 //!   and opening files; the rest is done here.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io;
+use std::io::{self, IoSlice};
 #[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -24,6 +24,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 pub use crate::error::LockError;
+use crate::layout::size;
 use crate::os_reclaim::{Reclaimer, protect};
 
 /// A directory of the file system. Every path given to it must stay inside the directory.
@@ -194,6 +195,18 @@ impl DiskFile for OsFile {
         self.0.write_all_at(buf, offset)
     }
 
+    fn write_before_unused(&self, offset: u64, buf: &[u8], unused: u64) -> io::Result<()> {
+        // To change a part of a page that is not in memory, the system reads it first. So a new page is written whole.
+        let end = offset + buf.len() as u64;
+        if end <= offset.next_multiple_of(PAGE) {
+            return self.write_at(offset, buf);
+        }
+        let zeros = &ZEROS[..size(unused.min(end.next_multiple_of(PAGE) - end))];
+        let parts = [IoSlice::new(buf), IoSlice::new(zeros)];
+        let written = retry_on_intr(|| rustix::io::pwritev(&self.0, &parts, offset))?.min(buf.len());
+        self.write_at(offset + written as u64, &buf[written..])
+    }
+
     fn allocate(&self, len: u64) -> io::Result<()> {
         // `fallocate` refuses a length of zero.
         if len == 0 {
@@ -218,7 +231,6 @@ impl DiskFile for OsFile {
 
 /// Reserves blocks by writing zeros, for file systems without `fallocate`.
 fn write_zeros(file: &File, len: u64) -> io::Result<()> {
-    const ZEROS: &[u8] = &[0; 1 << 16];
     let mut at = file.metadata()?.len();
     while at < len {
         let part = ZEROS.len().min(usize::try_from(len - at).unwrap_or(usize::MAX));
@@ -270,11 +282,37 @@ impl DirLock {
     }
 }
 
+/// The unit in which most systems cache files, in bytes.
+const PAGE: u64 = 4096;
+const ZEROS: &[u8] = &[0; 1 << 16];
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn a_write_into_a_new_page_fills_only_the_unused_rest_of_it() {
+        let cases = [
+            (512, 512, 9000, 0),
+            (512, 3584, 8000, 0),
+            (4096, 512, 7000, 3584),
+            (3584, 1024, 7000, 3584),
+            (3584, 1024, 512, 512),
+        ];
+        for (offset, length, unused, zeros) in cases {
+            let file = OsFile(tempfile::tempfile().unwrap());
+            let (mut expected, mut found) = (vec![1; 12_288], vec![0; 12_288]);
+            file.write_at(0, &expected).unwrap();
+            file.write_before_unused(offset as u64, &vec![2; length], unused)
+                .unwrap();
+            expected[offset..][..length].fill(2);
+            expected[offset + length..][..zeros].fill(0);
+            file.read_at(0, &mut found).unwrap();
+            assert!(found == expected, "{length} bytes at {offset}");
+        }
+    }
 
     #[test]
     fn the_names_of_all_directories_that_are_made_are_synced() {

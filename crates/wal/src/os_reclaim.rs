@@ -4,32 +4,63 @@
 //! file is then shortened step by step.
 //!
 //! - A file with another name is never shortened. Nor is one that an [`crate::OsDisk`] has open: those hold a shared lock.
-//! - Space that is needed is freed at once.
+//! - The more waits, the shorter the pauses. Space that is needed is freed at once.
 //! - Nothing here has to succeed. The system frees the rest when the file is closed, or the process ends.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::OnceLock;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// The queue of removed files. Its thread starts with the first one, and ends after the queue is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Reclaimer(OnceLock<SyncSender<File>>);
+pub(crate) struct Reclaimer {
+    queue: OnceLock<Sender<Removed>>,
+    /// The sum of the weights of the files that are not freed yet.
+    backlog: Arc<AtomicU64>,
+}
+
+/// A file without a name. It counts in the backlog until it is dropped.
+struct Removed {
+    file: File,
+    /// Its length in bytes, but at least [`LEAST_WEIGHT`].
+    weight: u64,
+    backlog: Arc<AtomicU64>,
+}
+
+impl Drop for Removed {
+    fn drop(&mut self) {
+        self.backlog.fetch_sub(self.weight, Ordering::Relaxed);
+    }
+}
 
 impl Reclaimer {
     /// Removes the name of a file. Its space is freed now or soon.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         let large = open_if_large(path).filter(has_room_to_spare);
         fs::remove_file(path)?;
-        if let Some(file) = large {
-            // If the queue is full or has no thread, the file is closed here.
-            let _ = self.0.get_or_init(start).try_send(file);
+        if let Some(removed) = large.and_then(|file| self.admit(file)) {
+            // If the queue has no thread, the file is closed here.
+            let _ = self.queue.get_or_init(start).send(removed);
         }
         Ok(())
+    }
+
+    /// Counts a file in the backlog, or closes it if that is full.
+    fn admit(&self, file: File) -> Option<Removed> {
+        let weight = file.metadata().ok()?.len().max(LEAST_WEIGHT);
+        let before = self.backlog.fetch_add(weight, Ordering::Relaxed);
+        let removed = Removed {
+            file,
+            weight,
+            backlog: Arc::clone(&self.backlog),
+        };
+        (before < MAX_BACKLOG).then_some(removed)
     }
 }
 
@@ -48,32 +79,42 @@ fn open_if_large(path: &Path) -> Option<File> {
     File::options().write(true).open(path).ok()
 }
 
-fn start() -> SyncSender<File> {
-    let (sender, files) = sync_channel(MAX_WAITING);
+fn start() -> Sender<Removed> {
+    let (sender, files) = channel::<Removed>();
     let _ = thread::Builder::new().name("reclaim".to_owned()).spawn(move || {
-        for file in files {
-            let _ = shrink(&file, has_room_to_spare);
+        for removed in files {
+            let _ = shrink(&removed.file, |step| {
+                thread::sleep(pause_after(step, removed.backlog.load(Ordering::Relaxed)));
+                has_room_to_spare(&removed.file)
+            });
         }
     });
     sender
 }
 
-/// Shortens a file that nobody else uses, for as long as `may_go_on` says so.
-fn shrink(file: &File, mut may_go_on: impl FnMut(&File) -> bool) -> io::Result<()> {
+/// Shortens a file that nobody else uses, for as long as `may_go_on` says so. That gets the time of the last step.
+fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Result<()> {
     if file.try_lock().is_err() {
         // The owner of a file often closes it just after removing it.
         thread::sleep(CLOSING_TIME);
         file.try_lock()?;
     }
     let found = file.metadata()?;
-    let mut length = found.len();
-    while found.nlink() == 0 && length > 0 && may_go_on(file) {
+    let (mut length, mut step) = (found.len(), Duration::ZERO);
+    while found.nlink() == 0 && may_go_on(step) && length > 0 {
         let begun = Instant::now();
         length = length.saturating_sub(STEP_BYTES);
         file.set_len(length)?;
-        thread::sleep((begun.elapsed() * PAUSE_PER_STEP).min(LONGEST_PAUSE));
+        step = begun.elapsed();
     }
     Ok(())
+}
+
+/// The pause after a step. It is long beside the step with no backlog, and as short as the step with a full one.
+fn pause_after(step: Duration, backlog: u64) -> Duration {
+    let room = MAX_BACKLOG.saturating_sub(backlog) as f64 / MAX_BACKLOG as f64;
+    step.min(LONGEST_COUNTED_STEP)
+        .mul_f64(1.0 + PAUSE_PER_STEP * room * room)
 }
 
 fn has_room_to_spare(file: &File) -> bool {
@@ -81,12 +122,14 @@ fn has_room_to_spare(file: &File) -> bool {
         .is_ok_and(|system| system.f_bavail.saturating_mul(system.f_frsize) > SPARE_BYTES)
 }
 
-const STEP_BYTES: u64 = 2 << 20;
-/// A pause is this many times as long as the step before it.
-const PAUSE_PER_STEP: u32 = 4;
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const STEP_BYTES: u64 = 1 << 20;
+const PAUSE_PER_STEP: f64 = 200.0;
+/// A longer step has probably waited for something else.
+const LONGEST_COUNTED_STEP: Duration = Duration::from_millis(2);
 const CLOSING_TIME: Duration = Duration::from_millis(20);
-const MAX_WAITING: usize = 64;
+const MAX_BACKLOG: u64 = 1 << 30;
+/// The weight of a small file. It bounds the open files to 128.
+const LEAST_WEIGHT: u64 = MAX_BACKLOG / 128;
 const SPARE_BYTES: u64 = 4 << 30;
 
 #[cfg(test)]
@@ -108,6 +151,16 @@ mod tests {
         let mut steps = 0..allowed_steps;
         let _ = shrink(&file, |_| steps.next().is_some());
         file.metadata().unwrap().len() / STEP_BYTES
+    }
+
+    #[test]
+    fn the_backlog_is_bounded_and_shortens_the_pauses() {
+        let (reclaimer, step) = (Reclaimer::default(), Duration::from_millis(1));
+        let pause = || pause_after(step, reclaimer.backlog.load(Ordering::Relaxed));
+        let waiting = Vec::from_iter((0..200).filter_map(|_| reclaimer.admit(tempfile::tempfile().unwrap())));
+        assert_eq!((waiting.len(), pause()), (128, step));
+        drop(waiting);
+        assert!(pause() >= step * 200);
     }
 
     #[test]

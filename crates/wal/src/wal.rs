@@ -323,7 +323,8 @@ impl Wal {
             "a frame of {len} bytes leaves its segment at {}",
             active.offset
         );
-        let written = active.file.write_at(active.offset, bytes);
+        let unused = active.length - active.offset - len;
+        let written = active.file.write_before_unused(active.offset, bytes, unused);
         written.map_err(|source| self.failure("write", source))?;
         self.stats.records += self.effects.len() as u64;
         self.stats.bytes += len;

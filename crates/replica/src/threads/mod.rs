@@ -471,6 +471,8 @@ fn storage_options(config: &Config, configuration: Configuration) -> Result<Opti
         configuration,
         wal: quorate_wal::Options {
             segment_bytes: config.segment_bytes,
+            // A snapshot of a large state frees several files at once. Reusing one costs less than a new one.
+            spare_segments: 4,
             ..quorate_wal::Options::new(incarnation.0)
         },
     })

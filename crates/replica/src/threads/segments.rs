@@ -185,17 +185,18 @@ pub(super) fn repair(records: &RecordStore, stop: &Queue<()>) {
 
 /// The pause after a step of reclaiming that kept a core busy for `spent`.
 ///
-/// A busy node gives it 0.5 % of a core. It gets 2 % once the files have twice the living bytes, and a third if garbage
-/// or files pile up all the same. An idle node gives it a third too.
+/// A busy node gives it 0.25 % of a core, and an idle one a third. The share grows from the one to the other while the
+/// files grow from two to three times the living bytes. It is a third too if small files pile up.
 fn rest_after(spent: Duration, load: Load, usage: Usage) -> Duration {
-    let is_behind = usage.disk_bytes > 3 * usage.live_bytes + SLACK_BYTES
-        || usage.segments as u64 > usage.disk_bytes / SMALL_SEGMENT + SLACK_SEGMENTS;
-    match load {
-        Load::Idle => spent * 2,
-        Load::Busy if is_behind => spent * 2,
-        Load::Busy if usage.disk_bytes > 2 * usage.live_bytes + SLACK_BYTES => spent * 49,
-        Load::Busy => spent * 199,
-    }
+    let has_many_files = usage.segments as u64 > usage.disk_bytes / SMALL_SEGMENT + SLACK_SEGMENTS;
+    let excess = usage
+        .disk_bytes
+        .saturating_sub(2 * usage.live_bytes + SLACK_BYTES);
+    let urgency = match load {
+        Load::Busy if !has_many_files => (excess as f64 / usage.live_bytes.max(1) as f64).min(1.0),
+        Load::Busy | Load::Idle => 1.0,
+    };
+    spent.mul_f64(2.0 * 200_f64.powf(1.0 - urgency))
 }
 
 fn processor_time() -> Duration {
@@ -212,7 +213,7 @@ fn unless_full(step: Result<bool, StorageError>) -> Result<bool, StorageError> {
 
 /// The bytes of one step. A step takes about a millisecond, which is as long as a held-back append waits.
 const WRITE_BYTES: usize = 256 << 10;
-const RECLAIM_BYTES: usize = 1 << 20;
+const RECLAIM_BYTES: usize = 512 << 10;
 /// The bytes that are checked in each [`CHECK_EVERY`]: 4 GB in about two hours.
 const SCRUB_BYTES: usize = 256 << 10;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -226,3 +227,26 @@ const LONGEST_REPAIR_PAUSE: Duration = Duration::from_secs(30);
 const SLACK_BYTES: u64 = 256 << 20;
 const SLACK_SEGMENTS: u64 = 128;
 const SMALL_SEGMENT: u64 = 8 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewriting_gets_more_time_as_garbage_or_files_pile_up() {
+        let rest = |load, disk_gib: u64, segments| {
+            let usage = Usage {
+                live_bytes: 10 << 30,
+                disk_bytes: disk_gib << 30,
+                segments,
+                ..Usage::default()
+            };
+            rest_after(Duration::from_secs(1), load, usage).as_secs()
+        };
+        assert_eq!(
+            [10, 20, 25, 31, 90].map(|gib| rest(Load::Busy, gib, 500)),
+            [400, 400, 32, 2, 2]
+        );
+        assert_eq!((rest(Load::Idle, 10, 500), rest(Load::Busy, 10, 5000)), (2, 2));
+    }
+}
