@@ -8,23 +8,31 @@
 //! | varint, bytes | the rest of the key |
 //! | 1 byte, bytes | the numbers of its [`Entry`] |
 //!
-//! - A block has at least one row, and never changes.
+//! - A block has at least one row. A clone of it keeps its rows.
 //! - Rows are in order of key, then of position, and each shares as many bytes as it can.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::BufMut;
+
+use super::Bookmark;
 use super::entry::{Entry, put_varint, take_varint};
 use crate::record::Position;
 
 /// Packed versions. A clone shares the bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Block(Arc<[u8]>);
+pub(crate) struct Block {
+    /// The rows, and some room for more.
+    buffer: Arc<[u8]>,
+    length: usize,
+}
 
 /// The gap between two rows of a block, as [`Block::search`] finds it.
 pub(super) struct Gap {
     /// The offset of the row after the gap.
-    offset: usize,
+    pub(super) offset: usize,
     /// The bytes that the wanted key shares with the row before the gap.
     shared: usize,
     /// The row before the gap, if it has the wanted key.
@@ -32,6 +40,26 @@ pub(super) struct Gap {
 }
 
 impl Block {
+    fn new(rows: &[u8]) -> Self {
+        Self::from_parts(&[rows])
+    }
+
+    fn from_parts(parts: &[&[u8]]) -> Self {
+        let length = parts.iter().map(|part| part.len()).sum::<usize>();
+        let capacity = (length + COUNTER_BYTES).next_multiple_of(GROWTH_BYTES) - COUNTER_BYTES;
+        let mut buffer: Arc<[u8]> = std::iter::repeat_n(0, capacity).collect();
+        let mut rest = Arc::make_mut(&mut buffer);
+        parts.iter().for_each(|part| rest.put_slice(part));
+        Self { buffer, length }
+    }
+
+    /// Builds a block of one version.
+    pub(super) fn single(key: &[u8], entry: &Entry) -> Self {
+        let mut row = Vec::new();
+        put_row(&mut row, 0, key, entry);
+        Self::new(&row)
+    }
+
     /// Parses a block from a snapshot. Returns `None` if it breaks a rule of this module.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let (mut rest, mut key, mut last) = (bytes, Vec::new(), None);
@@ -45,11 +73,11 @@ impl Block {
             is_in_order.then(|| row.complete(&mut key))?;
             last = Some(position);
         }
-        last.map(|_| Self(bytes.into()))
+        last.map(|_| Self::new(bytes))
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        &self.0
+        &self.buffer[..self.length]
     }
 
     pub(super) fn first_key(&self) -> &[u8] {
@@ -68,7 +96,7 @@ impl Block {
         let first = Row::take(&mut next.bytes()).expect("a block has a row");
         let position = first.entry().position;
         let gap = self.search(first.suffix, position);
-        gap.offset == self.0.len() && gap.before.is_none_or(|last| last.position < position)
+        gap.offset == self.length && gap.before.is_none_or(|last| last.position < position)
     }
 
     /// Finds the gap after all rows up to and including this version. No key is put together for that.
@@ -97,17 +125,16 @@ impl Block {
                 }
                 gap.shared += common;
             }
-            gap.offset = self.0.len() - rest.len();
+            gap.offset = self.length - rest.len();
         }
         gap.before = before.map(|row| row.entry());
         gap
     }
 
-    /// Returns the block with one more row, in the gap that was found for it.
-    pub(super) fn with(&self, gap: &Gap, key: &[u8], entry: &Entry) -> Self {
-        let (before, mut after) = self.0.split_at(gap.offset);
-        let mut bytes = Vec::with_capacity(self.0.len() + key.len() + MOST_BESIDE_KEY);
-        bytes.extend_from_slice(before);
+    /// Adds a row in the gap that was found for it.
+    pub(super) fn insert(&mut self, gap: &Gap, key: &[u8], entry: &Entry) {
+        let mut after = self.after(gap);
+        let mut bytes = Vec::with_capacity(key.len() + MOST_BESIDE_KEY);
         put_row(&mut bytes, gap.shared, &key[gap.shared..], entry);
         if let Some(next) = Row::take(&mut after) {
             // The next row shares at least as much with the new one as with the one before.
@@ -119,8 +146,46 @@ impl Block {
             }
             .put(&mut bytes);
         }
-        bytes.extend_from_slice(after);
-        Self(bytes.into())
+        self.splice(gap.offset..self.length - after.len(), &bytes);
+    }
+
+    /// Replaces some bytes. That needs no allocation if there is room, and no clone.
+    fn splice(&mut self, old: Range<usize>, new: &[u8]) {
+        let length = self.length - old.len() + new.len();
+        match Arc::get_mut(&mut self.buffer).filter(|buffer| length <= buffer.len()) {
+            Some(buffer) => {
+                buffer.copy_within(old.end..self.length, old.start + new.len());
+                buffer[old.start..][..new.len()].copy_from_slice(new);
+                self.length = length;
+            }
+            None => *self = Self::from_parts(&[&self.bytes()[..old.start], new, &self.bytes()[old.end..]]),
+        }
+    }
+
+    /// Takes its own versions from the front of `removed`. Returns the other rows, or `None` if there are none.
+    pub(super) fn without(&self, removed: &mut &[Bookmark]) -> Option<Self> {
+        let (mut rest, mut kept) = (self.bytes(), Vec::with_capacity(self.length));
+        let (mut key, mut shared) = (Vec::new(), 0);
+        while let Some(row) = Row::take(&mut rest) {
+            row.complete(&mut key);
+            // Two keys share the least that any neighbours between them share.
+            shared = row.shared.min(shared);
+            if let [next, later @ ..] = *removed
+                && next.key == key
+                && next.position == row.entry().position
+            {
+                *removed = later;
+            } else {
+                Row {
+                    shared,
+                    suffix: &key[shared..],
+                    ..row
+                }
+                .put(&mut kept);
+                shared = key.len();
+            }
+        }
+        (!kept.is_empty()).then(|| Self::new(&kept))
     }
 
     /// Returns the two halves of a block that has grown too long.
@@ -133,7 +198,7 @@ impl Block {
         for _ in 0..rows / 2 {
             Row::take(&mut rest)?.complete(&mut key);
         }
-        let left = &self.0[..self.0.len() - rest.len()];
+        let left = &self.bytes()[..self.length - rest.len()];
         let first = Row::take(&mut rest)?;
         first.complete(&mut key);
         let mut right = Vec::with_capacity(key.len() + MOST_BESIDE_KEY + rest.len());
@@ -144,12 +209,12 @@ impl Block {
         }
         .put(&mut right);
         right.extend_from_slice(rest);
-        Some((Self(left.into()), Self(right.into())))
+        Some((Self::new(left), Self::new(&right)))
     }
 
     /// Returns this block and the next as one, if both are short.
     pub(super) fn join(&self, next: &Self) -> Option<Self> {
-        if self.0.len() + next.0.len() > SPLIT_BYTES * 3 / 4 {
+        if self.length + next.length > SPLIT_BYTES * 3 / 4 {
             return None;
         }
         let (mut rest, mut key) = (self.bytes(), Vec::new());
@@ -160,7 +225,7 @@ impl Block {
         let first = Row::take(&mut rest)?;
         let shared = common_prefix(&key, first.suffix);
         let mut both = Vec::with_capacity(SPLIT_BYTES);
-        both.extend_from_slice(&self.0);
+        both.extend_from_slice(self.bytes());
         Row {
             shared,
             suffix: &first.suffix[shared..],
@@ -168,21 +233,12 @@ impl Block {
         }
         .put(&mut both);
         both.extend_from_slice(rest);
-        Some(Self(both.into()))
-    }
-
-    /// Visits the versions in order.
-    pub(super) fn for_each(&self, mut visit: impl FnMut(&[u8], Entry)) {
-        let (mut rest, mut key) = (self.bytes(), Vec::new());
-        while let Some(row) = Row::take(&mut rest) {
-            row.complete(&mut key);
-            visit(&key, row.entry());
-        }
+        Some(Self::new(&both))
     }
 
     /// The rows after a gap. The key that was searched for has all that the first of them shares.
     pub(super) fn after(&self, gap: &Gap) -> &[u8] {
-        &self.0[gap.offset..]
+        &self.bytes()[gap.offset..]
     }
 }
 
@@ -236,26 +292,6 @@ impl<'a> Row<'a> {
     }
 }
 
-/// A block that is being built from versions in order.
-#[derive(Default)]
-pub(super) struct Builder {
-    bytes: Vec<u8>,
-    key: Vec<u8>,
-}
-
-impl Builder {
-    pub(super) fn push(&mut self, key: &[u8], entry: &Entry) {
-        let shared = common_prefix(&self.key, key);
-        put_row(&mut self.bytes, shared, &key[shared..], entry);
-        key.clone_into(&mut self.key);
-    }
-
-    /// Returns `None` if nothing was pushed.
-    pub(super) fn finish(self) -> Option<Block> {
-        (!self.bytes.is_empty()).then(|| Block(self.bytes.into()))
-    }
-}
-
 fn put_row(out: &mut Vec<u8>, shared: usize, suffix: &[u8], entry: &Entry) {
     put_key(out, shared, suffix);
     entry.encode(out);
@@ -271,7 +307,11 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The length above which a block is split. A search reads half a block, and a put copies one.
+/// The length above which a block is split. A search reads half a block, and a put moves the other half.
 const SPLIT_BYTES: usize = if cfg!(test) { 48 } else { 640 };
 /// More than a row takes besides its key.
 const MOST_BESIDE_KEY: usize = 80;
+/// The step in which the allocation of a block grows. Allocators round about as much anyway.
+const GROWTH_BYTES: usize = 64;
+/// The reference counts at the front of that allocation.
+const COUNTER_BYTES: usize = 16;

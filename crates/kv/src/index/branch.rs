@@ -8,7 +8,8 @@
 
 use std::ops::Range;
 
-use super::block::{Block, common_prefix};
+use super::block::{Block, Gap, common_prefix};
+use super::entry::Entry;
 use crate::record::Position;
 
 /// Blocks in order.
@@ -50,6 +51,16 @@ impl Branch {
             .take_while(|hint| **hint == wanted)
             .count();
         less + self.blocks[less..less + equal].partition_point(|block| block.begins_by(key, position))
+    }
+
+    /// Adds a row to a block, in the gap that was found for it. Returns the block.
+    pub(super) fn insert(&mut self, at: usize, gap: &Gap, key: &[u8], entry: &Entry) -> &Block {
+        self.blocks[at].insert(gap, key, entry);
+        if gap.offset == 0 {
+            // The block has another first key, and needs another hint.
+            self.replace(at..at + 1, std::iter::once(self.blocks[at].clone()));
+        }
+        &self.blocks[at]
     }
 
     /// Replaces some blocks by others. The branch may be empty afterwards.

@@ -17,7 +17,6 @@ mod tests;
 use std::sync::Arc;
 
 pub(crate) use block::Block;
-use block::Builder;
 pub(crate) use branch::Branch;
 pub(crate) use cursor::{Bookmark, Cursor, Keys};
 pub(crate) use entry::Entry;
@@ -82,15 +81,14 @@ impl KeyIndex {
     ) {
         let address = self.locate(key, position);
         let Some(block) = self.block(address) else {
-            let mut first = Builder::default();
-            first.push(key, &make(None));
-            return self.push(first.finish().expect("a row was pushed"));
+            return self.push(Block::single(key, &make(None)));
         };
-        let gap = block.search(key, position);
-        let longer = block.with(&gap, key, &make(gap.before));
-        match longer.split() {
-            Some(halves) => self.replace(address, 1, <[Block; 2]>::from(halves)),
-            None => self.replace(address, 1, [longer]),
+        let (gap, memory_before) = (block.search(key, position), memory_of(block));
+        let branch = Arc::make_mut(&mut Arc::make_mut(&mut self.branches)[address.branch]);
+        let longer = branch.insert(address.block, &gap, key, &make(gap.before));
+        self.memory += memory_of(longer) - memory_before;
+        if let Some(halves) = longer.split() {
+            self.replace(address, 1, <[Block; 2]>::from(halves));
         }
     }
 
@@ -98,18 +96,14 @@ impl KeyIndex {
     pub(crate) fn remove(&mut self, mut versions: &[Bookmark]) {
         while let Some(first) = versions.first() {
             let (address, before) = (self.locate(&first.key, first.position), versions.len());
-            let mut kept = Builder::default();
             let block = self.block(address).expect("the index has the version");
-            block.for_each(|key, entry| match versions {
-                [next, rest @ ..] if next.position == entry.position && next.key == key => versions = rest,
-                _ => kept.push(key, &entry),
-            });
+            let kept = block.without(&mut versions);
             assert!(
                 versions.len() < before,
                 "the index lacks the version at {:?}",
                 first.position
             );
-            self.shorten(address, kept.finish());
+            self.shorten(address, kept);
         }
     }
 

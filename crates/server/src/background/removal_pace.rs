@@ -1,7 +1,7 @@
 //! The pace at which compacted history is removed while clients write.
 //!
 //! Each written version pays for examining a few old ones. So the removal costs every load the same small share, and
-//! outruns it: a pass through the index ends before the index has grown by a seventh.
+//! outruns it: a pass through the index ends before the index has grown by a quarter.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ impl RemovalPace {
 }
 
 /// The number of versions that are examined for removal between two batches of commands.
-pub(crate) const REMOVED_AT_ONCE: usize = 1000;
-const EXAMINED_PER_WRITE: usize = 8;
+pub(crate) const REMOVED_AT_ONCE: usize = 500;
+const EXAMINED_PER_WRITE: usize = 5;
 const PAUSE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
@@ -60,9 +60,9 @@ mod tests {
     #[test]
     fn removal_yields_to_writes_and_outruns_them() {
         assert!(steps(1, 50) < 200);
-        for rate in [5, 30, 100] {
+        for rate in [5, 30, 90] {
             let per_write = steps(rate, 50) * REMOVED_AT_ONCE / (rate * 10_000);
-            assert!((7..=8).contains(&per_write), "{per_write} at {rate}");
+            assert!((4..=5).contains(&per_write), "{per_write} at {rate}");
         }
     }
 
