@@ -43,6 +43,14 @@ impl SmallRecords {
     }
 }
 
+/// True if the samples are small records that pack so poorly, to `packed_bytes`, that no training would pass a trial.
+#[cfg(feature = "zstd")]
+pub(crate) fn are_hopeless(lengths: impl Iterator<Item = usize> + Clone, packed_bytes: usize) -> bool {
+    let large: usize = lengths.clone().filter(|length| *length >= SMALL_BYTES).sum();
+    let all: usize = lengths.sum();
+    large < all / 10 && packed_bytes * 100 > all * WORTHWHILE_PERCENT * 3 / 2
+}
+
 const SMALL_BYTES: usize = 900;
 /// The size to which the records of a trial must shrink.
 const WORTHWHILE_PERCENT: usize = 40;
@@ -52,6 +60,13 @@ const SKIPPED: usize = 32 * TRIED;
 #[cfg(all(test, feature = "zstd"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_small_records_that_hardly_shrink_are_not_worth_a_training() {
+        assert!(are_hopeless([500, 500].into_iter(), 700));
+        assert!(!are_hopeless([500, 500].into_iter(), 500));
+        assert!(!are_hopeless([500, 500, 1000].into_iter(), 1400));
+    }
 
     #[test]
     fn packing_pauses_for_small_records_that_hardly_shrink() {

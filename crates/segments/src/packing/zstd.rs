@@ -6,6 +6,7 @@ use zstd::zstd_safe::{CCtx, CDict, DCtx, DDict, compress_bound, train_from_buffe
 
 use super::{TRIED_EVERY, UnpackError};
 use crate::layout::Packing;
+use crate::small_records::are_hopeless;
 
 /// True if records that zstd packed can be read.
 pub(crate) const CAN_UNPACK: bool = true;
@@ -140,7 +141,9 @@ pub(crate) fn train(samples: &[Bytes], limit: usize, present: Option<&[u8]>) -> 
     let mut dictionary: Vec<u8> = beginnings.take(limit).copied().collect();
     let mut with = size_with(Some(&dictionary)).unwrap_or(without);
     // Records that have next to nothing in common are not worth the trainer's time.
-    if limit >= LEAST_TRAINED && (present.is_some() || with < without - without / 20) {
+    let is_promising = (present.is_some() || with < without - without / 20)
+        && !are_hopeless(tried.iter().map(|(_, sample)| sample.len()), with.min(without));
+    if limit >= LEAST_TRAINED && is_promising {
         let samples: Vec<&[u8]> = learned.iter().map(|(_, sample)| &sample[..]).collect();
         let lengths: Vec<usize> = samples.iter().map(|sample| sample.len()).collect();
         let mut trained = Vec::with_capacity(limit);
