@@ -28,8 +28,11 @@ pub(crate) async fn measure(members: &mut Members, data: &Data, rounds: u32) -> 
         file: tempfile::tempfile()?,
         syncs: Timing::new()?,
     };
-    // The control cluster trains its dictionary and makes its first files.
-    turns.puts(&control_leader, TURN * 2).await?;
+    // A new cluster is slower until it has trained its dictionaries, and its log reuses files.
+    let mut warm_up = Timing::new()?;
+    while warm_up.count() < WARM_UP_PUTS.min(data.count / 4) {
+        warm_up.add(&turns.puts(&control_leader, TURN).await?)?;
+    }
     let (mut before, mut during) = (Phase::new()?, Phase::new()?);
     for _ in 0..rounds {
         turns.round(&mut before).await?;
@@ -154,3 +157,5 @@ fn signal(cluster: &Cluster, signal: Signal) -> anyhow::Result<()> {
 }
 
 const TURN: Duration = Duration::from_secs(1);
+/// Enough pods for a dozen files of the log.
+const WARM_UP_PUTS: u64 = 50_000;

@@ -31,8 +31,12 @@ impl Timing {
     pub(crate) fn new() -> anyhow::Result<Timing> {
         Ok(Timing {
             length: Duration::ZERO,
-            micros: Histogram::new(3)?,
+            micros: Histogram::new_with_max(LONGEST_MICROS, 3)?,
         })
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.micros.len()
     }
 
     /// The requests a second.
@@ -80,7 +84,7 @@ impl Data {
         version: u64,
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Timing> {
-        let (micros, begun) = (RefCell::new(Histogram::new(3)?), Instant::now());
+        let (micros, begun) = (RefCell::new(Timing::new()?.micros), Instant::now());
         let is_done = Cell::new(false);
         let write = async |mut noise: Noise| -> anyhow::Result<()> {
             while !is_done.get() {
@@ -168,10 +172,13 @@ impl fmt::Display for Timing {
             [0.5, 0.99, 1.0].map(|part| self.micros.value_at_quantile(part) as f64 / 1000.0);
         write!(
             f,
-            "{:.0}/s, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.0} ms",
-            self.rate()
+            "{:.0}/s, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.0} ms, {} of {} over 20 ms",
+            self.rate(),
+            self.micros.count_between(20_000, u64::MAX),
+            self.count()
         )
     }
 }
 
 const SAMPLE: u32 = 1000;
+const LONGEST_MICROS: u64 = 3_600_000_000;

@@ -94,7 +94,7 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
         "written",
         format!("{:.0}/s", data.fill(&leader, 2, (64, 1)).await?),
     );
-    row("disk", share(members.disk_bytes(), 2 * live));
+    row("disk", share(members.disk_bytes()?, 2 * live));
     row(
         "random reads of history, one client",
         data.check(&leader, first, 1).await?,
@@ -105,7 +105,7 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
         format!("{:.2?}", members.restart_follower().await?),
     );
     compaction::measure(members, &data, (40 / options.divide).max(4)).await?;
-    row("disk after the compaction", share(members.disk_bytes(), live));
+    row("disk after the compaction", share(members.disk_bytes()?, live));
     if let Some(file) = &options.backup {
         let begun = Instant::now();
         members.call(&["snapshot", "save", file]).await?;
@@ -144,7 +144,7 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
         ),
     );
     memory(members)?;
-    row("disk", share(members.disk_bytes(), count * bytes as u64));
+    row("disk", share(members.disk_bytes()?, count * bytes as u64));
     let (all, log) = members.written()?;
     row(
         "bytes that a member has written",

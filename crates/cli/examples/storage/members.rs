@@ -5,6 +5,7 @@ use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{eventually, run};
 use anyhow::{Context, ensure};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -124,14 +125,15 @@ impl Members {
         Ok((written(process)?, written(log)?))
     }
 
-    /// The bytes in the whole data directory of the first member.
-    pub(crate) fn disk_bytes(&self) -> u64 {
-        let files = self.cluster.files(0);
-        files
-            .iter()
-            .filter_map(|file| file.metadata().ok())
-            .map(|file| file.len())
-            .sum()
+    /// The bytes in the whole data directory of the first member, and in the removed files that it has not freed yet.
+    pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
+        let named = self.cluster.files(0).into_iter().flat_map(fs::metadata);
+        let open = fs::read_dir(format!("/proc/{}/fd", self.cluster.process_id(0)?))?;
+        let removed = open
+            .flatten()
+            .flat_map(|file| fs::metadata(file.path()))
+            .filter(|file| file.nlink() == 0);
+        Ok(named.chain(removed).map(|file| file.len()).sum())
     }
 
     fn restart(&mut self, nodes: &[usize]) -> anyhow::Result<Instant> {
