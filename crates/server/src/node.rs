@@ -133,21 +133,20 @@ impl Node {
             return Err(EtcdError::NoSpace.into());
         }
         if let Some((caller, command)) = ahead {
-            // It only saves time, so the command goes on without it.
-            let read = self.read_local(Query::ReadAhead(caller, command));
-            let _ = Box::pin(tokio::time::timeout(SLOW_READ, read)).await;
+            Box::pin(self.read_ahead(caller, command)).await;
         }
         let pending = Pending::begin(&self.metrics);
-        let outcome = self.replica.propose(bytes).await;
-        // Also if the keyspace refuses the command: the metric is about the cluster and not about requests.
-        if outcome.is_ok() {
-            pending.succeeded();
-        }
         let Outcome {
             revision,
             mut result,
             deferred,
-        } = outcome.map_err(|error| translate::propose_failed(&error))?;
+        } = self
+            .replica
+            .propose(bytes)
+            .await
+            .map_err(|error| translate::propose_failed(&error))?;
+        // Also if the keyspace refuses the command: the metric is about the cluster and not about requests.
+        pending.succeeded();
         if let Some(deferred) = deferred {
             result = Box::pin(read_in_turn(&self.response_readers, move || {
                 deferred.complete(result?)
@@ -156,6 +155,12 @@ impl Node {
         }
         let response = result.map_err(|error| translate::refused(&error))?;
         Ok((self.header(revision), response))
+    }
+
+    /// Brings the values that a command needs into memory. That only saves time, so a failure does not matter.
+    async fn read_ahead(&self, caller: Caller, command: Box<Command>) {
+        let read = self.read_local(Query::ReadAhead(caller, command));
+        let _ = tokio::time::timeout(SLOW_READ, read).await;
     }
 
     /// Reads the state linearizably: the answer reflects every write acknowledged before this call.

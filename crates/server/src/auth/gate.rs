@@ -134,21 +134,20 @@ where
     A: Future<Output = Result<T, Status>>,
 {
     loop {
-        let outcome = action(caller.clone()).await;
         let error = match caller {
             Caller::Anonymous => EtcdError::UserEmpty,
             Caller::User(_) | Caller::Member => EtcdError::AuthOldRevision,
         };
-        let is_behind = |status: &Status| status.message() == error.message();
-        if !outcome.as_ref().is_err_and(is_behind) {
-            return outcome;
-        }
+        let refusal = match action(caller.clone()).await {
+            Err(status) if status.message() == error.message() => status,
+            outcome => return outcome,
+        };
         // Boxed, so that the future of every call does not grow by this rare case.
         let now = Box::pin(node.identify(evidence)).await?;
         // Anonymous in spite of its credentials: authentication refused the action, and is off again.
         let is_off_again = now == Caller::Anonymous && evidence.is_something();
         if now == caller && !is_off_again {
-            return outcome;
+            return Err(refusal);
         }
         caller = now;
     }

@@ -70,7 +70,7 @@ impl KvMachine {
         }))
     }
 
-    fn range(&self, caller: &Caller, range: Range) -> Answer {
+    fn range(&self, caller: &Caller, range: Arc<Range>) -> Answer {
         // Checked on the state that is read, so that no change of users can come in between (ADR 0014).
         let permitted = self.keyspace.permit(caller, Action::Read(&range.keys));
         match permitted
@@ -82,7 +82,7 @@ impl KvMachine {
         }
     }
 
-    fn read_txn(&self, caller: &Caller, txn: ReadTxn) -> Answer {
+    fn read_txn(&self, caller: &Caller, txn: Arc<ReadTxn>) -> Answer {
         let permitted = self.keyspace.permit(caller, Action::ReadTxn(&txn));
         match permitted
             .map(|()| self.keyspace.read_txn_at_once(&txn))

@@ -1,5 +1,7 @@
 //! The queries that the keyspace answers, and their answers.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate::segments::Usage;
 use quorate_kv::{
@@ -16,9 +18,9 @@ pub(crate) enum Query {
     /// Reads nothing. An answer proves that the member is up to date, or at least alive.
     Nothing,
     /// Reads a range of keys on behalf of a caller.
-    Range(Caller, Range),
+    Range(Caller, Arc<Range>),
     /// Runs a read-only transaction on behalf of a caller.
-    Txn(Caller, ReadTxn),
+    Txn(Caller, Arc<ReadTxn>),
     /// Adds up the cost of the ranges that a command may delete, for a caller who may propose it.
     DeletionCost(Caller, Box<Command>),
     /// Caches the values that a command compares or keeps. The answer is [`Answer::Nothing`].
@@ -44,7 +46,7 @@ pub(crate) enum Query {
     /// Reads the sizes and counts for metrics.
     KeyspaceStats,
     /// Reads one page of a range, for a caller who may read all its keys.
-    Page(Caller, KeyRange, PageRequest),
+    Page(Caller, Box<KeyRange>, Box<PageRequest>),
     /// Opens a view of the state for a backup.
     BeginBackup,
     /// Reads the next versions for a backup.
@@ -112,3 +114,6 @@ pub(crate) enum DeferredWork {
     Blocked,
     Done,
 }
+
+// Each read moves its query through several queues, and holds it in several futures. Large variants belong in a box.
+const _: () = assert!(size_of::<Query>() <= 128);

@@ -53,9 +53,10 @@ impl Kv {
         txn.check(self.node.limits())
             .map_err(|error| translate::refused(&error))?;
         session.note(&txn);
-        let read = |caller| {
-            let answer = self.read(Query::Txn(caller, txn.clone()), is_serializable);
-            async { answer!(answer.await?, Txn).map_err(|error| translate::refused(&error)) }
+        let txn = &Arc::new(txn);
+        let read = |caller| async move {
+            let answer = self.read(Query::Txn(caller, Arc::clone(txn)), is_serializable);
+            answer!(answer.await?, Txn).map_err(|error| translate::refused(&error))
         };
         let response = session.act(&self.node, read).await?;
         Ok(translate::txn_response(
@@ -71,13 +72,13 @@ impl KvRpc for Kv {
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let session = session(&request);
-        let request = request.into_inner();
-        let is_serializable = IsSerializable::from(request.serializable);
-        let range = translate::range(request)?;
-        session.note(&range);
-        let read = |caller| {
-            let answer = self.read(Query::Range(caller, range.clone()), is_serializable);
-            async { answer!(answer.await?, Range).map_err(|error| translate::refused(&error)) }
+        let is_serializable = IsSerializable::from(request.get_ref().serializable);
+        let range = &Arc::new(translate::range(request.into_inner())?);
+        session.note(&**range);
+        // The read begins inside the block. Moved into it, it would take its room twice in every call's future.
+        let read = |caller| async move {
+            let answer = self.read(Query::Range(caller, Arc::clone(range)), is_serializable);
+            answer!(answer.await?, Range).map_err(|error| translate::refused(&error))
         };
         let response = session.act(&self.node, read).await?;
         let header = self.node.header(response.revision);

@@ -135,7 +135,11 @@ impl Reading {
             max_bytes: self.max_bytes(),
         };
         let read = |caller| {
-            let answer = self.ask(Query::Page(caller, self.range.keys.clone(), request.clone()));
+            let answer = self.ask(Query::Page(
+                caller,
+                self.range.keys.clone().into(),
+                request.clone().into(),
+            ));
             async { answer!(answer.await?, Page).map_err(|error| translate::refused(&error)) }
         };
         self.act(read).await
@@ -156,7 +160,7 @@ impl Reading {
 
     async fn read_range(&self, range: &Range) -> Result<RangeResponse, Status> {
         let read = |caller| {
-            let answer = self.ask(Query::Range(caller, range.clone()));
+            let answer = self.ask(Query::Range(caller, range.clone().into()));
             async { answer!(answer.await?, Range).map_err(|error| translate::refused(&error)) }
         };
         self.act(read).await
