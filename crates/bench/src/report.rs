@@ -46,7 +46,7 @@ fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
     );
     if outcome.missing > 0 {
         text += &format!(
-            "{} reads found no key: run `quorate bench put` first\n",
+            "{} reads found no key: run `quorate bench put` first, with the same --prefix\n",
             outcome.missing
         );
     }

@@ -48,7 +48,9 @@ impl SmallRecords {
 pub(crate) fn are_hopeless(lengths: impl Iterator<Item = usize> + Clone, packed_bytes: usize) -> bool {
     let large: usize = lengths.clone().filter(|length| *length >= SMALL_BYTES).sum();
     let all: usize = lengths.sum();
-    large < all / 10 && packed_bytes * 100 > all * WORTHWHILE_PERCENT * 3 / 2
+    // A training seldom saves another third.
+    let (are_small, at_best) = (large < all / 10, packed_bytes * 2 / 3);
+    are_small && at_best * 100 > all * WORTHWHILE_PERCENT
 }
 
 const SMALL_BYTES: usize = 900;

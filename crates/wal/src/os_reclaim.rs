@@ -4,7 +4,7 @@
 //! file is then shortened step by step.
 //!
 //! - A file with another name is never shortened. Nor is one that an [`crate::OsDisk`] has open: those hold a shared lock.
-//! - The more waits, the shorter the pauses. Space that is needed is freed at once.
+//! - The larger the backlog, the shorter the pauses. On a nearly full disk, all is freed within half a second.
 //! - Nothing here has to succeed. The system frees the rest when the file is closed, or the process ends.
 
 use std::fs::{self, File};
@@ -92,8 +92,8 @@ fn start() -> Sender<Removed> {
     sender
 }
 
-/// Shortens a file that nobody else uses, for as long as `may_go_on` says so. That gets the time of the last step.
-fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Result<()> {
+/// Shortens a file that nobody else uses, until `pause` returns false. `pause` receives the duration of each step.
+fn shrink(file: &File, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()> {
     if file.try_lock().is_err() {
         // The owner of a file often closes it just after removing it.
         thread::sleep(CLOSING_TIME);
@@ -101,7 +101,8 @@ fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Resul
     }
     let found = file.metadata()?;
     let (mut length, mut step) = (found.len(), Duration::ZERO);
-    while found.nlink() == 0 && may_go_on(step) && length > 0 {
+    // The last step needs its pause too, because the next file follows.
+    while found.nlink() == 0 && pause(step) && length > 0 {
         let begun = Instant::now();
         length = length.saturating_sub(STEP_BYTES);
         file.set_len(length)?;
@@ -110,9 +111,9 @@ fn shrink(file: &File, mut may_go_on: impl FnMut(Duration) -> bool) -> io::Resul
     Ok(())
 }
 
-/// The pause after a step. It is long beside the step with no backlog, and as short as the step with a full one.
+/// The pause after a step. It shrinks as the backlog grows.
 fn pause_after(step: Duration, backlog: u64) -> Duration {
-    let room = MAX_BACKLOG.saturating_sub(backlog) as f64 / MAX_BACKLOG as f64;
+    let room = URGENT_BACKLOG.saturating_sub(backlog) as f64 / URGENT_BACKLOG as f64;
     step.min(LONGEST_COUNTED_STEP)
         .mul_f64(1.0 + PAUSE_PER_STEP * room * room)
 }
@@ -123,11 +124,15 @@ fn has_room_to_spare(file: &File) -> bool {
 }
 
 const STEP_BYTES: u64 = 1 << 20;
+/// Without a backlog, a pause is this many times as long as its step.
 const PAUSE_PER_STEP: f64 = 200.0;
 /// A longer step has probably waited for something else.
 const LONGEST_COUNTED_STEP: Duration = Duration::from_millis(2);
 const CLOSING_TIME: Duration = Duration::from_millis(20);
-const MAX_BACKLOG: u64 = 1 << 30;
+/// The backlog in bytes from which a pause is no longer than its step.
+const URGENT_BACKLOG: u64 = 1 << 30;
+/// The backlog in bytes from which further files are freed at once.
+const MAX_BACKLOG: u64 = 2 * URGENT_BACKLOG;
 /// The weight of a small file. It bounds the open files to 128.
 const LEAST_WEIGHT: u64 = MAX_BACKLOG / 128;
 const SPARE_BYTES: u64 = 4 << 30;

@@ -8,7 +8,7 @@
 //! | 1 | whole | | taken |
 //! | 2 | not whole, in a segment that has a successor | | damaged: it was durable before the next segment |
 //! | 3 | not whole | something that was written when this frame was durable | damaged |
-//! | 4 | readable parts contradict each other | | damaged: each position is written only once |
+//! | 4 | readable parts contradict each other | | damaged: each position gets only one frame |
 //! | 5 | unreadable in sectors that hold a readable part of it, and not zero from there on | | damaged: sectors are written as a whole or not at all |
 //! | 6 | not whole for another reason | parts of it or of later frames | unfinished tail, which is cut off |
 //! | 7 | no trace | nothing | the end of the log |
@@ -340,7 +340,7 @@ impl Replay<'_> {
             && length.is_multiple_of(SECTOR as u64)
             && offset + length <= segment.header.length;
         let due = header.frame == self.next_frame && header.chain == self.chain;
-        // Each position is written only once, so no crash explains a valid header with a wrong number.
+        // Each position gets only one frame, so no crash explains a valid header with a wrong number.
         if !due || header.synced >= header.frame {
             return Err(Broken::rotten(
                 "this frame does not follow the one before",

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use common::*;
-use quorate_wal::{DirLock, Disk, LockError, OpenMode, OsDisk, Wal};
+use quorate_wal::{DirLock, Disk, LockError, OpenMode, Options, OsDisk, Record, Wal};
 
 fn real_disk() -> (tempfile::TempDir, Arc<OsDisk>) {
     let dir = tempfile::tempdir().unwrap();
@@ -177,4 +177,36 @@ fn the_room_that_is_left_is_told() {
     let (_dir, disk) = real_disk();
     let free = disk.free().unwrap();
     assert!(free > 1 << 20 && free < 1 << 60, "{free}");
+}
+
+/// Else the system reads the rest of a page from the disk, while a commit waits.
+#[test]
+fn an_append_overwrites_the_stale_rest_of_its_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Arc::new(OsDisk::open(dir.path()).unwrap());
+    // The last page is not whole.
+    let options = Options {
+        segment_bytes: 12_800,
+        ..Options::new(1)
+    };
+    let open = || Wal::open(disk.clone(), Path::new("log"), options.clone()).unwrap();
+    let (mut wal, _) = open();
+    let file = disk
+        .open(Path::new("log/00000001.wal"), OpenMode::ReadWrite)
+        .unwrap();
+    file.write_at(4096, &[0xaa; 8704]).unwrap();
+    for (index, stale) in (1..).zip([4608; 8].into_iter().chain([512; 8]).chain([0])) {
+        wal.append(&[Record::Entry {
+            group: 1,
+            index,
+            term: 1,
+            body: "entry".into(),
+        }])
+        .unwrap();
+        let bytes = std::fs::read(dir.path().join("log/00000001.wal")).unwrap();
+        let found = bytes.chunks(512).filter(|sector| **sector == [0xaa; 512]).count() * 512;
+        assert_eq!((bytes.len(), found), (12_800, stale), "after entry {index}");
+    }
+    drop(wal);
+    assert_eq!(open().1.groups[&1].last.index, 17);
 }

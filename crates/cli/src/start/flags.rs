@@ -101,7 +101,7 @@ pub(super) struct RaftFlags {
     /// Milliseconds without a leader before a member campaigns
     #[arg(long, value_name = "MS", default_value = "1000", value_parser = positive)]
     pub(super) election_timeout: NonZeroU64,
-    /// Commands applied between two snapshots; fewer if they are large, more if the index is
+    /// Commands applied between two snapshots; fewer if they are large, more if the index is large
     #[arg(long, value_name = "N", default_value = "10000", value_parser = or_default(10_000))]
     pub(super) snapshot_count: NonZeroU64,
     /// Commands before a snapshot that stay in the log, for followers that are a little behind

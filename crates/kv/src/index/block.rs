@@ -8,7 +8,7 @@
 //! | varint, bytes | the rest of the key |
 //! | 1 byte, bytes | the numbers of its [`Entry`] |
 //!
-//! - A block has at least one row. A clone of it keeps its rows.
+//! - A block has at least one row. Changing a block never changes its clones.
 //! - Rows are in order of key, then of position, and each shares as many bytes as it can.
 
 use std::cmp::Ordering;
@@ -149,7 +149,7 @@ impl Block {
         self.splice(gap.offset..self.length - after.len(), &bytes);
     }
 
-    /// Replaces some bytes. That needs no allocation if there is room, and no clone.
+    /// Replaces some bytes: in place, if there is room and the buffer is not shared.
     fn splice(&mut self, old: Range<usize>, new: &[u8]) {
         let length = self.length - old.len() + new.len();
         match Arc::get_mut(&mut self.buffer).filter(|buffer| length <= buffer.len()) {
@@ -168,7 +168,7 @@ impl Block {
         let (mut key, mut shared) = (Vec::new(), 0);
         while let Some(row) = Row::take(&mut rest) {
             row.complete(&mut key);
-            // Two keys share the least that any neighbours between them share.
+            // The common prefix of two keys is the shortest one of the adjacent pairs between them.
             shared = row.shared.min(shared);
             if let [next, later @ ..] = *removed
                 && next.key == key

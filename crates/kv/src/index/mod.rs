@@ -5,7 +5,8 @@
 //! - Versions are in order of key, then of position. Two versions of a key may have the same revision: a transaction
 //!   may put a key in one nested transaction and delete it in a later one.
 //! - No branch is empty.
-//! - A clone shares everything. A change copies the path to its block, so readers and snapshots keep what they saw.
+//! - A clone shares everything. A change copies the shared part of the path to its block, so readers and snapshots
+//!   keep what they saw.
 
 mod block;
 mod branch;
@@ -205,4 +206,4 @@ fn memory_of(block: &Block) -> usize {
 /// The number of blocks at which a branch is split.
 const BRANCH_BLOCKS: usize = if cfg!(test) { 4 } else { 256 };
 /// The memory of a block besides its bytes: its handle, its hint, its counters, and the allocator's rounding.
-const BLOCK_OVERHEAD: usize = 72;
+const BLOCK_OVERHEAD: usize = 80;

@@ -185,7 +185,7 @@ pub(super) fn repair(records: &RecordStore, stop: &Queue<()>) {
 
 /// The pause after a step of reclaiming that kept a core busy for `spent`.
 ///
-/// A busy node gives it 0.25 % of a core, and an idle one a third. The share grows from the one to the other while the
+/// A busy node gives it about 0.25 % of a core, and an idle one a third. The share grows to that third while the
 /// files grow from two to three times the living bytes. It is a third too if small files pile up.
 fn rest_after(spent: Duration, load: Load, usage: Usage) -> Duration {
     let has_many_files = usage.segments as u64 > usage.disk_bytes / SMALL_SEGMENT + SLACK_SEGMENTS;
@@ -196,7 +196,7 @@ fn rest_after(spent: Duration, load: Load, usage: Usage) -> Duration {
         Load::Busy if !has_many_files => (excess as f64 / usage.live_bytes.max(1) as f64).min(1.0),
         Load::Busy | Load::Idle => 1.0,
     };
-    spent.mul_f64(2.0 * 200_f64.powf(1.0 - urgency))
+    spent.mul_f64(2.0 * BUSY_SLOWDOWN.powf(1.0 - urgency))
 }
 
 fn processor_time() -> Duration {
@@ -224,6 +224,8 @@ const HOLD_BACK: Duration = Duration::from_micros(500);
 /// With answers of 4 MiB, repairs take at most 80 MiB a second.
 const REPAIR_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_REPAIR_PAUSE: Duration = Duration::from_secs(30);
+/// A busy node rests up to this many times as long as an idle one.
+const BUSY_SLOWDOWN: f64 = 200.0;
 const SLACK_BYTES: u64 = 256 << 20;
 const SLACK_SEGMENTS: u64 = 128;
 const SMALL_SEGMENT: u64 = 8 << 20;

@@ -75,7 +75,7 @@ impl KvRpc for Kv {
         let is_serializable = IsSerializable::from(request.get_ref().serializable);
         let range = &Arc::new(translate::range(request.into_inner())?);
         session.note(&**range);
-        // The read begins inside the block. Moved into it, it would take its room twice in every call's future.
+        // A future that is created outside the block would be stored twice.
         let read = |caller| async move {
             let answer = self.read(Query::Range(caller, Arc::clone(range)), is_serializable);
             answer!(answer.await?, Range).map_err(|error| translate::refused(&error))
