@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn removal_yields_to_writes_and_outruns_them() {
         assert!(steps(1, 50) < 200);
-        for rate in [5, 30, 90] {
+        for rate in [5, 30, 100] {
             let per_write = steps(rate, 50) * REMOVED_AT_ONCE / (rate * 10_000);
             assert!((4..=5).contains(&per_write), "{per_write} at {rate}");
         }
