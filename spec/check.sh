@@ -164,7 +164,7 @@ mutants() {
 runs() {
     local first=$1 count=$2 lines=$3 seed run=$target/run.tla
     for seed in $(seq "$first" $((first + count - 1))); do
-        cargo run --quiet --manifest-path ../Cargo.toml -p quorate-sim --example spec_trace -- "$seed" "$lines" >"$run"
+        cargo run --quiet --release --manifest-path ../Cargo.toml -p quorate-rig -- spec-trace "$seed" "$lines" >"$run"
         follows "seed $seed" "$run"
     done
     local vote='what \|-> "vote", to \|-> ' add='add \|-> <<\[term \|-> ' commit='commit \|-> '
@@ -176,7 +176,7 @@ runs() {
 }
 
 if ! command -v java >/dev/null 2>&1; then
-    echo "SKIPPED: TLC needs a Java runtime, and there is none"
+    echo "skipped: TLC needs a Java runtime, and there is none"
     exit 0
 fi
 mkdir -p "$target"

@@ -13,9 +13,7 @@ PEERS_TARGET = ROOT / "benches/peers/target"
 # The path of each of our programs, and the arguments of `cargo build --release` for it.
 OURS = {
     "quorate": (TARGET / "release/quorate", []),
-    "empty_server": (TARGET / "release/examples/empty_server", ["-p", "quorate-bench", "--examples"]),
-    "zookeeper": (TARGET / "release/examples/zookeeper", ["-p", "quorate-bench", "--examples"]),
-    "bench": (TARGET / "release/examples/bench", ["-p", "quorate", "--example", "bench"]),
+    "rig": (TARGET / "release/rig", ["-p", "quorate-rig"]),
     "peers": (
         PEERS_TARGET / "release/quorate-bench-peers",
         ["--manifest-path", "benches/peers/Cargo.toml", "--target-dir", PEERS_TARGET],

@@ -4,7 +4,7 @@ import json
 
 from .process import run
 
-PROGRAMS = {"cores": "peers", "durable": "bench"}
+PROGRAMS = {"cores": "peers", "durable": "rig"}
 
 
 def compare(programs, options, results):
@@ -26,5 +26,6 @@ def cores(program, options):
 
 def durable(program, options):
     commands = max(1024, round(options.seconds * 700_000))
-    table = run([program, "--on=disk", "--clients=1024", f"--operations={commands}"], TMPDIR=str(options.data_dir))
+    command = [program, "library", "--on=disk", "--clients=1024", f"--operations={commands}"]
+    table = run(command, TMPDIR=str(options.data_dir))
     return {"per_second": float(table.splitlines()[-1].split()[1])}

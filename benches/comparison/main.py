@@ -79,7 +79,7 @@ def prepare(options, results):
 def report(options, results):
     directory, summary = results.path.parent, tables.summary(results)
     (directory / "report.md").write_text(summary + tables.details(results), encoding="utf-8")
-    print(summary, flush=True)
+    print(tables.headline(results) if options.headline else summary, flush=True)
     if not options.no_plots:
         run([install.pypi("matplotlib") / "bin/python", "-m", "comparison.plots", directory], cwd=ROOT / "benches")
     say(f"The results are in {directory}")

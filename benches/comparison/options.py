@@ -8,7 +8,7 @@ from pathlib import Path
 from .growth import AXES
 from .process import TARGET
 from .systems import NAMES
-from .workloads import WORKLOADS
+from .workloads import HEADLINE, WORKLOADS
 
 PARTS = ["servers", "libraries", "growth"]
 
@@ -24,6 +24,9 @@ def parse():
         workloads = [name for name in WORKLOADS if name != "outage"]
         parser.set_defaults(etcd=etcd, rounds=1, seconds=0.2, jvm_warm_up=1, no_plots=True)
         parser.set_defaults(parts=["servers"], workloads=workloads)
+    if options.headline:
+        systems = ["quorate", "etcd"]
+        parser.set_defaults(parts=["servers"], workloads=list(HEADLINE), no_plots=True)
     parser.set_defaults(systems=systems)
     options = parser.parse_args()
     if "baseline" in options.systems + options.growth_systems and not options.baseline:
@@ -53,6 +56,7 @@ def define():
         metavar="S",
         help="ZooKeeper's warm-up (default: %(default)s)",
     )
+    add("--headline", action="store_true", help="measure and print only the first table of docs/performance.md")
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
     add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")

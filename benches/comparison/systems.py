@@ -25,12 +25,13 @@ def prepare(name, options):
     if name == "baseline":
         return System(name, "Quorate, baseline", EtcdCluster, [options.baseline, "start"], client)
     if name == "empty":
-        return System(name, "empty gRPC server", EmptyServer, [install.ours("empty_server", options)], client)
+        return System(name, "empty gRPC server", EmptyServer, [install.ours("rig", options), "empty-server"], client)
     if name == "zookeeper":
         class_path, version = install.zookeeper()
         # The heap is that of ZooKeeper's own start script.
         server = ["java", "-Xmx1000m", "-cp", class_path, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
-        return System(name, f"ZooKeeper {version}", ZooKeeperCluster, server, [install.ours("zookeeper", options)])
+        client = [install.ours("rig", options), "zookeeper"]
+        return System(name, f"ZooKeeper {version}", ZooKeeperCluster, server, client)
     if name == "etcd":
         program = options.etcd or install.newer_etcd()
     else:

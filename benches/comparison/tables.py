@@ -1,9 +1,9 @@
 """The report in Markdown."""
 
-from . import goals, limits
+from . import limits
 from .growth import AXES
 from .results import METRICS, Metric, show
-from .workloads import WORKLOADS
+from .workloads import HEADLINE, WORKLOADS
 
 EXTRAS = [
     Metric("events/s", ("watch", "per_second")),
@@ -12,18 +12,34 @@ EXTRAS = [
 ]
 
 
-def summary(results):
-    text = "# Quorate beside others\n\n"
+def describe_runs(results):
+    text = ""
     for run in results.runs:
         text += f"- {run['date']}, {run['machine']}: `{run['command']}`\n"
     if any(run["quick"] for run in results.runs):
         text += "\n**This is a smoke run with small data. Its figures mean nothing.**\n"
-    text += "\nFigures are medians of the rounds. Brackets hold the lowest and the highest.\n"
-    text += table("Goals", ["work", "figure", "baseline", "Quorate", "goal", "verdict"], goals.rows(results))
+    return text + "\nFigures are medians of the rounds. Brackets hold the lowest and the highest.\n"
+
+
+def headline(results):
+    """The first table of docs/performance.md."""
+    systems = results.systems()
+    rows = []
+    for name, title in HEADLINE.items():
+        metric = METRICS["gap" if name.startswith("outage") else "throughput"]
+        rows.append([title, *(spread(results, system, name, metric) for system in systems)])
+    text = describe_runs(results) + table("Compared with etcd", ["measure", *map(results.labels.get, systems)], rows)
+    return text + table("Failures", ["step", "error"], failures(results))
+
+
+def summary(results):
+    text = "# Quorate beside others\n\n" + describe_runs(results)
     text += overview(results, "Requests per second", "throughput", WORKLOADS)
     text += overview(results, "Milliseconds without a write", "gap", ["outage", "outage-retry"])
     rows = [[title, spread(results, "machine", "limits", Metric("", (key,)))] for key, title in limits.TITLES.items()]
     text += table("Limits of the machine", ["limit", "µs"], rows)
+    rows = [["1,024", spread(results, "quorate", "durable", METRICS["throughput"])]]
+    text += table("The library on a disk", ["callers", "commits/s"], rows)
     return text + cores(results) + table("Failures", ["step", "error"], failures(results))
 
 

@@ -107,6 +107,7 @@ ETCD = (EtcdCluster,)
 STORES = (*ETCD, ZooKeeperCluster)
 ALL = (*STORES, EmptyServer)
 WORKLOADS = {
+    "get-1": Workload("linearizable read, 1 client", "basic", ALL, saturate("range", 1)),
     "get-100": Workload("linearizable read, 100 clients", "basic", ALL, saturate("range", 100)),
     "get-1000": Workload("linearizable read, 1000 clients", "basic", ALL, saturate("range", 1000)),
     "put-1": Workload("put, 1 client", "basic", ALL, saturate("put", 1)),
@@ -119,9 +120,20 @@ WORKLOADS = {
     "watch": Workload("put to 10,000 watchers", "basic", ETCD, fan_out),
     "node-leases": Workload("renewal of node leases", "kubernetes", ETCD, node_leases),
     "compaction": Workload("1000 puts/s, compaction", "faults", ETCD, compaction),
-    "snapshot": Workload("1000 puts/s, snapshot travels", "faults", STORES, snapshot),
+    "snapshot": Workload("1000 puts/s, snapshot transfer", "faults", STORES, snapshot),
     "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
     "outage-retry": Workload("kill -9, clients wait 250 ms", "faults", STORES, partial(outage, timeout="250ms")),
+}
+# The workloads of --headline, with the titles of their rows in docs/performance.md.
+HEADLINE = {
+    "put-1": "puts a second, 1 client",
+    "put-100": "puts a second, 100 clients",
+    "put-1000": "puts a second, 1000 clients",
+    "get-1": "linearizable reads a second, 1 client",
+    "get-100": "linearizable reads a second, 100 clients",
+    "get-1000": "linearizable reads a second, 1000 clients",
+    "outage": "milliseconds without a write after the leader is killed",
+    "outage-retry": "the same, if clients try another member after 250 ms",
 }
 # The settings of each group's cluster.
 GROUPS = {"basic": {}, "kubernetes": {}, "faults": {"snapshot_count": 5000}}

@@ -71,7 +71,7 @@ fn certificate(der: &[u8]) {
 
 /// Those that sign in different ways.
 static READERS: LazyLock<Vec<(JwtReader, &str)>> = LazyLock::new(|| {
-    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/server/src/auth/testdata");
+    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/auth/src/testdata");
     let secret = tempfile::NamedTempFile::new().expect("there is room for a secret");
     std::fs::write(&secret, SECRET).expect("there is room for a secret");
     let secret = secret.path().to_owned();

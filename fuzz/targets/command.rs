@@ -5,11 +5,15 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use quorate_kv::Proposal;
+use quorate_kv::{LogEntry, Proposal};
 
 fuzz_target!(|data: &[u8]| {
     if let Ok(proposal) = Proposal::decode(Bytes::copy_from_slice(data)) {
         let again = Proposal::decode(proposal.encode()).expect("what was encoded decodes");
         assert_eq!(again, proposal);
+    }
+    if let Ok(entry) = LogEntry::decode(Bytes::copy_from_slice(data)) {
+        let again = LogEntry::decode(entry.encode()).expect("what was encoded decodes");
+        assert_eq!(again, entry);
     }
 });

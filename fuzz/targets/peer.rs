@@ -4,13 +4,17 @@
 //! bytes as it counts. Bytes reach the decoder raw, or as the body of a frame with a true header, so
 //! that the checksum does not hide what lies behind it. A message that was decoded goes to the core;
 //! the core's disk and state machine answer at once. What a peer that lies may do to the core's
-//! invariants is not asked here, only that the node goes on.
+//! invariants is not asked here, only that the node goes on. Raw bytes are also a report of health, from
+//! which the member makes its verdict.
 
 #![no_main]
+
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
+use quorate_node::health::{Monitor, Report, Sample, TICK};
 use quorate_raft::{
     Config, Configuration, Consistency, Delivery, GroupId, Input, Limits, LogReadError, MemberKind, Node,
     NodeId, Proposal, Ready, Session, Stored, Ticket,
@@ -23,7 +27,10 @@ fuzz_target!(|data: &[u8]| {
         let (bytes, tail) = tail.split_at(tail.len().min(usize::from(*count)));
         rest = tail;
         match action % 4 {
-            0 => member.receive(bytes),
+            0 => {
+                member.receive(bytes);
+                member.judge(NodeId(u64::from(2 + action / 4 % 2)), bytes);
+            }
             1 => member.receive(&framed(MESSAGE, bytes)),
             2 => member.receive(&framed(action >> 2, bytes)),
             _ => member.live(*count),
@@ -36,6 +43,8 @@ struct Member {
     node: Node,
     stream: BytesMut,
     tickets: u64,
+    monitor: Monitor,
+    now: Duration,
 }
 
 impl Member {
@@ -58,6 +67,8 @@ impl Member {
             node,
             stream: BytesMut::new(),
             tickets: 0,
+            monitor: Monitor::new(TICK, Duration::ZERO),
+            now: Duration::ZERO,
         }
     }
 
@@ -82,6 +93,21 @@ impl Member {
             Frame::Message(envelope) => self.step(Input::Receive(envelope)),
             Frame::SnapshotOffer(offer) => self.step(Input::Receive(offer.announcement)),
             _ => {}
+        }
+    }
+
+    /// Takes the bytes as a peer's report of health.
+    fn judge(&mut self, from: NodeId, bytes: &[u8]) {
+        if let Ok(report) = Report::decode(bytes) {
+            assert_eq!(Report::decode(&report.encode()), Ok(report));
+        }
+        let status = self.node.status();
+        // The monitor learns the members at a tick.
+        for _ in 0..2 {
+            self.now += TICK;
+            self.monitor.receive(from, bytes, self.now);
+            let verdict = self.monitor.tick(self.now, &Sample::new(&status, self.now));
+            assert!(!verdict.to_string().contains(char::is_control));
         }
     }
 

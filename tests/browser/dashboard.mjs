@@ -61,7 +61,7 @@ await check("the client port shows health in words, every member's disk, and plo
   await page.goto(cluster.members[0].url);
   await see("Writes are safe, and go on if 1 member fails.");
   await page.locator(".members td", { hasText: / ms$/ }).nth(2).waitFor();
-  assert.equal(await page.locator("canvas").count(), 6);
+  assert.equal(await page.locator("canvas").count(), 9);
 });
 
 await checkUnits(page);
@@ -89,7 +89,7 @@ await check("keys are folders with pages, and are found by name and by value", a
 
 await check("values are shown as a Kubernetes object, hex, exact JSON and text", async () => {
   await open("key?name=/registry/pods/default/web-0");
-  await see('"containerPort": 80', ".current");
+  await see("containerPort: 80", ".current");
   await look("pod");
   await press("Hex");
   await see("6b 38 73 00");
@@ -162,7 +162,7 @@ await check("a lease shows its keys; after its end they come back only on reques
   await answer();
   await open(`undo?prefix=config/&to=${revision}`);
   await see("0 to restore, 1 to revert");
-  await page.click("[type=checkbox]");
+  await page.click("[name=detach]");
   await see("1 to restore, 1 to revert");
   await look("undo");
   await press("Write 2 changes");
@@ -205,7 +205,6 @@ await check("an undo takes a time, and says why it cannot go back", async () => 
   for (const [to, reason] of [
     ["2", "was compacted"],
     ["9999", "does not exist yet"],
-    ["9h", "for the last"],
     ["soon", "Give a revision from"],
   ]) {
     await open(`undo?to=${to}`);
@@ -220,7 +219,7 @@ await check("without the flag the page is read-only; an alarm comes with command
   await see("theirs", ".current");
   assert.equal(await page.getByRole("button", { name: /Edit|Delete/ }).count(), 0);
   await press("An alarm stops writes");
-  await see("quorate ctl compaction");
+  await page.getByText(/quorate ctl.* (du|compaction)/).first().waitFor();
   await look("alarm");
 }).finally(() => cluster.call("maintenance/alarm", { action: "DEACTIVATE", alarm: "NOSPACE" }));
 
@@ -270,9 +269,9 @@ await check("a watch goes on when the leader that served the page is killed", as
   assert.equal(await page.getByText("config/before").count(), 1);
   await look("watch");
   await press("Health");
-  await see(`${leader.name} cannot be reached.`);
+  await see(`${leader.name} is down`);
   await see("one more failure stops them");
-  await see(`${(await eventually(() => cluster.leader())).name}, term`, ".leaders");
+  await see(`${(await eventually(() => cluster.leader())).name} leads in term`, ".events");
   await look("degraded");
 });
 

@@ -1,8 +1,9 @@
 // Compares runs in Chromium with native runs, and plays all lessons and levels without their pictures.
 //
-//   tests/browser/run.sh lab-traces QUORATE [MODULE...]
+//   tests/browser/run.sh lab-traces QUORATE [MODULE]
 //
-// It tests the module in the program, and each further lab.wasm.gz, such as one from `xtask lab --into`.
+// MODULE is a lab.wasm.gz of the same sources, from `xtask lab --into`. Without it the committed one is tested, which
+// is of the same sources only at a release.
 
 import assert from "node:assert/strict";
 import { check, finish, launch, newPage } from "./browser.mjs";
@@ -22,14 +23,22 @@ async function prepare() {
     return timeline;
   };
   window.outcome = ({ engine }) => {
-    const { violations, beginnings } = engine.call("state");
+    const { violations, places } = engine.call("state");
     const broken = violations.map(([name]) => name);
-    return { url: engine.call("url"), hash: engine.call("motion").hash, done: beginnings.length - 1, broken };
+    return { url: engine.call("url"), hash: engine.call("motion").hash, done: places.at(-1), broken };
   };
   window.solve = ({ name, bug, steps }) => {
     const timeline = openRun(`#lesson=${name}${bug ? `&off=${bug}` : ""}`);
-    for (let step = outcome(timeline).done; steps[step] && outcome(timeline).done === step; step++) {
-      for (const line of steps[step].commands) timeline.command(line);
+    for (let step = -1; step !== outcome(timeline).done && steps[outcome(timeline).done];) {
+      step = outcome(timeline).done;
+      for (const line of steps[step].commands) {
+        try {
+          timeline.command(line);
+        } catch (error) {
+          // A lesson also starts nodes that only a reader's own moves would have stopped.
+          if (!error.message.includes("running already")) throw error;
+        }
+      }
       while (outcome(timeline).done === step && timeline.advance(timeline.now + 6000, "step"));
     }
     return outcome(timeline);
@@ -63,6 +72,25 @@ async function checkModule(page, module) {
       },
     );
   }
+
+  await check(`${module}: in 20 cases of the practice only the logs decide`, async () => {
+    const cases = await page.evaluate(async () => {
+      const { ANSWERS_IN_FLIGHT, stage } = await import("./practice.js");
+      return Array.from({ length: 20 }, (_, number) => {
+        const { url, asker } = stage({ newTimeline: openRun }, number);
+        const timeline = openRun(url);
+        timeline.command(`timeout n${asker}`);
+        timeline.advance(timeline.now + ANSWERS_IN_FLIGHT);
+        const { packets } = timeline.engine.call("motion");
+        return packets.filter(({ to, kind }) => to === asker && kind !== "prevote").map(({ meaning }) => meaning);
+      });
+    });
+    for (const answers of cases) {
+      assert.equal(answers.filter((answer) => /I would vote|My log is newer/.test(answer)).length, 4, `${answers}`);
+    }
+    const yeses = cases.map((answers) => answers.filter((answer) => answer.startsWith("I would")).length);
+    assert.ok(new Set(yeses).size >= 4, `${yeses}`);
+  });
 
   await check(`${module}: jumps and moves in the past give the native traces`, async () => {
     const moments = await page.evaluate((url) => {
@@ -107,12 +135,9 @@ async function checkModule(page, module) {
 }
 
 const [server, browser] = await Promise.all([serve(), launch()]);
-for (const path of [null, ...process.argv.slice(3)]) {
-  const page = await newPage(browser, { serviceWorkers: "block" });
-  if (path) await page.route("**/lab.wasm.gz", (route) => route.fulfill({ path }));
-  await page.goto(server.address);
-  await checkModule(page, path ? "rebuilt" : "committed");
-  await page.close();
-}
+const [page, path] = [await newPage(browser, { serviceWorkers: "block" }), process.argv[3]];
+if (path) await page.route("**/lab.wasm.gz", (route) => route.fulfill({ path }));
+await page.goto(server.address);
+await checkModule(page, path ? "rebuilt" : "committed");
 await Promise.all([browser.close(), server.stop()]);
 finish();

@@ -18,11 +18,13 @@ const see = (selector, hasText) => page.locator(selector, { hasText }).first().w
 function visit(name, fragment, options, body) {
   return check(name, async () => {
     page = await newPage(browser, options);
+    page.setDefaultTimeout(120_000);
     page.on("request", (request) => request.url().startsWith(server.address) || page.errors.push(request.url()));
     try {
       await page.goto(server.address + fragment);
       await see("#guide h2");
-      await page.selectOption("#speed", "10");
+      // A lesson may hide the time bar.
+      await page.selectOption("#speed", "10", { force: true });
       await body();
       assert.deepEqual(page.errors, []);
     } finally {
@@ -36,12 +38,32 @@ async function type(line) {
   await page.press("#line", "Enter");
 }
 
+const paused = () => page.waitForFunction(() => document.getElementById("play").textContent === "Play");
+
+/** Follows the hints of a level. */
 async function doSteps(count) {
   for (let done = 0; done < count; done++) {
     await page.click(".task .primary");
-    await see("#play", "Play");
+    await paused();
   }
 }
+
+async function predict(...answers) {
+  for (const answer of answers) {
+    await page.locator(".task .quiz button", { hasText: answer }).click();
+    await paused();
+  }
+}
+
+async function act(node, move) {
+  await page.getByRole("button", { name: new RegExp(`^${node}, `) }).click();
+  await press(move);
+}
+
+const shownPanels = () =>
+  page.$$eval("main [id][data-panel]:not([hidden]), footer:not([hidden])", (all) =>
+    all.map(({ id, localName }) => id || localName),
+  );
 
 async function share() {
   await press("Share");
@@ -53,20 +75,51 @@ async function share() {
   return moment;
 }
 
-await visit("the first lesson is played to its end, with a move of the reader's own", "", {}, async () => {
-  await press("Play");
-  await see(".kicker", "step 2 of 4");
-  await doSteps(1);
-  await press("n1, leader, term 1");
+await check("the first screen plays by itself, from one server to Raft", async () => {
+  page = await newPage(browser);
+  page.setDefaultTimeout(300_000);
+  // The page moves on by itself, so it records what it shows.
+  await page.addInitScript(() => {
+    window.shown = new Set();
+    const record = () => window.shown.add(document.querySelector(".client")?.textContent);
+    new MutationObserver(record).observe(document, { subtree: true, childList: true });
+  });
+  await page.goto(server.address);
+  await page.selectOption("#speed", "1", { force: true });
+  await page.locator(".caption", { hasText: "The copies agree" }).waitFor();
+  await page.waitForFunction(() => [...document.querySelectorAll(".node .term")].every((x) => x.textContent === "x=2"));
+  await screenshot(page, "lab-tour");
+  const shown = await page.evaluate(() => [...window.shown].join("\n"));
+  assert.match(shown, /n1 write x=2: no answer.*n2 read x: x=2n3 read x: x=1.*n2 write x=2: OK/s);
+  await page.getByRole("link", { name: "Start lesson 1" }).click();
+  await see("#guide h2", "An election");
+  assert.deepEqual(page.errors, []);
+  await page.context().close();
+});
+
+await visit("the first lesson is played to its end, with a detour", "#lesson=election", {}, async () => {
+  assert.deepEqual(await shownPanels(), ["tallies"]);
+  await page.keyboard.press("Space");
+  await see("#toast", "prediction first");
+  await predict("All three.");
+  await see(".outcome.wrong", "The cluster's answer: “Two of the three");
+  await see(".tally", /Votes for n1 in term 1.*needs 2.*elected/);
+  await act("n2", "Stop");
+  await see(".detour");
+  await see(".remark", "causes no election");
+  await see(".why", "n1 leads term 1 and reaches 2 of 3 voters");
   await screenshot(page, "lab-desktop-light");
-  await press("Kill");
-  await press("Play");
-  await see(".kicker", "step 4 of 4");
-  await doSteps(1);
-  await press("A client writes a key.");
-  await see(".quiz", "No. One term");
-  const { url, hash } = await share();
-  assert.equal(nativeHash(url), hash);
+  await press("Try again");
+  await act("n1", "Stop");
+  await see(".kicker", "step 3 of 4");
+  await see(".remark", "can only wait for their timers");
+  await predict("It follows.", "Nobody.");
+  await see(".outcome.right");
+  await page.locator(".quiz button").first().click();
+  await see(".quiz", "No. The three hear");
+  await press("All panels");
+  // The committed module may be older than the program, so lab-traces.mjs compares their traces.
+  assert.ok(nativeHash((await share()).url));
   await page.getByRole("link", { name: /follower\.rs:\d+/ }).click();
   await see("dialog pre", "fn campaign_if_due");
   await press("Close");
@@ -74,24 +127,70 @@ await visit("the first lesson is played to its end, with a move of the reader's 
   await see("#guide h2", "A write");
 });
 
+await visit("a killed process says no to nobody", "#nodes=3&do=0:timeout+n1,1000:kill+n1&t=1030", {}, async () => {
+  assert.deepEqual([await page.locator(".packet .closed").count(), await page.locator(".packet .no").count()], [2, 0]);
+});
+
 for (const colorScheme of ["light", "dark"]) {
   const options = { viewport: PHONE, isMobile: true, hasTouch: true, colorScheme };
-  await visit(`figure 8 is played on a ${colorScheme} phone`, "#lesson=figure-8", options, async () => {
-    await doSteps(3);
-    const copies = page.getByRole("cell", { name: "x=1: on disk" });
-    assert.equal(await copies.count(), 2);
+  await visit(`both endings of figure 8 are found on a ${colorScheme} phone`, "#lesson=figure-8", options, async () => {
+    await predict("of its own", /^n1\.$/, "Yes");
+    await see(".tally", /x=1.*2 of 3.*of an old term: not committed/);
     await screenshot(page, `lab-phone-${colorScheme}`);
-    await doSteps(1);
+    await press("Let time run");
+    await see(".kicker", "step 5");
+    await predict(/^No\.$/);
+    await see("h3", "Ending 1 of 2: x=1 is final");
+    assert.equal(await page.getByRole("cell", { name: "x=1" }).count(), 3);
+    await press("Go back, and find the other ending");
+    await act("n1", "Cut off");
+    await page.getByRole("button", { name: "Link n2 to n3" }).press("Enter");
+    await press("Repair");
+    await see(".kicker", "step 5");
+    await predict(/^No\.$/);
+    await see("h3", "Ending 2 of 2: x=1 is overwritten");
+    assert.equal(await page.getByRole("cell", { name: "x=1" }).count(), 0);
     await see("#finished");
-    assert.equal(await copies.count(), 1);
-    await press("Previous step");
-    assert.equal(await copies.count(), 2);
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), PHONE.width);
   });
 }
 
+await visit("a refusal shows its reason, and the next index walks back", "#lesson=repair", {}, async () => {
+  const marks = () =>
+    page.$$eval('#logs > :last-child [role="cell"]', (cells) => cells.map((cell) => cell.dataset.mark));
+  assert.equal((await marks()).indexOf("▲ next"), 4);
+  for (const name of ["Hint", "Show me how", "Do it"]) await press(name);
+  await see(".card.refusal", /n3 says no to n2.*of term 2/);
+  await predict(/^No\.$/);
+  assert.deepEqual((await marks()).slice(0, 5), ["", "▲ next", "← refused", "", "← refused"]);
+  await screenshot(page, "lab-next-index");
+});
+
+await visit("a joint change shows both groups", "#lesson=joint-consensus", {}, async () => {
+  await predict("No, it first", /^No\.$/);
+  await see(".tally .old", "2 of 3");
+  await see(".tally .new", "1 of 3");
+  assert.equal(await page.locator(".hull").count(), 2);
+  await screenshot(page, "lab-joint");
+});
+
+await visit("a staged case is predicted from the logs alone", "#practice=1", {}, async () => {
+  const asker = Number((await page.innerText(".task p")).match(/n(\d) asks/)[1]);
+  const logs = await page.$$eval('#logs [role="row"]', (rows) =>
+    rows.map((row) => [...row.querySelectorAll(".entry small")].map((term) => Number(term.textContent.slice(5)))),
+  );
+  const newness = (id) => 100 * (logs[id].at(-1) ?? 0) + logs[id].length;
+  for (const id of [1, 2, 3, 4, 5]) if (id !== asker && newness(id) <= newness(asker)) await press(`n${id}`);
+  await press("Let the nodes answer");
+  await see("h3", "All four predicted");
+  await see(".why", "My log is newer");
+  await screenshot(page, "lab-practice");
+  await page.getByRole("link", { name: "Next case" }).click();
+  await see(".kicker", "case 2");
+});
+
 await visit("a lesson is played by the keyboard alone", "#lesson=pre-vote", {}, async () => {
-  for (const key of ["Escape", "3", "Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+  for (const key of ["Escape", "3", "Enter"]) await page.keyboard.press(key);
   await see(".kicker", "step 2");
   for (const key of ["g", "Enter"]) await page.keyboard.press(key);
   await see(".kicker", "step 3");
@@ -120,7 +219,7 @@ await visit(
 await visit("a watch outlives the leader, and time is dragged back", LED, {}, async () => {
   await page.selectOption("#at", "n3");
   await type("watch x");
-  await type("kill n1");
+  await type("Kill the leader");
   await press("Play");
   await see("#story", /follows n. in term 2/);
   await type('put x "<img src=x>"');
@@ -174,8 +273,13 @@ await check("quorate learn plays every lesson, and takes moves back", () => {
   for (let number = 1; number <= 12; number++) {
     assert.match(quorate(["learn", `${number}`, "--play"]).stdout, /code +crates\/.*\.rs:\d+/);
   }
-  const { stdout } = quorate(["learn", "pre-vote"], "fly\nwait\nback\nisolate n3\nwait\n\n\n2\n1\n");
-  assert.match(stdout, /Not done.*did not reach.*n3 pre-candidate.*No\. .*Right\. /s);
+  assert.match(quorate(["learn", "figure-8", "--play"]).stdout, /ENDING 1 OF 2.*overwritten.*ENDING 2 OF 2.*final/s);
+  const typed = ["", "3", "fly", "stop n2", "", "back", "back", "Stop the leader", "", "It follows", "2", "1", "2"];
+  const { stdout } = quorate(["learn", "election"], `${typed.join("\n")}\n`);
+  assert.match(
+    stdout,
+    /predicted: type.*You predicted.*Not done.*is not done.*> stop n1.*As you predicted.*No\. .*Right\. /s,
+  );
   assert.match(quorate(["learn", "13"]).stderr, /there is no lesson "13"/);
 });
 
@@ -193,7 +297,7 @@ await check("the export equals what is served, and overwrites no other site", as
   assert.match(quorate(["lab", "--listen", new URL(server.address).host]).stderr, /choose another address/);
 });
 
-await visit("the page loads again after its server has ended", "", {}, async () => {
+await visit("the page loads again after its server has ended", "#lesson=election", {}, async () => {
   await page.evaluate(async () => {
     for (let tries = 0; tries < 300 && !(await caches.match("lab.wasm.gz")); tries++) {
       await new Promise((resume) => setTimeout(resume, 50));
@@ -201,8 +305,9 @@ await visit("the page loads again after its server has ended", "", {}, async () 
   });
   await server.stop();
   await page.reload();
-  await doSteps(1);
-  await see(".node", "candidate");
+  await page.selectOption("#speed", "10", { force: true });
+  await predict("All three.");
+  await see(".node", "leader");
 });
 
 await Promise.all([browser.close(), server.stop()]);

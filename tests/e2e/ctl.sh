@@ -258,10 +258,12 @@ watches() {
     ctl del w/a >out
     launch watch "$quorate" ctl watch --prefix w/ --rev "$from" --prev-kv
     printed "watch --prefix --rev --prev-kv" watch $'PUT\nw/a\nbefore\nw/a\n1\nPUT\nw/b\n2\nDELETE\nw/a\n1\nw/a'
-    launch watch "$quorate" ctl watch w/b
-    sleep 0.5
-    ctl put w/b 3 >out
-    printed "watch from now on" watch $'PUT\nw/b\n3'
+    ctl put now old >out
+    launch watch "$quorate" ctl watch now
+    # It does not say when it has begun to watch.
+    await yes eval 'ctl put now new >out; grep -qx new watch && echo yes'
+    finish watch TERM
+    check "watch from now on" $'PUT\nnow\nnew' "$(head -3 watch)"
     # shellcheck disable=SC2016  # the variables are the command's
     launch watch "$quorate" ctl watch w/a --rev "$from" -- sh -c 'echo "$ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
     printed "watch with a command" watch $'PUT\nw/a\n1\nDELETE\nw/a\n\n"PUT" "w/a" "1"\n"DELETE" "w/a" ""'
@@ -278,12 +280,13 @@ watches() {
     check "watch -i complains" $'Invalid command nonsense (only support watch)\nError: error reading watch request line: EOF' "$(cat watch.err)"
     rm lines
     [ -n "$etcdctl" ] || return 0
+    ctl put w/b last >out
     unset ETCDCTL_ENDPOINTS
     for format in simple json fields protobuf; do
         launch theirs "$etcdctl" --endpoints "$one" watch --prefix w/ --rev "$from" --prev-kv -w $format
         launch ours "$quorate" ctl --endpoints "$one" watch --prefix w/ --rev "$from" --prev-kv -w $format
-        await 0 eval 'test -s theirs; echo $?'
-        await "$(cat theirs)" cat ours
+        # The last value is in base64 in JSON.
+        await yes eval "grep -qaE 'last|bGFzdA==' theirs && cmp -s theirs ours && echo yes"
         finish theirs TERM
         finish ours TERM
         check "as etcdctl: watch -w $format" "$(cat -v theirs)" "$(cat -v ours)"
@@ -309,9 +312,9 @@ leases() {
     check "lease revoke" "lease $lease revoked" "$(ctl lease revoke "$lease")"
     check "its key is gone" "" "$(ctl get leased)"
     finish alive TERM
-    short=$(ctl lease grant 2 | cut -d' ' -f2)
+    short=$(ctl lease grant 5 | cut -d' ' -f2)
     launch alive "$quorate" ctl lease keep-alive "$short"
-    sleep 4
+    sleep 7
     check_like "keep-alive keeps it alive" "remaining" "$(ctl lease timetolive "$short")"
     ctl lease revoke "$short" >out
     finish alive
@@ -356,7 +359,9 @@ locks() {
 }
 
 cluster() {
-    local leader follower format
+    local leader follower format lease
+    # While a lease exists, the leader writes its time to the log, and no two calls see the same index.
+    for lease in $(ctl lease list | tail -n +2); do ctl lease revoke "$lease" >out; done
     for format in simple json fields table protobuf; do same "member list -w $format" member list -w $format; done
     same_as_35 "member list --hex" member list --hex -w json
     for format in simple json fields table; do
@@ -500,7 +505,7 @@ connections() {
     check_like "none that lives" $'^quorate: cannot reach 127.0.0.1:1: .*refused.*\nError: context deadline exceeded\nexit 1$' \
         "$(ETCDCTL_ENDPOINTS=127.0.0.1:1 ctl get k/1 --command-timeout 500ms)"
     check_like "endpoint health of a dead one" $'127.0.0.1:1 is unhealthy: failed to commit proposal: context deadline exceeded.*is healthy.*unhealthy cluster' \
-        "$(ETCDCTL_ENDPOINTS=127.0.0.1:1,$one ctl endpoint health --command-timeout 1s | xargs -d '\n')"
+        "$(ETCDCTL_ENDPOINTS=127.0.0.1:1,$one ctl endpoint health --command-timeout 5s | xargs -d '\n')"
     check_like "endpoint status of a dead one" 'Failed to get the status of endpoint 127.0.0.1:1 \(context deadline exceeded\).*exit 1' \
         "$(ETCDCTL_ENDPOINTS=127.0.0.1:1,$one ctl endpoint status --command-timeout 1s | xargs -d '\n')"
     check "flag and variable" 'Error: conflicting environment variable "ETCDCTL_ENDPOINTS" is shadowed by corresponding command-line flag (either unset environment variable or disable flag)'$'\nexit 1' \
@@ -597,7 +602,7 @@ start_cluster() {
     grep -q Ctrl-C dev || { cat dev dev.err; exit 1; }
 }
 
-[ -n "$etcdctl" ] || echo "SKIPPED the comparison: etcdctl is not installed"
+[ -n "$etcdctl" ] || echo "skipped: the comparison, because etcdctl is not installed"
 [[ $version != 3.[0-4].* ]] || echo "SKIPPED the comparison of what etcdctl $version does otherwise than 3.5"
 start_cluster first
 ctl put k/1 v >out

@@ -137,9 +137,10 @@ watches() {
     check_like "watch: a put" '"value":"Mg==".*"prev_kv":\{.*"value":"MQ=="' "$(sed -n 3p "$scratch/watch")"
     check_like "watch: a deletion" "\"events\":\[\{\"type\":\"DELETE\",\"kv\":\{\"key\":\"$key\",\"mod_revision\":\"[0-9]+\"\}" \
         "$(sed -n 4p "$scratch/watch")"
-    check_like "watch of what was compacted" '"canceled":true,"compact_revision":"[0-9]+"' \
-        "$(timeout 3 curl --silent --no-buffer "http://${endpoints[0]}/v3/watch" \
-            --data "{\"create_request\":{\"key\":\"$key\",\"start_revision\":\"1\"}}" | sed -n 2p)"
+    launch compacted follow 0 /v3/watch "{\"create_request\":{\"key\":\"$key\",\"start_revision\":\"1\"}}"
+    await_lines "$scratch/compacted" 2
+    finish compacted TERM
+    check_like "watch of what was compacted" '"canceled":true,"compact_revision":"[0-9]+"' "$(sed -n 2p "$scratch/compacted")"
 }
 
 locks() {

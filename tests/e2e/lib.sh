@@ -46,6 +46,9 @@ await() {
 launch() {
     local name=$1
     shift
+    # The new process may open them late, and until then they would show what the last one of this name printed.
+    : >"$scratch/$name"
+    : >"$scratch/$name.err"
     # Without a word about its input the shell would give it none.
     "$@" <&0 >"$scratch/$name" 2>"$scratch/$name.err" &
     running[$name]=$!

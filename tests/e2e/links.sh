@@ -10,8 +10,7 @@ target=$(realpath "$1")
 
 build() (
     # Each crate as an archive, with nothing beside it but the others.
-    cargo package --quiet --workspace --exclude quorate-diff --exclude quorate-hunt --exclude quorate-mutants \
-        --exclude xtask --no-verify --allow-dirty --target-dir "$scratch/packaged" || exit
+    cargo package --quiet --no-verify --allow-dirty --target-dir "$scratch/packaged" || exit
     mkdir "$scratch/crates" && cp -r examples/links "$scratch/links" && rm -rf "$scratch/links/target" || exit
     sed -i '/^\[patch/,/^$/d' "$scratch/links/Cargo.toml"
     echo '[patch.crates-io]' >>"$scratch/links/Cargo.toml"

@@ -3,10 +3,10 @@
 #
 #   tests/e2e/packages.sh target/packages
 #
-# The package is installed into a copy-on-write view of the file system, and the image's folder is the root of another
+# The package is installed into a copy-on-write view of the file system, and the image's layer is the root of another
 # process, both in namespaces of their own. That needs root, and for the package dpkg and adduser.
 set -uo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../.." || exit
 # shellcheck source=tests/e2e/lib.sh
 . tests/e2e/lib.sh
 packages=$(realpath "$1")
@@ -14,14 +14,17 @@ program=$packages/quorate
 most_bytes=${MOST_BYTES:-25000000}
 
 bytes=$(stat -c %s "$program")
-check "the program has at most 25 MB, not $bytes bytes" yes "$([ "$bytes" -le $most_bytes ] && echo yes)"
+check "the program has at most 25 MB, not $bytes bytes" yes "$([ "$bytes" -le "$most_bytes" ] && echo yes)"
 check_like "the program needs no libraries" "not a dynamic executable|statically linked" "$(ldd "$program" 2>&1)"
+image=$(tar -xOf "$packages"/quorate_*_image.tar manifest.json | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["RepoTags"][0])')
+check "the pages name the image as it is called" "$image" \
+    "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/kubernetes.md packaging/{README.md,Containerfile} | sort -u)"
 
 # apart SCRIPT WORD...: runs it by bash as root of namespaces of its own. What it starts ends with it.
 apart() { unshare --mount --net --pid --uts --ipc --fork --kill-child --mount-proc bash -c "$@"; }
 
 if ! apart true 2>/dev/null; then
-    echo "left out: installing the package and running the image need root and namespaces"
+    echo "skipped: installing the package and running the image need root and namespaces"
     summary
     exit
 fi
@@ -39,13 +42,14 @@ told = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 told.bind("\0quorate-packages-test")
 told.settimeout(120)
 variables = dict([value("Environment").split("=", 1)], NOTIFY_SOCKET="@quorate-packages-test", PATH="/usr/bin")
+variables.update(re.findall(r"^(\w+)=(.*)$", open(value("EnvironmentFile").lstrip("-")).read(), re.M))
 node = subprocess.Popen(value("ExecStart").split(), env=variables, user=user.pw_uid, group=user.pw_gid, extra_groups=[], cwd="/")
 while b"READY=1" not in told.recv(4096).split(b"\n"):
     pass
 print("ready")
 run = lambda *words: subprocess.run(words, capture_output=True, text=True).stdout.strip()
 print(run("quorate", "ctl", "put", "a", "b"), run("quorate", "ctl", "get", "a", "--print-value-only"))
-print(oct(os.stat(state).st_mode & 0o777), sorted(os.listdir(state))[0])
+print(oct(os.stat(state).st_mode & 0o777), sorted(os.listdir(state))[0], os.path.exists("/srv/data/IDENTITY"))
 node.terminate()
 while b"STOPPING=1" not in told.recv(4096).split(b"\n"):
     pass
@@ -62,6 +66,11 @@ installed=$(apart '
     exec chroot root bash -c "
         dpkg --install /tmp/quorate.deb >/dev/null || exit
         python3 /tmp/manager.py
+        echo ETCD_DATA_DIR=/srv/data >>/etc/default/quorate
+        dpkg --install /tmp/quorate.deb 2>&1 | grep -o \"the data is in /var/lib/quorate\"
+        rm -r /etc/systemd/system/quorate.service.d
+        install -d -o quorate -m 700 /srv/data
+        python3 /tmp/manager.py | grep IDENTITY
         systemd-analyze verify quorate.service 2>&1 | grep -i quorate
         man -w quorate quorate-start quorate-snapshot-save >/dev/null && echo has manual pages
         bash -c \"source /usr/share/bash-completion/completions/quorate && complete -p quorate\" | cut -c1-8
@@ -70,8 +79,10 @@ installed=$(apart '
 ' "$scratch" "$packages"/quorate_*.deb 2>"$scratch/installed.err")
 check "the package is installed, started by its unit, used and removed" "ready
 OK b
-0o700 IDENTITY
+0o700 IDENTITY False
 stopped with 0
+the data is in /var/lib/quorate
+0o700 IDENTITY True
 has manual pages
 complete
 /var/lib/quorate" "$installed" || cat "$scratch/installed.err" >&2
@@ -80,11 +91,13 @@ complete
 # shellcheck disable=SC2016
 served=$(apart '
     ip link set lo up
-    root=$0/image && cp -a "$1" "$root" && mkdir "$root"/{proc,dev} && mount -t proc proc "$root/proc"
+    root=$0/image && mkdir "$root" && tar -xOf "$1" layer.tar | tar -x -C "$root" && mkdir "$root"/{proc,dev} && mount -t proc proc "$root/proc"
     for device in null random urandom; do # As every container has them.
         touch "$root/dev/$device" && mount --bind "/dev/$device" "$root/dev/$device"
     done
     echo 127.0.0.1 localhost control-plane >"$root/etc/hosts"
+    # Sources that are shared libraries would crash a static program, so it must not go by this file.
+    echo "hosts: mymachines resolve myhostname" >"$root/etc/nsswitch.conf"
     PATH=/usr/local/bin /usr/sbin/chroot "$root" etcd --name=control-plane --data-dir=/var/lib/etcd \
         --advertise-client-urls=http://control-plane:2379 --listen-client-urls=http://127.0.0.1:2379 \
         --initial-advertise-peer-urls=http://control-plane:2380 --listen-peer-urls=http://127.0.0.1:2380 \
@@ -98,8 +111,15 @@ served=$(apart '
     curl -s http://127.0.0.1:2381/livez
     PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdctl --endpoints=http://control-plane:2379 put a b
     PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdctl --endpoints=http://control-plane:2379 get a --print-value-only
-' "$scratch" "$packages/image" 2>"$scratch/served.err")
+    PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdctl snapshot save /tmp/backup.db
+    mkdir "$root/volume" && mount -t tmpfs tmpfs "$root/volume"
+    PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdutl snapshot restore /tmp/backup.db --data-dir /volume | grep -o "1 keys"
+    grep -om1 "BEGIN CERTIFICATE" "$root/etc/ssl/certs/ca-certificates.crt"
+' "$scratch" "$packages"/quorate_*_image.tar 2>"$scratch/served.err")
 check "the image runs as etcd where kubeadm would start it" "ok
 OK
-b" "$served" || cat "$scratch/served.err" "$scratch/image.err" >&2
+b
+Snapshot saved at /tmp/backup.db
+1 keys
+BEGIN CERTIFICATE" "$served" || cat "$scratch/served.err" "$scratch/image.err" >&2
 summary

@@ -258,9 +258,18 @@ full_disk() {
         error=$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/small/q" 2>&1)
         check_like "a restore without space" "No space left" "$error"
         check "leaves nothing" "" "$(ls "$scratch/small")"
+        error=$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/small" 2>&1)
+        check_like "a mount point is written on its own disk" "No space left" "$error"
+        check "and stays empty" "" "$(ls -A "$scratch/small")"
         error=$("$quorate" snapshot save "$scratch/small/s.db" --endpoints "$host:2579" --user root:secret 2>&1)
         check_like "a save without space" "cannot write .*s.db.part.*No space left" "$error"
         check "leaves nothing either" "" "$(ls "$scratch/small")"
+        mount -o remount,size=256m "$scratch/small"
+        check_like "a restore into a mount point" "new cluster" \
+            "$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/small" 2>&1)"
+        start_quorate small 2679
+        await_service "$host:2679"
+        check "which a node starts in" $'last\none' "$(ctl "$host:2679" --user root:secret get last)"
     else
         error=$(trap '' XFSZ; ulimit -f 512; "$quorate" snapshot save "$scratch/small/s.db" --endpoints "$host:2579" --user root:secret 2>&1)
         check_like "a save without space" "cannot write .*s.db.part" "$error"

@@ -140,10 +140,21 @@ def watches(etcd, others):
 
 def watch_of_one_event(etcd, others):
     key = f"{PREFIX}/once-watched"
-    timer = threading.Timer(0.5, lambda: others[-1].put(f"{key}/below", "1"))
-    timer.start()
-    # Its method for prefixes encodes the end of the range twice.
-    event = etcd.watch_once(key, range_end=f"{key}0", timeout=PATIENCE_SECONDS)
+    heard = threading.Event()
+
+    # The client does not say when it has begun to watch.
+    def put_until_heard() -> None:
+        while not heard.wait(0.2):
+            others[-1].put(f"{key}/below", "1")
+
+    writer = threading.Thread(target=put_until_heard)
+    writer.start()
+    try:
+        # Its method for prefixes encodes the end of the range twice.
+        event = etcd.watch_once(key, range_end=f"{key}0", timeout=PATIENCE_SECONDS)
+    finally:
+        heard.set()
+        writer.join()
     assert event["kv"]["value"] == b"1", event
     try:
         etcd.watch_once(f"{PREFIX}/quiet", timeout=0.3)

@@ -176,6 +176,7 @@ peers() {
     check "who is dialed must be who was meant" yes "$(logged 1 'not connected.*n3 .*certificate is not accepted')"
     await yes logged 1 "was shown is not for $net.3"
     check "who dials must be who it says" yes "$(logged 1 "closed.*was shown is not for $net.3")"
+    await yes logged 3 "refused: the certificate that was shown is not for $net.3"
     check "and is told" yes "$(logged 3 "refused: the certificate that was shown is not for $net.3")"
     mv peer3.good peer3.pem && mv peer3-key.good peer3-key.pem
     await 3 healthy
@@ -209,6 +210,7 @@ reload() {
     await $'a\n2' at 1 --cacert next.pem --cert alice.pem --key alice-key.pem get a
     check "a server shows its new certificate" $'a\n2' "$(at 1 --cacert next.pem --cert alice.pem --key alice-key.pem get a)"
     issue servers server1 server1 "IP:$net.1"
+    await $'a\n2' at 1 --cacert servers.pem --cert alice.pem --key alice-key.pem get a
 }
 
 # A certificate that is revoked while all run.
@@ -292,6 +294,10 @@ automatic() {
 certificates
 for n in 1 2 3; do start "$n"; done
 await OK ctl alice put a 0
+# Two nodes are enough for that put. The list has all three client URLs once the third has joined.
+for n in 1 2 3; do
+    await 3 eval "at $n --cacert servers.pem --cert alice.pem --key alice-key.pem member list | grep -c :2379,"
+done
 basics
 own_tools
 strangers

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Changes the members of a cluster under load, one after the other, from one release to another and back.
 
-    tests/e2e/upgrade.py OLD NEW     two `quorate` programs
+    tests/e2e/upgrade.py OLD NEW [--downgrade]     two `quorate` programs; release 0.1.0 needs the flag
 
 Clients write all the while, each a key of its own to whichever member answers. Afterwards every acknowledged write is
 there on each member, and their hashes are equal. Needs nothing but Python and a free 127.0.31.1 to 127.0.31.3.
@@ -110,7 +110,7 @@ def more_writes():
 def stop(name, successor, how):
     running[name].send_signal(how)
     running[name].wait()
-    if successor == OLD:
+    if successor == OLD and "--downgrade" in sys.argv:
         ended = subprocess.run([NEW, "snapshot", "downgrade", "--data-dir", folder / name], capture_output=True)
         check(f"{name} is prepared for the old release", ended.returncode == 0, ended.stderr)
 

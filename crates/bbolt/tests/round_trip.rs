@@ -155,8 +155,6 @@ fn a_tree_in_circles_ends() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
     #[test]
     fn any_buckets_come_back(
         buckets in proptest::collection::btree_map(

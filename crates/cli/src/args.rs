@@ -4,14 +4,18 @@
 //!   A flag wins over `QUORATE_X`, which wins over `ETCD_X`. An empty variable counts as unset,
 //!   as it does for etcd.
 //! - `quorate ctl` takes its global flags from `ETCDCTL_X`, but not both at once, as etcdctl does not. The other
-//!   clients (`member`, `snapshot`, `bench`) take some of them too; there a flag wins.
-//! - Called `etcd` or `etcdctl`, by a link or a copy, it is `quorate start` or `quorate ctl`.
+//!   clients (`dashboard`, `member`, `snapshot`, `bench`) take some of them too; there a flag wins.
+//! - Called `etcd` or `etcdctl`, by a link or a copy, it is `quorate start` or `quorate ctl`. Called `etcdutl`, it has
+//!   that program's commands.
+//! - As in etcd's programs, a flag that is given twice counts the second time.
 //! - A mistake is reported in one line.
+
+mod go_flags;
 
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{called, dev, lab, learn, man, member, sim, snapshot, start};
+use crate::{called, dev, lab, learn, man, member, sim, snapshot, start, utl};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -30,7 +34,7 @@ use std::path::{Path, PathBuf};
 /// A replicated store that etcd's own clients use, with its tools.
 #[derive(Parser)]
 #[command(name = "quorate", version, styles = Styles::plain(), after_help = EXAMPLES)]
-#[command(disable_help_subcommand = true)]
+#[command(disable_help_subcommand = true, args_override_self = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -43,6 +47,7 @@ Examples:
   quorate member list                             list the members
   quorate snapshot save backup.db                 a backup in etcd's format
   quorate ctl put hello world                     write a key, as etcdctl does
+  quorate dashboard                               look at a cluster, in a browser
   quorate bench put --clients 100 --total 100000  measure a running cluster
   quorate lab                                     watch Raft work, in a browser
   quorate sim run --seeds 100 --seed 1            look for bugs in simulated time";
@@ -60,6 +65,11 @@ pub(crate) enum Command {
     Snapshot(snapshot::Options),
     /// Read and change the data of a cluster, with etcdctl's commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
+    /// Serve the dashboard of a cluster on this machine, with the certificates and the login of `ctl`
+    Dashboard(Box<quorate_ctl::dashboard::Options>),
+    /// Check and restore backups, with etcdutl's commands
+    #[command(hide = true)]
+    Utl(utl::Options),
     /// Measure a running cluster
     Bench(quorate_bench::Options),
     /// Run the simulator: the real code on simulated time, network and disks
@@ -86,7 +96,7 @@ pub(crate) enum Command {
 
 /// Parses the command line of this process. Exits the process if it is wrong, or only asks for help.
 pub(crate) fn parse() -> Command {
-    let words = with_two_dashes(&called::command_line(env::args_os().collect()));
+    let words = for_clap(&called::command_line(env::args_os().collect()));
     if called::asks_for_etcds_version(&words) {
         let printed = output::print(&called::etcds_version());
         std::process::exit(i32::from(printed.is_err()))
@@ -149,6 +159,12 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             if let Some(matches) = matches.subcommand_matches("start") {
                 let ineffective = etcd_flags::ineffective(matches).map_err(ParseError::Said)?;
                 options.notes.extend(etcd_flags::note(ineffective));
+            }
+            if let Some(start) = command.find_subcommand("start") {
+                let flags = start.get_arguments();
+                options
+                    .notes
+                    .extend(flags.filter_map(|flag| overruled(flag, &lookup)));
             }
             options.settle();
             Ok(Command::Start(options))
@@ -244,8 +260,7 @@ fn read_file(
     given: &ArgMatches,
     lookup: &impl Fn(&str) -> Option<OsString>,
 ) -> Result<Command, String> {
-    let start = command(|_| None);
-    let start = start.find_subcommand("start").cloned().unwrap_or_default();
+    let start = start_definition();
     let flags: Vec<Arg> = start
         .get_arguments()
         .filter(|arg| arg.get_long().is_some_and(|long| long != "config-file"))
@@ -300,8 +315,17 @@ fn shadowed(flags: &[Arg], lookup: &impl Fn(&str) -> Option<OsString>, file: &Pa
 
 /// Parses a whole number from 1 on.
 pub(crate) fn positive(text: &str) -> Result<NonZeroU64, String> {
-    text.parse()
-        .map_err(|_| format!("it must be a whole number from 1 to {}", u64::MAX))
+    let number = whole(text).and_then(NonZeroU64::new);
+    number.ok_or_else(|| format!("it must be a whole number from 1 to {}", u64::MAX))
+}
+
+/// Parses a whole number, which may be written as in Go: `10_000`, `0x2710`.
+pub(crate) fn whole(text: &str) -> Option<u64> {
+    let digits = text.replace('_', "");
+    match digits.strip_prefix("0x") {
+        Some(digits) => u64::from_str_radix(digits, 16).ok(),
+        None => digits.parse().ok(),
+    }
 }
 
 fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
@@ -317,6 +341,13 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
         })
         .mut_subcommand("ctl", |ctl| {
             with_usage(with_go_booleans_everywhere(ctl), "quorate").mut_args(|arg| with_default(arg, for_ctl))
+        })
+        .mut_subcommand("dashboard", |dashboard| {
+            with_go_booleans_everywhere(dashboard).mut_args(|arg| with_default(arg, for_ctl))
+        })
+        .mut_subcommand("utl", with_go_booleans_everywhere)
+        .mut_subcommand("snapshot", |snapshot| {
+            snapshot.mut_subcommand("restore", with_go_booleans_everywhere)
         })
         .mut_subcommands(|command| match command.get_name() {
             "member" | "snapshot" | "bench" => with_variables(command, &lookup),
@@ -352,6 +383,15 @@ fn variables_of(arg: &Arg) -> Vec<String> {
     etcd_flags::VARIABLES.into_iter().flat_map(of).collect()
 }
 
+/// A note if two variables of a flag have different values. It has no values, which may be secret.
+fn overruled(flag: &Arg, lookup: &impl Fn(&str) -> Option<OsString>) -> Option<String> {
+    let variables = variables_of(flag).into_iter();
+    let mut given = variables.filter_map(|name| Some((set(lookup, &name)?, name)));
+    let (value, winner) = given.next()?;
+    let (_, loser) = given.find(|(other, _)| *other != value)?;
+    Some(format!("{loser} has no effect: {winner} is set too, and wins"))
+}
+
 /// `arg`, which accepts all of Go's spellings of true and false if it is a boolean.
 fn with_go_booleans(arg: Arg) -> Arg {
     let takes_value = arg.get_action().takes_values();
@@ -363,23 +403,14 @@ fn with_go_booleans(arg: Arg) -> Arg {
     }
 }
 
-/// Writes the flags of `quorate start` with two dashes. Etcd accepts one dash too, clap does not.
-fn with_two_dashes(words: &[OsString]) -> Vec<OsString> {
-    let mut words = words.to_vec();
-    if words.get(1).is_none_or(|command| command != "start") {
-        return words;
-    }
-    let known = start::flag_names();
-    for word in words.iter_mut().skip(2) {
-        let Some(flag) = word.to_str().and_then(|text| text.strip_prefix('-')) else {
-            continue;
-        };
-        let name = flag.split('=').next().unwrap_or(flag);
-        if known.iter().any(|known| known == name) {
-            *word = format!("--{flag}").into();
-        }
-    }
-    words
+/// The command line with the flags of `quorate start` as clap reads them. etcd accepts more forms.
+fn for_clap(words: &[OsString]) -> Vec<OsString> {
+    go_flags::rewrite(words, start_definition)
+}
+
+/// The definition of `quorate start`, without the defaults that variables give.
+fn start_definition() -> clap::Command {
+    definition().find_subcommand("start").cloned().unwrap_or_default()
 }
 
 /// The value of a variable, or `None` if it is unset or empty. Carriage returns at its end are cut off: they

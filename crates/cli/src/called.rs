@@ -1,5 +1,5 @@
-//! The name by which this program was called: `etcd` starts a node, `etcdctl` is a client. So a link to this
-//! program can replace either.
+//! The name by which this program was called: `etcd` starts a node, `etcdctl` is a client, and `etcdutl`
+//! works on files. So a link to this program can replace each of them.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -11,6 +11,7 @@ pub(crate) fn command_line(mut words: Vec<OsString>) -> Vec<OsString> {
     let command = match words.first().and_then(|word| name(word)) {
         Some("etcd") => "start",
         Some(ETCDCTL) => "ctl",
+        Some("etcdutl") => "utl",
         _ => return words,
     };
     words.insert(1, command.into());

@@ -10,9 +10,11 @@ use clap::Args;
 use comfy_table::{Table, presets};
 use futures::future::select_all;
 use quorate_ctl::output;
-use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
-use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use quorate_server::{DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url, Web};
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const EXAMPLES: &str = "\
@@ -20,10 +22,14 @@ Examples:
   quorate dev
   quorate dev --nodes 5 --data-dir /tmp/try --listen-client 127.0.0.1:4001
 
-Node 1 serves clients at --listen-client, the others 20000, 30000, ... ports above it, or 10, 20, ...
-above it where those would be past 65535. Each talks to the others one port above its own, on
-loopback only if clients are served on all interfaces (0.0.0.0). The data stays in --data-dir until
-you delete it, and belongs to the addresses it was made with: start it with the same ones.";
+Node 1 serves clients at --listen-client. Node 2 uses the port 20000 above it, node 3 the one
+30000 above it, and so on. If a port would exceed 65535, the ports are 10 apart instead.
+Each node listens for the other nodes one port above its client port. If clients are served on
+0.0.0.0, those ports are open on loopback only. The data stays in --data-dir until you delete it.
+To start the cluster again, give the same addresses as the first time.
+
+On a loopback address, HTTP requests must name the host localhost or a loopback address, so that
+web pages cannot use the cluster. To reach it by another name, listen on 0.0.0.0.";
 
 /// The arguments of `quorate dev`.
 #[derive(Args)]
@@ -38,7 +44,7 @@ pub(crate) struct Options {
     /// Address at which the first node serves clients
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = parse_address)]
     listen_client: SocketAddr,
-    /// Let the dashboard edit while authentication is off
+    /// Let the dashboard change data while authentication is off
     #[arg(long)]
     dashboard_edits: bool,
     /// Lowest level of log lines that are written
@@ -62,6 +68,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         true => DashboardMode::Edit,
         false => DashboardMode::On,
     };
+    let is_new = !options.data_dir.join(member(0)).exists();
+    prepare(&configs, is_new)?;
     let servers = start_all(configs.clone(), dashboard).await?;
     let running = async {
         for server in &servers {
@@ -81,6 +89,37 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     outcome
 }
 
+/// Tries all ports, and then makes the directories of all nodes. So a taken port changes nothing, and a start that ends
+/// between two nodes does not look like a smaller cluster.
+fn prepare(configs: &[ServerConfig], is_new: bool) -> anyhow::Result<()> {
+    let otherwise = match is_new {
+        true => "choose other ports with --listen-client",
+        false => "begin another cluster with --listen-client and --data-dir",
+    };
+    for config in configs {
+        for url in config.listen_client_urls.iter().chain(&config.listen_peer_urls) {
+            if let Err(error) = url.resolve().and_then(TcpListener::bind) {
+                let remedy = match error.kind() == ErrorKind::AddrInUse {
+                    true => format!("stop what uses it, or {otherwise}"),
+                    false => otherwise.to_owned(),
+                };
+                bail!(
+                    "cannot start {}: cannot listen on {url}: {error}; {remedy}",
+                    config.name
+                );
+            }
+        }
+    }
+    for config in configs {
+        // If it cannot be made, the node says why when it starts.
+        let _ = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&config.data_dir);
+    }
+    Ok(())
+}
+
 async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyhow::Result<Vec<Server>> {
     let mut servers = Vec::new();
     for config in configs {
@@ -96,12 +135,10 @@ async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyh
     Ok(servers)
 }
 
-/// The error of a start, with the flag of `quorate dev` in the place of those of `quorate start`.
+/// The error of a start, without the flags of `quorate start`.
 fn with_dev_flag(error: StartError) -> anyhow::Error {
     if let StartError::Listen { url, source, .. } = error {
-        return anyhow!(
-            "cannot listen on {url}: {source}; stop what uses it, or choose other ports with --listen-client"
-        );
+        return anyhow!("cannot listen on {url}: {source}; stop what uses it");
     }
     error.into()
 }
@@ -135,11 +172,25 @@ fn configs(options: &Options) -> anyhow::Result<Vec<ServerConfig>> {
         initial_advertise_peer_urls: vec![Url::from_addr(*peer)],
         initial_cluster: initial_cluster.clone(),
         initial_cluster_token: "quorate-dev".to_string(),
+        web: web(*client),
         ..ServerConfig::new(member(place), options.data_dir.join(member(place)))
     };
     let configs: Vec<ServerConfig> = addresses.iter().enumerate().map(config).collect();
     configs.iter().try_for_each(check_owner)?;
     Ok(configs)
+}
+
+/// Access by HTTP. A listener on loopback is meant for this machine's user, but any page in that user's browser can reach
+/// it, under a name of its own that it points there. So it accepts only names of loopback.
+fn web(listener: SocketAddr) -> Web {
+    let names = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    match listener.ip().is_loopback() {
+        true => Web {
+            hosts: names.into_iter().chain([listener.ip().to_string()]).collect(),
+            ..Web::default()
+        },
+        false => Web::default(),
+    }
 }
 
 /// Fails if a node's directory belongs to a cluster with other addresses, and so another id.

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::output;
-use quorate_lab::{Bugs, HELP, Lesson, Run, Script, Step, StepKind, Tracing, page};
+use quorate_lab::{Bugs, Choice, Guidance, HELP, Lesson, Run, Script, Step, StepKind, Tracing, page};
 use std::io;
 
 /// The arguments of `quorate learn`.
@@ -39,25 +39,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     );
     say(&lesson.title.to_uppercase())?;
     say(&format!("Goal: {}", lesson.goal))?;
-    let mut player = Player::at(&Script::new(Some(lesson)), Vec::new())?;
-    while let Some(step) = player.run.step() {
-        player.introduce(step)?;
-        let line = match options.play {
-            true => Some(String::new()),
-            false => ask("Enter does it; or type a command, `wait`, `back`, `help`, `quit`")?,
-        };
-        match line.as_deref() {
-            None | Some("quit") => return Ok(()),
-            Some("") if options.play => {
-                ensure!(player.solve()?, "the step \"{}\" does not succeed", step.task)
-            }
-            Some(line) => player.obey(line)?,
-        }
+    let mut player = Player::new(lesson, options.play)?;
+    if !player.find_all_endings()? {
+        return Ok(());
     }
-    lesson
-        .conclusion
-        .iter()
-        .try_for_each(|paragraph| say(paragraph))?;
+    say_all(&lesson.conclusion)?;
     if !options.play {
         quiz(lesson)?;
     }
@@ -69,82 +55,203 @@ fn lessons() -> impl Iterator<Item = (usize, &'static Lesson)> {
 }
 
 struct Player {
+    lesson: &'static Lesson,
     run: Run,
+    /// True if nobody is asked.
+    is_automatic: bool,
     /// The moments before the reader's moves.
     history: Vec<Script>,
-    /// The number of the last note that was printed.
-    told: u64,
+    /// The moment at which the present step began.
+    beginning: Script,
+    /// The moment from which the lesson can reach several endings.
+    fork: Option<Script>,
+    endings: Vec<&'static str>,
+    /// The number of the last note that was printed, and the number of remarks.
+    told: (u64, usize),
     /// The step whose text was printed last.
     introduced: Option<usize>,
+    /// The number of hints that were given in this step.
+    hints: usize,
 }
 
 impl Player {
-    fn at(script: &Script, history: Vec<Script>) -> anyhow::Result<Self> {
-        let (run, _) = Run::replay(script, Bugs::Absent, Tracing::Hash)?;
-        output::print(&format!("\n{run}"))?;
-        let told = run.notes().last().map_or(0, |note| note.number);
-        Ok(Self {
-            run,
-            history,
-            told,
+    fn new(lesson: &'static Lesson, is_automatic: bool) -> anyhow::Result<Self> {
+        let beginning = Script::new(Some(lesson));
+        let mut player = Self {
+            lesson,
+            run: Run::new(&beginning, Bugs::Absent, Tracing::Hash)?,
+            is_automatic,
+            history: Vec::new(),
+            beginning: beginning.clone(),
+            fork: None,
+            endings: Vec::new(),
+            told: (0, 0),
             introduced: None,
-        })
+            hints: 0,
+        };
+        player.go_to(&beginning)?;
+        Ok(player)
     }
 
-    fn introduce(&mut self, step: &Step) -> anyhow::Result<()> {
-        let number = self.run.steps_done();
-        if self.introduced.replace(number) != Some(number) {
-            step.text.iter().try_for_each(|paragraph| say(paragraph))?;
-        }
-        match (step.kind, self.run.remaining_commands().join("; ")) {
-            (StepKind::Challenge, _) => say(&format!("Your turn: {}", step.task)),
-            (_, commands) if commands.is_empty() => say(&format!("Next: {}", step.task)),
-            (_, commands) => say(&format!("Next: {} ({commands})", step.task)),
-        }
+    fn go_to(&mut self, script: &Script) -> anyhow::Result<()> {
+        (self.run, _) = Run::replay(script, Bugs::Absent, Tracing::Hash)?;
+        self.told = (
+            self.run.notes().last().map_or(0, |note| note.number),
+            self.run.remarks().count(),
+        );
+        self.show()
     }
 
-    fn obey(&mut self, line: &str) -> anyhow::Result<()> {
-        let before = self.run.script();
-        match line {
-            "help" => {
-                return OWN_HELP
-                    .iter()
-                    .chain(HELP)
-                    .try_for_each(|(form, effect)| output::print(&format!("  {form:<27} {effect}\n")));
-            }
-            "url" => return say(&before.to_string()),
-            "messages" => {
-                say("In flight:")?;
-                return self
-                    .run
-                    .messages()
-                    .iter()
-                    .try_for_each(|line| output::print(&format!("  {line}\n")));
-            }
-            "back" => {
-                let Some(script) = self.history.pop() else {
-                    return say("This is the beginning.");
-                };
-                *self = Self::at(&script, std::mem::take(&mut self.history))?;
-                return Ok(());
-            }
-            "" | "wait" => {
-                let is_done = if line.is_empty() {
-                    self.solve()?
-                } else {
-                    self.wait()?
-                };
-                if !is_done {
-                    say("That did not reach the goal of this step. `back` undoes a move.")?;
+    /// Plays to the end, and again from the fork while an ending is missing. Returns false if the reader quits.
+    fn find_all_endings(&mut self) -> anyhow::Result<bool> {
+        let count = self
+            .lesson
+            .guidance()
+            .iter()
+            .filter(|step| step.ending.is_some())
+            .count();
+        loop {
+            while let Some((step, guidance)) = self.run.step().zip(self.run.guidance()) {
+                if !self.take_turn(step, guidance)? {
+                    return Ok(false);
                 }
             }
-            command => match self.run.command(command) {
-                Ok(()) => self.show()?,
-                Err(error) => return say(&format!("Not done: {error}")),
-            },
+            let Some((ending, fork)) = self.run.ending().zip(self.fork.clone()) else {
+                return Ok(true);
+            };
+            if !self.endings.contains(&ending.title) {
+                self.endings.push(ending.title);
+            }
+            say(&format!(
+                "ENDING {} OF {count}: {}",
+                self.endings.len(),
+                ending.title
+            ))?;
+            say_all(&ending.text)?;
+            if self.endings.len() == count {
+                return Ok(true);
+            }
+            say("Time goes back, so that you can find the other ending.")?;
+            self.go_to(&fork)?;
         }
-        self.history.push(before);
+    }
+
+    /// Prints the task, and obeys one line. Returns false if the reader quits.
+    fn take_turn(&mut self, step: &'static Step, guidance: &'static Guidance) -> anyhow::Result<bool> {
+        let number = self.run.steps_done();
+        if self.introduced.replace(number) != Some(number) {
+            (self.beginning, self.hints) = (self.run.script(), 0);
+            if guidance.is_fork() && self.fork.is_none() {
+                self.fork = Some(self.run.script());
+            }
+            say_all(&step.text)?;
+            introduce(step, guidance)?;
+        }
+        let prompt = match step.kind {
+            StepKind::Challenge => {
+                "Type a move; Enter lets time run; or `hint`, `why`, `back`, `help`, `quit`"
+            }
+            _ if self.has_moved() => "Type a move; Enter lets time run; `retry` returns to the question",
+            StepKind::Scene | StepKind::Task => "Type a number; or `back`, `help`, `quit`",
+        };
+        if self.is_automatic {
+            let is_done = match self.must_wait(guidance) {
+                true => self.wait()?,
+                false => self.solve()?,
+            };
+            ensure!(is_done, "the step \"{}\" does not succeed", step.task);
+            return judge(&guidance.choices, None).map(|()| true);
+        }
+        match ask(prompt)?.filter(|line| line != "quit") {
+            Some(line) => self.obey(&line, step, guidance).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// True at a fork whose commands lead to an ending that was found already. The other comes about by itself.
+    fn must_wait(&self, guidance: &Guidance) -> bool {
+        let first = self
+            .lesson
+            .guidance()
+            .iter()
+            .find_map(|step| step.ending.as_ref());
+        guidance.is_fork() && first.is_some_and(|ending| self.endings.contains(&ending.title))
+    }
+
+    fn has_moved(&self) -> bool {
+        self.run.script().commands.len() > self.beginning.commands.len()
+    }
+
+    fn obey(&mut self, line: &str, step: &Step, guidance: &Guidance) -> anyhow::Result<()> {
+        let before = self.run.script();
+        let is_task = self.repeats(line, step);
+        let is_early = is_task || ["", "wait"].contains(&line) || line.parse::<u64>().is_ok();
+        match (line, chosen(line, &guidance.choices)) {
+            ("help", _) => help()?,
+            ("url", _) => say(&before.to_string())?,
+            ("why", _) => self.explain()?,
+            ("messages", _) => list("In flight:", &self.run.messages())?,
+            ("hint", _) => self.hint(step, guidance)?,
+            ("retry", _) => {
+                self.go_to(&self.beginning.clone())?;
+                introduce(step, guidance)?;
+            }
+            ("back", _) => {
+                return match self.history.pop() {
+                    Some(script) => self.go_to(&script),
+                    None => say("This is the beginning."),
+                };
+            }
+            (_, Some(guess)) => {
+                if self.has_moved() {
+                    self.go_to(&self.beginning.clone())?;
+                }
+                if self.solve()? {
+                    judge(&guidance.choices, Some(guess))?;
+                }
+            }
+            _ if step.kind == StepKind::Task && is_early && !self.has_moved() => say(&format!(
+                "That happens as soon as you have predicted: type a number from 1 to {}.",
+                guidance.choices.len()
+            ))?,
+            ("" | "wait", _) => _ = self.wait()?,
+            _ if is_task && step.kind == StepKind::Challenge => self.hint(step, guidance)?,
+            (words, None) => self.make_moves(words)?,
+        }
+        if self.run.script() != before {
+            self.history.push(before);
+        }
         Ok(())
+    }
+
+    /// True if a line says what the task says: in its words, or for a prediction with some of its commands.
+    fn repeats(&self, line: &str, step: &Step) -> bool {
+        let is_part =
+            |commands: Vec<String>| commands.iter().all(|line| step.commands.contains(&line.as_str()));
+        same_words(line, step.task)
+            || step.kind == StepKind::Task && self.run.understand(line).is_ok_and(is_part)
+    }
+
+    fn make_moves(&mut self, words: &str) -> anyhow::Result<()> {
+        let (commands, before) = (self.run.understand(words), self.run.hash());
+        let outcome = commands.and_then(|all| all.iter().try_for_each(|command| self.run.command(command)));
+        if self.run.hash() != before {
+            self.show()?;
+        }
+        outcome.or_else(|error| say(&format!("Not done: {error}")))
+    }
+
+    fn hint(&mut self, step: &Step, guidance: &Guidance) -> anyhow::Result<()> {
+        self.hints += 1;
+        match (step.kind, self.hints) {
+            (StepKind::Challenge, 1) => say(&format!(
+                "Hint: {} Type `hint` again for a solution.",
+                guidance.hint
+            )),
+            _ if self.must_wait(guidance) => say("One way: press Enter, and let time run."),
+            (StepKind::Challenge, _) => say(&format!("One way: `{}`", step.commands.join("; "))),
+            _ => self.explain(),
+        }
     }
 
     /// Gives the commands of the step. Returns true if it is done.
@@ -153,44 +260,127 @@ impl Player {
         for command in self.run.remaining_commands() {
             // The reader's own moves may have made a command needless.
             _ = self.run.command(command);
-        }
-        if self.run.steps_done() > number {
-            return self.show().map(|()| true);
+            if self.run.steps_done() > number {
+                return self.show().map(|()| true);
+            }
         }
         self.wait()
     }
 
     fn wait(&mut self) -> anyhow::Result<bool> {
         let is_done = self.run.finish_step();
-        self.show().map(|()| is_done)
+        self.show()?;
+        if !is_done {
+            self.explain()?;
+            say("The step is not done. `back` undoes a move, and `retry` all moves of this step.")?;
+        }
+        Ok(is_done)
+    }
+
+    fn explain(&self) -> anyhow::Result<()> {
+        say_all(&self.run.explanation())
     }
 
     fn show(&mut self) -> anyhow::Result<()> {
-        output::print("\n")?;
-        let told = self.told;
-        for note in self.run.notes().filter(|note| note.number > told) {
+        let (last_note, remarks) = self.told;
+        for note in self.run.notes().filter(|note| note.number > last_note) {
+            let gap = if note.number == last_note + 1 { "\n" } else { "" };
             let mark = if note.topic == "command" { "> " } else { "" };
-            output::print(&format!("  {:>5} ms  {mark}{}\n", note.time, note.text))?;
-            self.told = note.number;
+            output::print(&format!("{gap}  {:>5} ms  {mark}{}\n", note.time, note.text))?;
+            self.told.0 = note.number;
         }
-        output::print(&format!("\n{}", self.run))
+        output::print(&format!("\n{}", self.run))?;
+        for tally in self.run.tallies() {
+            output::print(&format!("  {tally}\n"))?;
+        }
+        self.told.1 = self.run.remarks().count();
+        self.run.remarks().skip(remarks).try_for_each(say)
+    }
+}
+
+/// Prints the task of a step, with its question or its moves.
+fn introduce(step: &Step, guidance: &Guidance) -> anyhow::Result<()> {
+    if step.kind != StepKind::Challenge {
+        say(&format!("Next: {}", step.task))?;
+        return pose(&format!("Predict: {}", guidance.question), &guidance.choices);
+    }
+    say(&format!("Your turn: {}", step.task))?;
+    let offered = MOVES.iter().filter(|(name, _)| guidance.moves.contains(name));
+    let examples: Vec<String> = offered.map(|(_, examples)| (*examples).to_owned()).collect();
+    list("Moves, here with n2 and n3 for any node:", &examples)
+}
+
+fn pose(question: &str, choices: &[Choice]) -> anyhow::Result<()> {
+    say(question)?;
+    (1..)
+        .zip(choices)
+        .try_for_each(|(number, choice)| output::print(&format!("  {number}  {}\n", choice.text)))
+}
+
+/// The choice that a line names by its number or its words.
+fn chosen<'a>(line: &str, choices: &'a [Choice]) -> Option<&'a Choice> {
+    let is_named =
+        |(number, choice): &(usize, &Choice)| line.parse() == Ok(*number) || same_words(line, choice.text);
+    (1..).zip(choices).find(is_named).map(|(_, choice)| choice)
+}
+
+fn same_words(one: &str, other: &str) -> bool {
+    let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+    letters(one) == letters(other)
+}
+
+/// Compares a prediction with what the cluster has done.
+fn judge(choices: &[Choice], guess: Option<&Choice>) -> anyhow::Result<()> {
+    if let Some(guess) = guess {
+        let verdict = if guess.is_right {
+            "As you predicted"
+        } else {
+            "You predicted"
+        };
+        say(&format!("{verdict}: \"{}\" {}", guess.text, guess.reason))?;
+    }
+    match choices
+        .iter()
+        .find(|choice| choice.is_right && guess != Some(choice))
+    {
+        Some(answer) => say(&format!(
+            "The cluster's answer: \"{}\" {}",
+            answer.text, answer.reason
+        )),
+        None => Ok(()),
     }
 }
 
 fn quiz(lesson: &Lesson) -> anyhow::Result<()> {
-    say(lesson.question)?;
-    let choices = || (1..).zip(&lesson.choices);
-    choices().try_for_each(|(number, choice)| output::print(&format!("  {number}  {}\n", choice.text)))?;
+    pose(lesson.question, &lesson.choices)?;
     while let Some(line) =
         ask("Type a number; Enter skips")?.filter(|line| !line.is_empty() && line != "quit")
     {
-        match choices().find(|(number, _)| line.parse::<usize>() == Ok(*number)) {
-            Some((_, choice)) if choice.is_right => return say(&format!("Right. {}", choice.reason)),
-            Some((_, choice)) => say(&format!("No. {}", choice.reason))?,
+        match chosen(&line, &lesson.choices) {
+            Some(choice) if choice.is_right => return say(&format!("Right. {}", choice.reason)),
+            Some(choice) => say(&format!("No. {}", choice.reason))?,
             None => {}
         }
     }
     Ok(())
+}
+
+fn help() -> anyhow::Result<()> {
+    for (form, effect) in OWN_HELP.iter().chain(HELP) {
+        output::print(&format!("  {form:<27} {effect}\n"))?;
+    }
+    say("Plain words work too, such as `stop the leader` or `cut n3 off and write x`.")
+}
+
+fn list(heading: &str, lines: &[String]) -> anyhow::Result<()> {
+    say(heading)?;
+    lines
+        .iter()
+        .try_for_each(|line| output::print(&format!("  {line}\n")))
+}
+
+fn say_all(paragraphs: &[String]) -> anyhow::Result<()> {
+    paragraphs.iter().try_for_each(|paragraph| say(paragraph))
 }
 
 fn further_reading(lesson: &Lesson) -> anyhow::Result<()> {
@@ -234,12 +424,52 @@ fn say(paragraph: &str) -> anyhow::Result<()> {
 }
 
 const WIDTH: usize = 80;
+/// Examples of each kind of move that a lesson offers.
+const MOVES: &[(&str, &str)] = &[
+    ("stop", "`stop n2`, `start n2`"),
+    (
+        "isolate",
+        "`cut n2 off`, `reconnect n2`, `cut n2 n3`, `connect n2 n3`",
+    ),
+    ("put", "`write x at n2`"),
+    ("get", "`read x at n2`"),
+    ("local", "`read x locally at n2`"),
+    ("snapshot", "`snapshot n2`"),
+    ("replace", "`replace n3`"),
+    ("remove", "`remove n3`, `add a member`"),
+];
 const OWN_HELP: &[(&str, &str)] = &[
     ("wait", "Let time run until the step is done."),
     ("back", "Undo the last move."),
+    ("retry", "Undo all moves of this step."),
+    ("hint", "Get a hint, and then a solution."),
+    ("why", "Explain who leads, who could, and what waits."),
     ("messages", "List the messages in flight."),
     (
         "url",
         "Print this moment, to be appended to the address of `quorate lab`.",
     ),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_move_and_solution_that_is_printed_is_understood() {
+        for (_, lesson) in lessons() {
+            let run = Run::new(&Script::new(Some(lesson)), Bugs::Absent, Tracing::Hash).unwrap();
+            for (step, guidance) in lesson.steps.iter().zip(lesson.guidance()) {
+                for name in &guidance.moves {
+                    let (_, examples) = MOVES.iter().find(|(known, _)| known == name).unwrap();
+                    for words in examples.split(", ") {
+                        assert!(run.understand(words).is_ok(), "{words}");
+                    }
+                }
+                if step.kind == StepKind::Challenge {
+                    assert_eq!(run.understand(&step.commands.join("; ")).unwrap(), step.commands);
+                }
+            }
+        }
+    }
+}

@@ -22,6 +22,7 @@ mod snapshot;
 mod start;
 mod system;
 mod systemd;
+mod utl;
 
 use crate::args::Command;
 use anyhow::Context;
@@ -32,6 +33,7 @@ use std::future::Future;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    process::use_built_in_name_lookup();
     let outcome = match args::parse() {
         Command::Dev(options) => block_on(dev::run(options)),
         Command::Start(options) => block_on(start::run(*options)),
@@ -41,6 +43,8 @@ fn main() -> ExitCode {
             Ok(code) => return code,
             Err(error) => Err(error),
         },
+        Command::Dashboard(options) => block_on(quorate_ctl::dashboard::run(*options)),
+        Command::Utl(options) => block_on(utl::run(options)),
         Command::Bench(options) => block_on(quorate_bench::run(options)),
         Command::Sim(options) => sim::run(options),
         Command::Lab(options) => block_on(lab::run(options)),

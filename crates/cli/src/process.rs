@@ -2,6 +2,7 @@
 //!
 //! - No core dumps: keys, values and tokens are in memory. Nor may another process of the same user look into it.
 //! - As many open files as the system allows, since each connection is one.
+//! - A static program loads no libraries to look names up. This holds for all commands.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -9,6 +10,23 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub(crate) fn settle() {
     keep_memory_in();
     raise_open_files();
+}
+
+/// Makes a statically linked program look names up in `/etc/hosts` and by DNS only, as etcd does. These two sources are
+/// built into glibc. The others that `/etc/nsswitch.conf` may name are shared libraries, and loading one can crash it.
+///
+/// It must be called before a second thread runs.
+pub(crate) fn use_built_in_name_lookup() {
+    #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+    #[allow(unsafe_code, reason = "glibc has no other way to choose the sources")]
+    {
+        use std::ffi::{c_char, c_int};
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+        }
+        // SAFETY: both arguments are C strings that live for ever, and no other thread looks a name up yet.
+        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+    }
 }
 
 fn keep_memory_in() {

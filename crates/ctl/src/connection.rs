@@ -33,6 +33,8 @@ pub(super) struct Client {
     endpoints: Vec<(String, Target)>,
     settings: Arc<Settings>,
     state: Mutex<State>,
+    /// True if a token is used on later connections too.
+    keeps_token: bool,
 }
 
 struct Settings {
@@ -63,6 +65,8 @@ struct State {
     /// The index of the endpoint in use, or to try next, modulo the number of endpoints.
     place: usize,
     connected: Option<Service>,
+    /// The token of the last login, if it is kept.
+    token: Option<Token>,
     /// The reason why the last attempt to reach an endpoint failed.
     last_error: Option<String>,
 }
@@ -145,8 +149,24 @@ impl Client {
                 endpoints,
                 settings,
                 state: Mutex::default(),
+                keeps_token: false,
             }),
         }
+    }
+
+    /// The same client, which logs in again only after [`Self::forget_token`]. A login needs a majority, so only such
+    /// a client can turn to another endpoint while there is none.
+    pub(super) fn keeping_token(self) -> Self {
+        Self {
+            keeps_token: true,
+            ..self
+        }
+    }
+
+    /// Drops the connection and the token, so that the next request logs in again.
+    pub(super) fn forget_token(&self) {
+        let mut state = self.state();
+        (state.connected, state.token) = (None, None);
     }
 
     /// The endpoints as they were given, without users and passwords.
@@ -220,7 +240,7 @@ impl Client {
             if is_stale(&status) && self.settings.credentials.is_some() && !is_token_new {
                 // Log in again, but only once: a token that is refused right after its login stays refused.
                 is_token_new = true;
-                self.state().connected = None;
+                self.forget_token();
             } else if status.code() == Code::Unavailable || failure::is_of_connection(&status) {
                 self.leave(&status);
                 match effect {
@@ -289,6 +309,11 @@ impl Client {
         &self.endpoints[place % self.endpoints.len()]
     }
 
+    /// The reason why the last attempt to reach an endpoint failed, if one did.
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.state().last_error.clone()
+    }
+
     /// Drops the connection because of a failed request, so that the next endpoint is tried.
     pub(super) fn leave(&self, status: &Status) {
         let mut state = self.state();
@@ -309,10 +334,17 @@ impl Client {
             }
             Some(Credentials::Password { name, password }) => (name, password),
         };
+        if let Some(token) = &self.state().token {
+            return Ok(Ok(token.on(channel)));
+        }
         let request = AuthenticateRequest { name, password };
         match AuthClient::new(bare.clone()).authenticate(request).await {
             Ok(answer) => match AsciiMetadataValue::try_from(answer.into_inner().token) {
-                Ok(token) => Ok(Ok(Token::from(token).on(channel))),
+                Ok(token) => {
+                    let token = Token::from(token);
+                    self.state().token = self.keeps_token.then(|| token.clone());
+                    Ok(Ok(token.on(channel)))
+                }
                 Err(_) => Err(Failure::with(
                     code::BAD_CONNECTION,
                     "the server's token is not text",
@@ -331,7 +363,7 @@ impl Client {
 }
 
 /// True if the request was refused because its token is not valid any more.
-fn is_stale(status: &Status) -> bool {
+pub(super) fn is_stale(status: &Status) -> bool {
     let stale = [EtcdError::InvalidAuthToken, EtcdError::AuthOldRevision];
     stale.iter().any(|error| error.message() == status.message())
 }

@@ -12,10 +12,10 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
-    if text.is_empty() {
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest.is_empty() {
         return Err(bad());
     }
-    let mut rest = text;
     let mut total = 0u128;
     while !rest.is_empty() {
         let digits = rest
@@ -36,6 +36,18 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         rest = after;
     }
     u64::try_from(total).map(Duration::from_nanos).map_err(|_| bad())
+}
+
+/// Reads a duration that 0 turns off. As in Go's programs, a negative one does too.
+///
+/// # Errors
+///
+/// As [`parse`].
+pub fn parse_or_off(text: &str) -> Result<Duration, String> {
+    match text.strip_prefix('-') {
+        Some(rest) => parse(rest).map(|_| Duration::ZERO),
+        None => parse(text),
+    }
 }
 
 /// The nanoseconds in `number`, which may have a fraction, of a unit that has `unit` nanoseconds.

@@ -106,7 +106,7 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
         true => "https",
         false => "http",
     };
-    let text = &without_user(text);
+    let text = &with_host(&without_user(text));
     let address = match text.contains("://") {
         true => text.to_owned(),
         false => format!("{scheme}://{text}"),
@@ -128,6 +128,16 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
         name: tls.name.clone(),
         socket: address.strip_prefix("unix://").map(PathBuf::from),
     })
+}
+
+/// An endpoint with this machine's address if it has a port and no host, such as `:2379`.
+fn with_host(text: &str) -> String {
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |place| place + 3));
+    let is_port = |port: &str| port.trim_end_matches('/').parse::<u16>().is_ok();
+    match rest.strip_prefix(':').is_some_and(is_port) {
+        true => format!("{scheme}127.0.0.1{rest}"),
+        false => text.to_owned(),
+    }
 }
 
 /// An endpoint without the user and password that a URL can have. They are not used for a login, and messages
@@ -387,6 +397,7 @@ async fn page_bytes(
     connector: Option<Arc<Connector>>,
     path: &str,
 ) -> anyhow::Result<Vec<u8>> {
+    let endpoint = &*with_host(endpoint);
     let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = authority.trim_end_matches('/');
     // HTTP/1.0: the answer comes in one piece, and its end is that of the connection.
@@ -438,6 +449,8 @@ mod tests {
             ..TlsFlags::default()
         };
         assert_eq!(address("a:1", &plain).unwrap(), "http://a:1");
+        assert_eq!(address(":1", &plain).unwrap(), "http://127.0.0.1:1");
+        assert_eq!(address("https://:1/", &tls).unwrap(), "https://127.0.0.1:1");
         assert_eq!(address("a:1", &tls).unwrap(), "https://a:1");
         assert_eq!(address("http://a:1", &tls).unwrap(), "http://a:1");
         let unknown = target("https://a:1", &Tls::default(), |endpoint| endpoint);

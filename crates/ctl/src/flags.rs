@@ -11,7 +11,7 @@ use super::failure::{Failure, code};
 use super::print::{Format, Printer};
 use super::terminal;
 use crate::duration;
-use crate::endpoint::Tls;
+use crate::endpoint::{Tls, without_user};
 use crate::{authorities, list, output};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
@@ -35,17 +35,17 @@ pub(crate) struct Global {
     /// Show keys and values in hexadecimal
     #[arg(long, global = true)]
     pub(super) hex: bool,
-    /// Time limit for connecting to an endpoint
-    #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "2s")]
+    /// Time limit for connecting to an endpoint; 0 means none
+    #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "2s")]
     pub(super) dial_timeout: Duration,
     /// Time limit of a short command
     #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "5s")]
     pub(super) command_timeout: Duration,
-    /// Time without an answer after which the server is pinged
-    #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "2s")]
+    /// Time without an answer after which the server is pinged; 0 means never
+    #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "2s")]
     pub(super) keepalive_time: Duration,
-    /// Time limit for the answer to a ping
-    #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "6s")]
+    /// Time limit for the answer to a ping; 0 means none
+    #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "6s")]
     pub(super) keepalive_timeout: Duration,
     /// User to log in as: NAME or NAME:PASSWORD; a missing password is asked for
     #[arg(
@@ -61,6 +61,7 @@ pub(crate) struct Global {
         long,
         global = true,
         value_name = "TEXT",
+        allow_hyphen_values = true,
         default_value = "",
         hide_default_value = true
     )]
@@ -186,6 +187,34 @@ impl Global {
         for (flag, value) in shown {
             output::print_to_stderr(&format!("{}={value}", variable(flag)));
         }
+    }
+
+    /// The flags by which another command reaches the same cluster as the same user, from any directory. They hold no
+    /// secret: the password is left out, and is asked for.
+    pub(super) fn without_secrets(&self) -> Vec<(&'static str, String)> {
+        let has_tls = self.tls_files().is_any() || !self.insecure_transport;
+        let endpoints = self.endpoints.iter().map(|text| {
+            let scheme = if has_tls { "https://" } else { "http://" };
+            format!(
+                "{}{}",
+                if text.contains("://") { "" } else { scheme },
+                without_user(text)
+            )
+        });
+        let mut flags = vec![("endpoints", endpoints.collect::<Vec<_>>().join(","))];
+        for (flag, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
+            let absolute = |file: &PathBuf| show(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+            flags.extend(file.as_ref().map(|file| (flag, absolute(file))));
+        }
+        if self.insecure_skip_tls_verify {
+            flags.push(("insecure-skip-tls-verify", "true".to_owned()));
+        }
+        if !self.auth_jwt_token.is_empty() {
+            flags.push(("auth-jwt-token", String::new()));
+        } else if let Some(name) = self.user.split(':').next().filter(|name| !name.is_empty()) {
+            flags.push(("user", name.to_owned()));
+        }
+        flags
     }
 
     /// The printer for the format of `--write-out`.
@@ -334,6 +363,14 @@ impl TlsFiles {
         Ok(Some(Arc::new(connector)))
     }
 }
+
+/// Parses a time limit. One that is turned off is longer than any command runs.
+fn limit(text: &str) -> Result<Duration, String> {
+    let limit = duration::parse_or_off(text)?;
+    Ok(if limit.is_zero() { NEVER } else { limit })
+}
+
+const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 fn show(path: &Path) -> String {
     path.display().to_string()

@@ -8,7 +8,7 @@
 //! - It talks to any server of etcd's API, and knows no more of Quorate's than etcdctl does. The [`Program`] around it
 //!   does what needs such knowledge: it restores snapshots and sums them up (docs/internals/adr/0018-ctl.md).
 //!
-//! Unix sockets are not supported, nor is `migrate`, which turned etcd's v2 data into v3's.
+//! Unix sockets with TLS are not supported, nor is `migrate`, which turned etcd's v2 data into v3's.
 //!
 //! # Reading order
 //!
@@ -24,6 +24,7 @@ mod cluster_flags;
 mod commands;
 pub mod completion;
 mod connection;
+pub mod dashboard;
 pub mod definition;
 mod discovery;
 pub mod duration;
@@ -31,10 +32,12 @@ pub mod endpoint;
 mod failure;
 mod flags;
 mod help;
+pub mod interrupt;
 pub mod list;
 pub mod login;
 pub mod output;
 mod print;
+mod reports;
 mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -24,14 +24,20 @@ pub fn list<T: FromStr + PartialEq>(text: &str) -> Result<List<T>, T::Err> {
     Ok(read)
 }
 
-/// The URLs in `lists`, which are the values of a flag that may be repeated. Schemes become lower case.
+/// The URLs in `lists`, which are the values of a flag that may be repeated. Schemes become lower case. As by
+/// etcdctl, a URL may be in double quotes, which files of variables often leave there, and `unix:/a` is `unix:///a`.
 pub fn urls(lists: &[String]) -> List<String> {
     let lowered = |url: &str| match url.split_once("://") {
         Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        None if url.starts_with("unix:/") => url.replacen("unix:", "unix://", 1),
         None => url.to_owned(),
     };
     let mut urls = List::new();
-    for url in lists.iter().flat_map(|text| items(text)).map(lowered) {
+    for url in lists
+        .iter()
+        .flat_map(|text| items(text))
+        .map(|url| lowered(url.trim_matches('"')))
+    {
         if !urls.contains(&url) {
             urls.push(url);
         }
@@ -65,6 +71,7 @@ mod tests {
         assert!(list::<u32>("1,x").is_err());
         assert_eq!(list::<u32>(" , ").unwrap(), [0; 0]);
         let repeated = ["HTTP://a:1, b:2,", "c:3", "http://a:1"].map(str::to_owned);
+        assert_eq!(urls(&["\"a:1\",unix:/b".to_owned()]), ["a:1", "unix:///b"]);
         assert_eq!(urls(&repeated), ["http://a:1", "b:2", "c:3"]);
     }
 }

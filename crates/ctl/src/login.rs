@@ -9,6 +9,8 @@ use clap::Args;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::AuthenticateRequest;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
+use std::io::IsTerminal;
+use std::sync::OnceLock;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -30,6 +32,7 @@ pub struct LoginFlags {
     #[arg(
         long,
         value_name = "PASSWORD",
+        allow_hyphen_values = true,
         env = "ETCDCTL_PASSWORD",
         hide_env_values = true
     )]
@@ -82,7 +85,10 @@ impl LoginFlags {
         };
         let (name, password) = match &self.password {
             Some(password) => (user.as_str(), password.as_str()),
-            None => user.split_once(':').unwrap_or((user, "")),
+            None => match user.split_once(':') {
+                Some(both) => both,
+                None => (user.as_str(), asked_password()),
+            },
         };
         let request = AuthenticateRequest {
             name: name.to_owned(),
@@ -110,6 +116,15 @@ impl LoginFlags {
             .map_err(|status| anyhow!("{}", reason(&status)))
             .context("cannot log in")
     }
+}
+
+/// The password that the user types. It is asked for once, and only at a terminal.
+fn asked_password() -> &'static str {
+    static PASSWORD: OnceLock<String> = OnceLock::new();
+    PASSWORD.get_or_init(|| match std::io::stdin().is_terminal() {
+        true => crate::terminal::secret("Password: ").unwrap_or_default(),
+        false => String::new(),
+    })
 }
 
 /// The message for a user who has to log in.

@@ -34,16 +34,16 @@ pub fn print(text: &str) -> anyhow::Result<()> {
     write_to(&mut io::stdout().lock(), text.as_bytes())
 }
 
-/// Like [`print`], for bytes.
+/// Like [`print()`], for bytes.
 ///
 /// # Errors
 ///
-/// As [`print`].
+/// As [`print()`].
 pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
     write_to(&mut io::stdout().lock(), bytes)
 }
 
-/// Like [`print`], for output that is not the purpose of the process: it goes on if the reader has gone.
+/// Like [`print()`], for output that is not the purpose of the process: it goes on if the reader has gone.
 ///
 /// # Errors
 ///

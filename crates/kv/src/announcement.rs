@@ -56,6 +56,8 @@ pub struct StateHash {
 pub enum Feature {
     /// The member answers [`StateCheck::Compare`] with the hash of its state.
     StateHash = 0,
+    /// The member applies [`LogEntry::Expiries`](crate::LogEntry::Expiries).
+    ExpiryBatches = 1,
 }
 
 /// The set of features that a member understands. Bits that this release has no name for are kept.
@@ -67,7 +69,9 @@ impl Features {
     pub const NONE: Features = Features(0);
 
     /// The features of this release.
-    pub const OWN: Features = Features::NONE.with(Feature::StateHash);
+    pub const OWN: Features = Features::NONE
+        .with(Feature::StateHash)
+        .with(Feature::ExpiryBatches);
 
     /// Returns this set with one more feature.
     #[must_use]

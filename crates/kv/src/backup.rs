@@ -6,6 +6,7 @@
 //! - It can be read from the start again, and then gives the same.
 //! - Versions that no read or watch can see are left out, even if a compaction has not removed them yet.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ pub struct Backup {
     /// history must be kept.
     open: Arc<()>,
     head: Arc<BackupHead>,
+    time_left: Arc<BTreeMap<LeaseId, i64>>,
     next: Position,
     /// The number of unreadable versions so far; `None` if they are errors.
     skipped: Option<usize>,
@@ -104,7 +106,13 @@ impl Keyspace {
                 .map(|(name, permissions)| (name.clone(), permissions))
                 .collect(),
         };
+        let time_left = self.leases.saved().filter_map(|lease| {
+            // Rounded up, so that no lease ends early. In etcd's files 0 means the whole time.
+            let secs = i64::try_from(lease.left?.as_millis().div_ceil(1000)).ok()?.max(1);
+            (secs < lease.ttl_secs).then_some((lease.id, secs))
+        });
         Backup {
+            time_left: Arc::new(time_left.collect()),
             open: Arc::clone(&self.snapshots),
             head: Arc::new(head),
             next: Position::FIRST,
@@ -203,6 +211,12 @@ impl Backup {
     #[must_use]
     pub fn head(&self) -> &BackupHead {
         &self.head
+    }
+
+    /// The seconds left of the leases that are known to have less than their whole time to live. None is below 1.
+    #[must_use]
+    pub fn time_left(&self) -> &BTreeMap<LeaseId, i64> {
+        &self.time_left
     }
 
     /// Leaves out versions that cannot be read, as a last resort. Their keys get an earlier value, or are missing.

@@ -1,4 +1,4 @@
-//! The memory of responses. The keyspace can be far larger than memory, and its responses cannot.
+//! The memory of responses that are returned whole. A [`crate::Listing`] needs no such bound.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,17 @@ impl ResponseBudget {
         Self { limit, spent: 0 }
     }
 
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn left(&self) -> usize {
+        self.limit.saturating_sub(self.spent)
+    }
+
+    /// Spends an amount on the thread that applies commands, unless the response would become long.
+    pub(crate) fn spend_at_once(&mut self, bytes: usize) -> Option<()> {
+        let is_short = self.is_small(bytes) && self.spent + bytes <= AT_ONCE_BYTES;
+        is_short.then(|| self.spend(bytes).ok())?
+    }
+
+    fn spend(&mut self, bytes: usize) -> Result<(), Error> {
         self.spent = self.spent.saturating_add(bytes);
         match self.spent <= self.limit {
             true => Ok(()),
@@ -28,7 +38,7 @@ impl ResponseBudget {
     }
 
     /// True if this amount needs no [`Reservation`].
-    pub(crate) fn is_small(&self, bytes: usize) -> bool {
+    fn is_small(&self, bytes: usize) -> bool {
         bytes <= self.limit / SMALL_PART
     }
 
@@ -84,3 +94,5 @@ impl Drop for Reservation {
 
 /// A response of at most this part of the limit is never refused because of others.
 const SMALL_PART: usize = 64;
+/// The most bytes of a response that is made at once.
+const AT_ONCE_BYTES: usize = 1 << 20;

@@ -12,6 +12,7 @@ pub(crate) struct Cache {
     young: BTreeMap<Position, Record>,
     old: BTreeMap<Position, Record>,
     young_bytes: usize,
+    old_bytes: usize,
     generation_bytes: usize,
 }
 
@@ -21,6 +22,7 @@ impl Cache {
             young: BTreeMap::new(),
             old: BTreeMap::new(),
             young_bytes: 0,
+            old_bytes: 0,
             generation_bytes: bytes / 2,
         }
     }
@@ -30,6 +32,7 @@ impl Cache {
             return Some(record.clone());
         }
         let record = self.old.remove(&position)?;
+        self.old_bytes -= record.size();
         self.insert(record.clone());
         Some(record)
     }
@@ -40,14 +43,26 @@ impl Cache {
         }
         // The old generation goes bit by bit, because freeing all of it at once would hold up commands.
         if self.young_bytes + record.size() > self.generation_bytes {
-            if (0..FREED_AT_ONCE).all(|_| self.old.pop_first().is_some()) {
+            if (0..FREED_AT_ONCE).all(|_| self.free_one()) {
                 return;
             }
             self.old = std::mem::take(&mut self.young);
-            self.young_bytes = 0;
+            self.old_bytes = std::mem::take(&mut self.young_bytes);
         }
         self.young_bytes += record.size();
         self.young.insert(record.position(), record);
+    }
+
+    /// The bytes of the records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.young_bytes + self.old_bytes
+    }
+
+    /// Drops a record of the old generation. Returns false if that is empty.
+    fn free_one(&mut self) -> bool {
+        let freed = self.old.pop_first().map(|(_, record)| record.size());
+        self.old_bytes -= freed.unwrap_or(0);
+        freed.is_some()
     }
 }
 

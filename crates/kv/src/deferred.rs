@@ -4,9 +4,8 @@
 //! Each read sees the keys as its operation saw them, whatever is written or compacted afterwards.
 
 use crate::budget::ResponseBudget;
-use crate::range::Chosen;
 use crate::store::Store;
-use crate::{Error, KeyValue, OpResponse, Projection, Range, RangeResponse, Response};
+use crate::{Error, KeyValue, Listing, OpResponse, RangeResponse, Response};
 
 /// The parts that a response of [`crate::Keyspace::apply_deferring`] still lacks. As a [`crate::Reader`], it keeps
 /// compacted versions from being removed.
@@ -22,16 +21,18 @@ pub(crate) struct DeferredRead {
     /// The number of its put, deletion or range among those that the command has run, from 0.
     pub(crate) operation: usize,
     pub(crate) store: Store,
-    pub(crate) wanted: Wanted,
-}
-
-#[derive(Debug)]
-pub(crate) enum Wanted {
-    Previous(Vec<Chosen>),
-    Range(Range),
+    pub(crate) listing: Listing,
 }
 
 impl DeferredReads {
+    /// The missing parts, to be read in steps. Each has the number of its put, deletion or range among those in the
+    /// response, from 0, in order.
+    #[must_use]
+    pub fn into_listings(self) -> Vec<(usize, Listing)> {
+        let reads = self.reads.into_iter();
+        reads.map(|read| (read.operation, read.listing)).collect()
+    }
+
     /// Reads the missing parts into the response that they came with. This may wait for a disk.
     ///
     /// # Errors
@@ -55,21 +56,16 @@ impl DeferredReads {
         } else if let Response::Txn(txn) = response {
             add_slots(&mut txn.responses, &mut slots);
         }
-        for DeferredRead {
-            operation,
-            store,
-            wanted,
-        } in self.reads
-        {
-            let mut load = |chosen| store.load(chosen, Projection::KeysAndValues, &mut self.budget);
-            match (&mut slots[operation], &wanted) {
-                (Slot::Put(prev), Wanted::Previous(chosen)) => **prev = load(chosen)?.pop(),
-                (Slot::Delete(prev), Wanted::Previous(chosen)) => **prev = load(chosen)?,
-                (Slot::Range(slot), Wanted::Range(range)) => {
-                    **slot = range.read(&store, slot.revision, &mut self.budget)?
-                }
-                _ => {
-                    panic!("operation {operation} is of another kind: pass the response of the same command")
+        for read in self.reads {
+            let found = read
+                .listing
+                .read_whole(&read.store, read.store.revision(), &mut self.budget)?;
+            match &mut slots[read.operation] {
+                Slot::Put(prev) => **prev = found.kvs.into_iter().next(),
+                Slot::Delete(prev) => **prev = found.kvs,
+                Slot::Range(slot) => {
+                    let revision = slot.revision;
+                    **slot = RangeResponse { revision, ..found };
                 }
             }
         }

@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::auth::User;
 use crate::index::{Bookmark, Entry, KeyIndex};
-use crate::lease::Leases;
+use crate::lease::{Leases, SavedLease, time_to_live};
 use crate::log::{RevisionLog, Storage};
 use crate::reader::IN_MEMORY;
 use crate::record::{NewVersion, Position, Record};
@@ -31,7 +31,8 @@ pub struct Import {
     index: KeyIndex,
     /// True if two versions have the same position.
     has_double: bool,
-    leases: BTreeMap<LeaseId, i64>,
+    /// The time to live of each lease and, if that is less, the time left, in seconds.
+    leases: BTreeMap<LeaseId, (i64, Option<i64>)>,
     alarms: BTreeSet<Alarm>,
     switch: AuthSwitch,
     auth_revision: AuthRevision,
@@ -136,8 +137,22 @@ impl Import {
     /// # Errors
     /// If its id is 0 or taken, or its time to live is too long.
     pub fn add_lease(&mut self, id: LeaseId, ttl_secs: i64) -> Result<(), ImportError> {
+        self.add_lease_with_time_left(id, ttl_secs, None)
+    }
+
+    /// As [`Self::add_lease`], for a lease that has only `left_secs` left. `None` means its whole time.
+    ///
+    /// # Errors
+    /// As [`Self::add_lease`].
+    pub fn add_lease_with_time_left(
+        &mut self,
+        id: LeaseId,
+        ttl_secs: i64,
+        left_secs: Option<i64>,
+    ) -> Result<(), ImportError> {
+        let left_secs = left_secs.filter(|left| *left < ttl_secs);
         let is_possible = id.0 != 0 && crate::check::ttl(ttl_secs).is_ok();
-        match is_possible.then(|| self.leases.insert(id, ttl_secs.max(1))) {
+        match is_possible.then(|| self.leases.insert(id, (ttl_secs.max(1), left_secs))) {
             Some(None) => Ok(()),
             Some(Some(_)) => Err(ImportError("another lease has the same id")),
             None => Err(ImportError("its id or its time to live is out of range")),
@@ -339,11 +354,16 @@ fn record_of(version: &Version) -> Result<Record, ImportError> {
 }
 
 /// Gives each lease an epoch of its own.
-fn numbered(leases: BTreeMap<LeaseId, i64>) -> Leases {
+fn numbered(leases: BTreeMap<LeaseId, (i64, Option<i64>)>) -> Leases {
     let last = LeaseEpoch(leases.len() as u64);
     // In order of id, so that all members that restore the same backup agree on the epochs.
     let numbered = leases.into_iter().zip(1..);
-    let numbered = numbered.map(|((id, ttl_secs), epoch)| (id, ttl_secs, LeaseEpoch(epoch)));
+    let numbered = numbered.map(|((id, (ttl_secs, left_secs)), epoch)| SavedLease {
+        id,
+        ttl_secs,
+        epoch: LeaseEpoch(epoch),
+        left: left_secs.map(time_to_live),
+    });
     Leases::restored(numbered, last)
 }
 

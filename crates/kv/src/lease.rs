@@ -1,9 +1,12 @@
 //! Leases in the replicated state: their ids, epochs and keys.
 //!
 //! - A key is attached to a lease exactly when its newest version names it.
-//! - There is no time here. A command ends a lease; [`crate::LeaseClock`] finds out when that command is due.
+//! - There is no clock here. A command ends a lease; [`crate::LeaseClock`] finds out when that command is due.
+//! - Checkpoints record the time that leases have left, for members that did not see it pass. That time is never
+//!   too short. It decides no command and is not hashed, because members of earlier releases do not keep it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,39 +23,107 @@ pub struct Lease {
     pub keys: BTreeSet<Bytes>,
 }
 
+/// A leader's report of how much lease time has passed since the checkpoint before.
+///
+/// It does not name leases, so its size does not depend on their number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseCheckpoint {
+    /// The log index of the checkpoint before; 0 if the proposer knows of none.
+    pub(crate) after: u64,
+    /// The lease time from the moment at which the proposer applied that checkpoint until it proposed this one.
+    pub(crate) elapsed: Duration,
+}
+
+/// A lease as snapshots and backups have it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SavedLease {
+    pub(crate) id: LeaseId,
+    pub(crate) ttl_secs: i64,
+    pub(crate) epoch: LeaseEpoch,
+    /// The time left at the last checkpoint; `None` if the lease was granted or renewed after it.
+    pub(crate) left: Option<Duration>,
+}
+
 /// All leases.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    leases: BTreeMap<LeaseId, Lease>,
+    leases: BTreeMap<LeaseId, TimedLease>,
     last_epoch: LeaseEpoch,
     /// The bytes taken by the keys in all leases.
     attached_bytes: usize,
+    /// The log index of the last checkpoint; 0 if none is known.
+    checkpoint: u64,
+    /// The sum of the times that checkpoints have reported since this value was built.
+    time: Duration,
+    /// The leases without a deadline.
+    fresh: BTreeSet<LeaseId>,
+}
+
+#[derive(Debug)]
+struct TimedLease {
+    lease: Lease,
+    /// The value of [`Leases::time`] at which it expires. It is set by the first checkpoint after a grant or a
+    /// renewal, because the log does not tell how long before that checkpoint they happened.
+    deadline: Option<Duration>,
 }
 
 impl Leases {
     /// Rebuilds the leases of a snapshot, without their keys.
-    pub(crate) fn restored(
-        leases: impl Iterator<Item = (LeaseId, i64, LeaseEpoch)>,
-        last_epoch: LeaseEpoch,
-    ) -> Self {
-        let lease = |ttl_secs, epoch| Lease {
-            ttl_secs,
-            epoch,
-            keys: BTreeSet::new(),
-        };
-        Self {
-            leases: leases.map(|(id, ttl, epoch)| (id, lease(ttl, epoch))).collect(),
+    pub(crate) fn restored(saved: impl Iterator<Item = SavedLease>, last_epoch: LeaseEpoch) -> Self {
+        let mut leases = Self {
             last_epoch,
-            attached_bytes: 0,
-        }
+            ..Self::default()
+        };
+        saved.for_each(|lease| leases.insert(lease));
+        leases
+    }
+
+    /// The same leases, whose time left is that at the checkpoint with this log index.
+    pub(crate) fn at_checkpoint(self, checkpoint: u64) -> Self {
+        Self { checkpoint, ..self }
     }
 
     pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {
-        self.leases.get(&id)
+        self.leases.get(&id).map(|timed| &timed.lease)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
-        self.leases.iter().map(|(id, lease)| (*id, lease))
+        self.leases.iter().map(|(id, timed)| (*id, &timed.lease))
+    }
+
+    /// All leases by id, each with the time that it had left at the last checkpoint.
+    pub(crate) fn saved(&self) -> impl Iterator<Item = SavedLease> {
+        self.leases.iter().map(|(id, timed)| SavedLease {
+            id: *id,
+            ttl_secs: timed.lease.ttl_secs,
+            epoch: timed.lease.epoch,
+            left: timed.deadline.map(|deadline| deadline.saturating_sub(self.time)),
+        })
+    }
+
+    /// The log index of the last checkpoint; 0 if none is known.
+    pub(crate) fn last_checkpoint(&self) -> u64 {
+        self.checkpoint
+    }
+
+    /// The sum of the times that checkpoints have reported. Only differences have a meaning.
+    pub(crate) fn time(&self) -> Duration {
+        self.time
+    }
+
+    /// Applies the checkpoint at this index of the log.
+    pub(crate) fn apply_checkpoint(&mut self, index: u64, checkpoint: LeaseCheckpoint) {
+        // Two leaders may report the same period, which must count once.
+        if checkpoint.after == self.checkpoint {
+            self.time = self.time.saturating_add(checkpoint.elapsed);
+        }
+        // In any case, so that a member whose snapshot came from an earlier release agrees with the others again.
+        self.checkpoint = index;
+        for id in std::mem::take(&mut self.fresh) {
+            if let Some(timed) = self.leases.get_mut(&id) {
+                timed.deadline = Some(self.time.saturating_add(time_to_live(timed.lease.ttl_secs)));
+            }
+        }
     }
 
     /// The bytes that all leases take, with the keys attached to them.
@@ -73,21 +144,22 @@ impl Leases {
             return Err(Error::LeaseExists(id));
         }
         let epoch = self.next_epoch();
-        self.leases.insert(
+        self.insert(SavedLease {
             id,
-            Lease {
-                ttl_secs,
-                epoch,
-                keys: BTreeSet::new(),
-            },
-        );
+            ttl_secs,
+            epoch,
+            left: None,
+        });
         Ok(LeaseEvent::Started { id, ttl_secs, epoch })
     }
 
     /// Begins a new epoch. Returns `None` if there is no such lease.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Option<LeaseEvent> {
         let epoch = LeaseEpoch(self.last_epoch.0 + 1);
-        let lease = self.leases.get_mut(&id)?;
+        let TimedLease { lease, deadline } = self.leases.get_mut(&id)?;
+        if deadline.take().is_some() {
+            self.fresh.insert(id);
+        }
         lease.epoch = epoch;
         self.last_epoch = epoch;
         Some(LeaseEvent::Started {
@@ -99,12 +171,13 @@ impl Leases {
 
     /// Ends a lease and returns it, so that its keys can be deleted.
     pub(crate) fn revoke(&mut self, id: LeaseId, cause: RevokeCause) -> Result<Lease, Error> {
-        let lease = self.leases.get(&id).ok_or(Error::LeaseNotFound(id))?;
+        let lease = self.get(id).ok_or(Error::LeaseNotFound(id))?;
         match cause {
             // The leader that saw the lease expire had not applied the renewal yet: it was slow, or deposed.
             RevokeCause::Expired { epoch } if epoch != lease.epoch => Err(Error::LeaseRenewed(id)),
             RevokeCause::Expired { .. } | RevokeCause::Requested => {
-                let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound(id))?;
+                let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound(id))?.lease;
+                self.fresh.remove(&id);
                 self.attached_bytes -= lease.keys.iter().map(|key| attached(key)).sum::<usize>();
                 Ok(lease)
             }
@@ -116,20 +189,38 @@ impl Leases {
         if from == to {
             return;
         }
-        if let Some(lease) = from.and_then(|id| self.leases.get_mut(&id)) {
+        if let Some(TimedLease { lease, .. }) = from.and_then(|id| self.leases.get_mut(&id)) {
             let was_there = lease.keys.remove(key);
             self.attached_bytes -= if was_there { attached(key) } else { 0 };
         }
-        if let Some(lease) = to.and_then(|id| self.leases.get_mut(&id)) {
+        if let Some(TimedLease { lease, .. }) = to.and_then(|id| self.leases.get_mut(&id)) {
             let is_new = lease.keys.insert(Bytes::copy_from_slice(key));
             self.attached_bytes += if is_new { attached(key) } else { 0 };
         }
+    }
+
+    fn insert(&mut self, saved: SavedLease) {
+        let lease = Lease {
+            ttl_secs: saved.ttl_secs,
+            epoch: saved.epoch,
+            keys: BTreeSet::new(),
+        };
+        let deadline = saved.left.map(|left| self.time.saturating_add(left));
+        if deadline.is_none() {
+            self.fresh.insert(saved.id);
+        }
+        self.leases.insert(saved.id, TimedLease { lease, deadline });
     }
 
     fn next_epoch(&mut self) -> LeaseEpoch {
         self.last_epoch = LeaseEpoch(self.last_epoch.0 + 1);
         self.last_epoch
     }
+}
+
+/// A time to live as a duration. Nothing forbids a negative number in a command. Such a lease is over at once.
+pub(crate) fn time_to_live(ttl_secs: i64) -> Duration {
+    Duration::from_secs(u64::try_from(ttl_secs).unwrap_or(0))
 }
 
 /// The bytes that a key takes in its lease: the key, a handle, and a node of the tree.

@@ -4,36 +4,80 @@
 //! - A lease never ends earlier than its client may expect: the time to live counts from the moment this member
 //!   applies the grant or renewal, which is after the entry was committed.
 //! - Lease time stands still while no leader is known, because nobody can renew a lease then.
+//! - A member that restarts, lags or gets a snapshot applies commands late. Checkpoints tell it how much time has
+//!   passed at least, and each lease gets the earlier of the two deadlines. No wall clock is involved.
 //! - The clock only finds expired leases. Their end is proposed to the log, and the keyspace spares a lease that
 //!   was renewed in the meantime.
+//! - Leases of different lengths take turns in a batch of expiries, so that a lock of seconds does not wait behind a
+//!   crowd of leases of minutes.
 //! - A renewal costs O(log n), and the election of a leader costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::{Lease, LeaseEpoch, LeaseEvent, LeaseId};
+use crate::lease::time_to_live;
+use crate::{Keyspace, Lease, LeaseCheckpoint, LeaseEpoch, LeaseEvent, LeaseId};
 
 /// The time after which an expired lease is reported again, if it has not been revoked by then.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// The time by which deadlines may be late before all are corrected, which takes a pass over all leases.
+const MAX_LAG: Duration = Duration::from_millis(500);
+
+/// The most leases in one batch of expiries, and the number of keys at which a batch ends. Other commands wait
+/// while a batch is applied.
+const BATCH_LEASES: usize = 1024;
+const BATCH_KEYS: usize = 2048;
 
 /// The deadlines of all leases. `now` is always the time since one fixed origin, and never goes back.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: BTreeMap<LeaseId, Timer>,
-    /// The `due` of every timer, in order.
-    due: BTreeSet<(Duration, LeaseId)>,
+    /// The `due` of every timer, in order. No queue is empty.
+    due: BTreeMap<LengthClass, BTreeSet<(Duration, LeaseId)>>,
     flow: ClockState,
     /// The total time for which lease time has stood still.
     suspended_time: Duration,
+    checkpoint: SeenCheckpoint,
+    /// The most by which checkpoints have run ahead of this clock since the deadlines were corrected.
+    max_lag: Duration,
 }
+
+/// The last checkpoint that this member has applied, or found in a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+struct SeenCheckpoint {
+    index: u64,
+    /// The moment at which that happened, in lease time.
+    seen: Duration,
+    /// The sum of all checkpoints up to this one.
+    sum: Duration,
+    /// The time by which the checkpoints up to this one have run ahead of this clock.
+    lag: Duration,
+}
+
+/// The leases whose times to live have the same number of binary digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LengthClass(u32);
 
 #[derive(Clone, Copy, Debug)]
 struct Timer {
+    class: LengthClass,
     epoch: LeaseEpoch,
     /// The moment at which the lease expires, in lease time.
     deadline: Duration,
     /// The moment at which to report the lease, in lease time: its deadline at first, later after each report.
     due: Duration,
+}
+
+impl Timer {
+    fn until(deadline: Duration, ttl_secs: i64, epoch: LeaseEpoch) -> Self {
+        Self {
+            class: LengthClass(ttl_secs.max(1).ilog2()),
+            epoch,
+            deadline,
+            due: deadline,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +109,97 @@ impl LeaseClock {
         }
     }
 
-    /// Forgets all leases and gives these ones their full time, after a snapshot was restored.
+    /// Takes the leases of a keyspace that was restored from a snapshot, with the time that they had left there.
+    pub fn restore(&mut self, keyspace: &Keyspace, now: Duration) {
+        self.leases.clear();
+        self.due.clear();
+        let time = self.lease_time(now);
+        for lease in keyspace.leases.saved() {
+            let left = lease.left.unwrap_or(time_to_live(lease.ttl_secs));
+            self.insert(
+                lease.id,
+                Timer::until(time.saturating_add(left), lease.ttl_secs, lease.epoch),
+            );
+        }
+        self.max_lag = Duration::ZERO;
+        self.checkpoint = SeenCheckpoint {
+            index: keyspace.leases.last_checkpoint(),
+            seen: time,
+            sum: keyspace.leases.time(),
+            lag: Duration::ZERO,
+        };
+    }
+
+    /// The checkpoint that a leader proposes now. `None` without leases, and while lease time stands still.
+    #[must_use]
+    pub fn checkpoint(&self, now: Duration) -> Option<LeaseCheckpoint> {
+        let is_needed = matches!(self.flow, ClockState::Running) && !self.leases.is_empty();
+        is_needed.then(|| LeaseCheckpoint {
+            after: self.checkpoint.index,
+            elapsed: self.lease_time(now).saturating_sub(self.checkpoint.seen),
+        })
+    }
+
+    /// Notes the checkpoint that the keyspace has just applied. All earlier events must have been observed.
+    pub fn observe_checkpoint(&mut self, keyspace: &Keyspace, now: Duration) {
+        let (before, seen, sum) = (self.checkpoint, self.lease_time(now), keyspace.leases.time());
+        let reported = before.lag.saturating_add(sum.saturating_sub(before.sum));
+        let lag = reported.saturating_sub(seen.saturating_sub(before.seen));
+        self.max_lag = self.max_lag.max(lag);
+        self.checkpoint = SeenCheckpoint {
+            index: keyspace.leases.last_checkpoint(),
+            seen,
+            sum,
+            lag,
+        };
+    }
+
+    /// Corrects the deadlines if checkpoints have shown that they are late. Call it before deadlines are read, and
+    /// not after each checkpoint: a member that replays its log applies thousands in a row.
+    pub fn catch_up(&mut self, keyspace: &Keyspace) {
+        if self.max_lag <= MAX_LAG || keyspace.leases.last_checkpoint() != self.checkpoint.index {
+            return;
+        }
+        (self.max_lag, self.checkpoint.lag) = (Duration::ZERO, Duration::ZERO);
+        for lease in keyspace.leases.saved() {
+            let Some(deadline) = lease.left.map(|left| self.checkpoint.seen.saturating_add(left)) else {
+                continue;
+            };
+            let is_late = |timer: &Timer| timer.epoch == lease.epoch && timer.deadline > deadline;
+            if self.leases.get(&lease.id).is_some_and(is_late) {
+                self.remove(lease.id);
+                self.insert(lease.id, Timer::until(deadline, lease.ttl_secs, lease.epoch));
+            }
+        }
+    }
+
+    /// True if [`Self::expired_batch`] may have something to report.
+    #[must_use]
+    pub fn has_expired(&self, now: Duration) -> bool {
+        let may_be_late = matches!(self.flow, ClockState::Running) && self.max_lag > MAX_LAG;
+        may_be_late || self.first_expired(now).next().is_some()
+    }
+
+    /// As [`Self::expired`], for as many leases as can be revoked without holding up other commands for long.
+    pub fn expired_batch(&mut self, keyspace: &Keyspace, now: Duration) -> Vec<(LeaseId, LeaseEpoch)> {
+        self.catch_up(keyspace);
+        let (mut batch, mut keys) = (Vec::new(), 0);
+        loop {
+            let turn: Vec<(Duration, LeaseId)> = self.first_expired(now).collect();
+            if turn.is_empty() {
+                return batch;
+            }
+            for (_, id) in turn {
+                keys += keyspace.lease(id).map_or(0, |lease| lease.keys.len());
+                batch.extend(self.report(id, now));
+                if batch.len() >= BATCH_LEASES || keys >= BATCH_KEYS {
+                    return batch;
+                }
+            }
+        }
+    }
+
+    /// Forgets all leases and gives these ones their full time. [`Self::restore`] keeps the time that has passed.
     pub fn restart<'a>(&mut self, leases: impl Iterator<Item = (LeaseId, &'a Lease)>, now: Duration) {
         self.leases.clear();
         self.due.clear();
@@ -93,18 +227,11 @@ impl LeaseClock {
     /// a lease is reported again every 2 seconds until it is revoked or renewed. While lease time stands still,
     /// the result is empty.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, LeaseEpoch)> {
-        let ClockState::Running = self.flow else {
-            return Vec::new();
+        let most_overdue = || {
+            let (_, id) = self.first_expired(now).min()?;
+            self.report(id, now)
         };
-        let time = self.lease_time(now);
-        let ids: Vec<LeaseId> = self
-            .due
-            .iter()
-            .take_while(|(due, _)| *due <= time)
-            .take(max)
-            .map(|(_, id)| *id)
-            .collect();
-        ids.into_iter().filter_map(|id| self.report(id, time)).collect()
+        std::iter::from_fn(most_overdue).take(max).collect()
     }
 
     /// The time that a lease has left: zero if it has expired, `None` if there is no such lease.
@@ -143,20 +270,21 @@ impl LeaseClock {
 
     fn start(&mut self, id: LeaseId, ttl_secs: i64, epoch: LeaseEpoch, now: Duration) {
         self.remove(id);
-        // Nothing forbids a negative number in a command. Such a lease is over at once.
-        let ttl = Duration::from_secs(u64::try_from(ttl_secs).unwrap_or(0));
-        let deadline = self.lease_time(now).saturating_add(ttl);
-        self.insert(
-            id,
-            Timer {
-                epoch,
-                deadline,
-                due: deadline,
-            },
-        );
+        let deadline = self.lease_time(now).saturating_add(time_to_live(ttl_secs));
+        self.insert(id, Timer::until(deadline, ttl_secs, epoch));
     }
 
-    fn report(&mut self, id: LeaseId, time: Duration) -> Option<(LeaseId, LeaseEpoch)> {
+    /// The most overdue lease of each class that has an expired one, short leases first. None while lease time
+    /// stands still.
+    fn first_expired(&self, now: Duration) -> impl Iterator<Item = (Duration, LeaseId)> {
+        let (time, is_running) = (self.lease_time(now), matches!(self.flow, ClockState::Running));
+        let first = self.due.values().filter_map(BTreeSet::first).copied();
+        first.filter(move |(due, _)| is_running && *due <= time)
+    }
+
+    /// Puts off the next report of an expired lease.
+    fn report(&mut self, id: LeaseId, now: Duration) -> Option<(LeaseId, LeaseEpoch)> {
+        let time = self.lease_time(now);
         let timer = *self.leases.get(&id)?;
         self.remove(id);
         self.insert(
@@ -170,13 +298,18 @@ impl LeaseClock {
     }
 
     fn insert(&mut self, id: LeaseId, timer: Timer) {
-        self.due.insert((timer.due, id));
+        self.due.entry(timer.class).or_default().insert((timer.due, id));
         self.leases.insert(id, timer);
     }
 
     fn remove(&mut self, id: LeaseId) {
-        if let Some(timer) = self.leases.remove(&id) {
-            self.due.remove(&(timer.due, id));
+        if let Some(timer) = self.leases.remove(&id)
+            && let Some(queue) = self.due.get_mut(&timer.class)
+        {
+            queue.remove(&(timer.due, id));
+            if queue.is_empty() {
+                self.due.remove(&timer.class);
+            }
         }
     }
 }
@@ -266,6 +399,19 @@ mod tests {
         let mut clock = running(&[started(1, 1, 1), started(2, 2, 2), started(3, 3, 3)]);
         assert_eq!(clock.expired(secs(5), 2).len(), 2);
         assert_eq!(expired(&mut clock, 5), [(3, 3)]);
+    }
+
+    #[test]
+    fn a_short_lease_does_not_wait_behind_a_crowd_of_long_ones() {
+        let crowd: Vec<LeaseEvent> = (1..=5000).map(|id| started(id, 60, 1)).collect();
+        let mut clock = running(&crowd);
+        clock.observe(&started(9999, 2, 2), secs(59));
+        let batch = clock.expired_batch(&Keyspace::new(), secs(61));
+        assert_eq!(batch.len(), BATCH_LEASES);
+        assert_eq!(
+            batch[..2],
+            [(LeaseId(9999), LeaseEpoch(2)), (LeaseId(1), LeaseEpoch(1))]
+        );
     }
 
     #[test]

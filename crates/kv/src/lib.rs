@@ -11,7 +11,8 @@
 //! - Commands alone decide what is readable. The moment at which a compaction frees room cannot be observed.
 //!
 //! The index of keys is in memory. Values and history are in memory too ([`Keyspace::new`]), or in the files of
-//! `quorate-segments` ([`Keyspace::on`]). A [`Reader`] reads them on another thread. Files can fail: see
+//! `quorate-segments` ([`Keyspace::on`]). A [`Reader`] reads them on another thread, a [`Listing`] in steps.
+//! Files can fail: see
 //! [`Error::ResponseLost`] and [`Error::StorageFailed`], the two errors after which something has changed.
 //!
 //! This crate knows nothing of Raft or of etcd's wire messages: `quorate-server` translates between etcd's protobuf
@@ -29,23 +30,28 @@ mod budget;
 mod cache;
 mod check;
 mod command;
+mod compat;
 mod deferred;
 mod error;
 mod hash;
 mod import;
 mod index;
+pub mod invariants;
 mod key_range;
 mod keyspace;
 mod lease;
 mod lease_clock;
+mod listing;
 mod log;
+mod log_entry;
+mod lost;
 mod pages;
+mod prefix_sizes;
 mod proposal;
 mod range;
 mod read_ahead;
 mod reader;
 mod record;
-mod renamed;
 mod request;
 mod response;
 mod restore;
@@ -68,21 +74,25 @@ pub use auth::{
 pub use backup::{Backup, BackupBatch, BackupHead, BackupLimits, BackupUser, Version, VersionContent};
 pub use check::{MAX_TTL_SECS, MAX_TXN_DEPTH};
 pub use command::{AlarmAction, Command, Limits, RevokeCause};
+#[allow(deprecated)]
+pub use compat::*;
 pub use deferred::DeferredReads;
 pub use error::{Compacted, DecodeError, Error, RestoreError};
 pub use hash::{HashKv, HashProgress, HashStep};
 pub use import::{Import, ImportError, Imported, RevisionBump};
 pub use key_range::{KeyRange, KeyRanges};
 pub use keyspace::Keyspace;
-pub use lease::Lease;
+pub use lease::{Lease, LeaseCheckpoint};
 pub use lease_clock::LeaseClock;
+pub use listing::{KeyOutline, Listing, ListingSummary};
 pub use log::Storage;
+pub use log_entry::LogEntry;
+pub use lost::LostVersion;
 pub use pages::{Page, PageRequest};
+pub use prefix_sizes::{PrefixPart, PrefixSizes, Sizes};
 pub use proposal::Proposal;
 pub use read_ahead::ReadAhead;
 pub use reader::{DeletionCost, Reader};
-#[allow(deprecated)]
-pub use renamed::*;
 pub use request::{
     Assign, Compare, DeleteRange, Op, Operand, Projection, Put, PutParts, Range, ReadTxn, Relation,
     RevisionFilter, SortOrder, SortTarget, Txn,
@@ -93,10 +103,11 @@ pub use response::{
 };
 pub use snapshot::Snapshot;
 pub use store::{HistoryBatch, HistoryLimits, StoreSize};
+pub use sweep::LastDeletions;
 pub use types::{
     Alarm, AlarmKind, Event, KeyValue, LeaseEpoch, LeaseId, Member, MemberId, Resource, Revision,
 };
 pub use watch::{
-    CancelCause, CatchUp, StreamId, Waker, WatchConfig, WatchHub, WatchId, WatchOutput, WatchOutputs,
-    WatchRefusal, WatchSpec, WatchStart, WatchStats,
+    CancelCause, CatchUp, EventMemory, StreamId, Waker, WatchConfig, WatchHub, WatchId, WatchOutput,
+    WatchOutputs, WatchRefusal, WatchSpec, WatchStart, WatchStats,
 };

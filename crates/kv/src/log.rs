@@ -66,6 +66,25 @@ impl RevisionLog {
         Self(Arc::new(Backend::Files(storage, cache)))
     }
 
+    /// True if both are clones of one log.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn resize_cache(&self, bytes: usize) {
+        if let Backend::Files(_, cache) = &*self.0 {
+            // The records are freed after the lock is released.
+            let _old = std::mem::replace(&mut *lock(cache), Cache::new(bytes));
+        }
+    }
+
+    pub(crate) fn cached_bytes(&self) -> usize {
+        match &*self.0 {
+            Backend::Memory(_) => 0,
+            Backend::Files(_, cache) => lock(cache).bytes(),
+        }
+    }
+
     pub(crate) fn storage(&self) -> Option<&Storage> {
         match &*self.0 {
             Backend::Memory(_) => None,

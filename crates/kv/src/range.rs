@@ -1,6 +1,7 @@
 //! Reading keys: finding those in a range at a revision, then filtering, sorting, limiting and trimming them.
 //!
 //! The index alone chooses the keys, unless they are sorted by value. Only the values of the chosen ones are read.
+//! This file has the rules, and reads short ranges. All others are read by a [`Listing`].
 
 use std::cmp::Ordering;
 use std::num::NonZeroUsize;
@@ -11,21 +12,20 @@ use crate::budget::ResponseBudget;
 use crate::index::Entry;
 use crate::store::Store;
 use crate::{
-    Error, KeyRange, KeyValue, Projection, Range, RangeResponse, Revision, RevisionFilter, SortOrder,
-    SortTarget,
+    Error, KeyRange, KeyValue, Listing, Projection, Range, RangeResponse, Revision, RevisionFilter,
+    SortOrder, SortTarget,
 };
 
 /// A key with the numbers of one of its versions.
 pub(crate) type Chosen = (Bytes, Entry);
 
-/// The keys that a range has chosen.
+/// The keys that a walk through a range has seen.
 #[derive(Default)]
-struct Selection {
-    chosen: Vec<Chosen>,
+pub(crate) struct Tally {
     /// The number of keys in the range.
-    count: usize,
+    pub(crate) count: usize,
     /// The number of those that were looked at and passed the filter.
-    passed: usize,
+    pub(crate) passed: usize,
 }
 
 impl Range {
@@ -42,79 +42,79 @@ impl Range {
         revision: Revision,
         budget: &mut ResponseBudget,
     ) -> Result<RangeResponse, Error> {
-        let selection = self
-            .select(store, usize::MAX, *budget)?
-            .expect("every key may be visited");
-        let kvs = store.load(&selection.chosen, self.needed(), budget)?;
-        Ok(self.respond(revision, &selection, kvs))
+        let mut tried = *budget;
+        if let Some(response) = self.read_at_once(store, &mut tried) {
+            *budget = tried;
+            return Ok(RangeResponse { revision, ..response });
+        }
+        Listing::of_newest(self, store).read_whole(store, revision, budget)
     }
 
     /// As [`Self::read`], if the range is short, its values are in memory, and nothing goes wrong.
     pub(crate) fn read_at_once(&self, store: &Store, budget: &mut ResponseBudget) -> Option<RangeResponse> {
-        let selection = self.select(store, SHORT_RANGE, *budget).ok()??;
-        let key_only = |(key, entry): &Chosen| entry.to_key_only(key.clone());
-        let kvs = match self.needed() {
-            Projection::KeysAndValues => store.load_at_once(&selection.chosen, budget)?,
+        let mut tally = Tally::default();
+        let chosen = self.select_short(store, &mut tally)?;
+        let key_only = |(key, entry): Chosen| entry.to_key_only(key);
+        let mut kvs = match self.needed() {
+            Projection::KeysAndValues => store.load_at_once(&chosen, budget)?,
             Projection::KeysOnly | Projection::CountOnly => {
-                budget
-                    .spend(
-                        selection
-                            .chosen
-                            .iter()
-                            .map(|(key, _)| key.len() + KEY_OVERHEAD)
-                            .sum(),
-                    )
-                    .ok()?;
-                selection.chosen.iter().map(key_only).collect()
+                budget.spend_at_once(chosen.iter().map(|(key, _)| key.len() + KEY_OVERHEAD).sum())?;
+                chosen.into_iter().map(key_only).collect()
             }
         };
-        Some(self.respond(store.revision(), &selection, kvs))
+        if self.target == SortTarget::Value {
+            kvs.sort_by(|a, b| self.directed(a.value.cmp(&b.value)));
+            kvs.truncate(self.most());
+        }
+        if self.projection != self.needed() {
+            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
+        Some(RangeResponse {
+            revision: store.revision(),
+            kvs,
+            more: tally.passed > self.most(),
+            count: tally.count,
+        })
     }
 
-    /// Chooses the keys. Returns `None` if the index has `max_visits` keys in the range, or more.
-    fn select(
-        &self,
-        store: &Store,
-        max_visits: usize,
-        budget: ResponseBudget,
-    ) -> Result<Option<Selection>, Error> {
-        // No revision is below 1. A request with such a number that passes the check asks for the newest.
-        let at = self.at.filter(|at| *at > Revision(0)).unwrap_or(Revision::NEWEST);
-        let (mut selection, mut left) = (Selection::default(), budget);
+    /// Chooses the keys. Returns `None` if the index has too many in the range.
+    fn select_short(&self, store: &Store, tally: &mut Tally) -> Option<Vec<Chosen>> {
+        let at = self.revision().unwrap_or(Revision::NEWEST);
         if let KeyRange::Single(key) = &self.keys {
-            let entry = store
-                .index
-                .alive_at(key, at)
-                .filter(|entry| self.admits(&mut selection, entry));
-            selection.chosen.extend(entry.map(|entry| (key.clone(), entry)));
-            return Ok(Some(selection));
+            let entry = store.index.alive_at(key, at);
+            let entry = entry.filter(|entry| self.admits(tally, entry));
+            return Some(Vec::from_iter(entry.map(|entry| (key.clone(), entry))));
         }
-        let mut keys = store.index.keys(&self.keys, at);
-        for _ in 0..max_visits {
+        let (mut keys, mut chosen) = (store.index.keys(&self.keys, at), Vec::new());
+        for _ in 0..SHORT_RANGE {
             let Some(entry) = keys.next_key() else {
-                self.keep_first(&mut selection.chosen);
-                return Ok(Some(selection));
+                self.keep_first(&mut chosen);
+                return Some(chosen);
             };
-            let Some(entry) = entry.filter(|entry| self.admits(&mut selection, entry)) else {
-                continue;
-            };
-            left.spend(keys.key().len() + KEY_OVERHEAD)?;
-            selection.chosen.push((Bytes::copy_from_slice(keys.key()), entry));
-            // So the few first of millions of keys take little memory, in any order.
-            if self.target != SortTarget::Value && selection.chosen.len() / 2 > self.most().max(SHORT_RANGE) {
-                self.keep_first(&mut selection.chosen);
-                left = budget;
+            if let Some(entry) = entry.filter(|entry| self.admits(tally, entry)) {
+                chosen.push((Bytes::copy_from_slice(keys.key()), entry));
             }
         }
-        Ok(None)
+        None
+    }
+
+    /// The revision to read at, or `None` for the newest.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        // No revision is below 1. A request with such a number that passes the check asks for the newest.
+        self.at.filter(|at| *at > Revision(0))
     }
 
     /// Counts a key of the range. Returns true if it may be in the response.
-    fn admits(&self, selection: &mut Selection, entry: &Entry) -> bool {
-        selection.count += 1;
-        let admits = selection.passed < self.wanted_in_key_order() && self.filter.passes(entry);
-        selection.passed += usize::from(admits);
+    pub(crate) fn admits(&self, tally: &mut Tally, entry: &Entry) -> bool {
+        tally.count += 1;
+        let admits = tally.passed < self.wanted_in_key_order() && self.filter.passes(entry);
+        tally.passed += usize::from(admits);
         admits
+    }
+
+    /// True if the response has the order of the index.
+    pub(crate) fn is_in_key_order(&self) -> bool {
+        self.target == SortTarget::Key && self.order != SortOrder::Descend
     }
 
     /// The number of keys to take before sorting: one more than the limit, if the order leaves the first keys the
@@ -124,41 +124,33 @@ impl Range {
     /// after the limit.
     fn wanted_in_key_order(&self) -> usize {
         let is_unordered = self.order == SortOrder::Unsorted && self.filter == RevisionFilter::default();
-        let is_by_key = self.target == SortTarget::Key && self.order != SortOrder::Descend;
         match self.projection {
             Projection::CountOnly => 0,
-            _ if is_unordered || is_by_key => self.most().saturating_add(1),
+            _ if is_unordered || self.is_in_key_order() => self.most().saturating_add(1),
             Projection::KeysAndValues | Projection::KeysOnly => usize::MAX,
         }
     }
 
     /// Sorts the keys and applies the limit, unless that needs their values.
     fn keep_first(&self, chosen: &mut Vec<Chosen>) {
-        let ascending: fn(&Chosen, &Chosen) -> Ordering = match self.target {
-            SortTarget::Key => |a, b| a.0.cmp(&b.0),
-            SortTarget::Version => |a, b| a.1.version.cmp(&b.1.version),
-            SortTarget::Create => |a, b| a.1.create.cmp(&b.1.create),
-            SortTarget::Mod => |a, b| a.1.revision().cmp(&b.1.revision()),
-            SortTarget::Value => return,
-        };
-        chosen.sort_by(|a, b| self.directed(ascending(a, b)));
-        chosen.truncate(self.most());
+        if self.target != SortTarget::Value {
+            chosen.sort_by(|a, b| {
+                self.compare((&a.0, &a.1), (&b.0, &b.1))
+                    .unwrap_or(Ordering::Equal)
+            });
+            chosen.truncate(self.most());
+        }
     }
 
-    fn respond(&self, revision: Revision, selection: &Selection, mut kvs: Vec<KeyValue>) -> RangeResponse {
-        if self.target == SortTarget::Value {
-            kvs.sort_by(|a, b| self.directed(a.value.cmp(&b.value)));
-            kvs.truncate(self.most());
-        }
-        if self.projection != self.needed() {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-        }
-        RangeResponse {
-            revision,
-            kvs,
-            more: selection.passed > self.most(),
-            count: selection.count,
-        }
+    /// The order of two keys in the response, or `None` if it depends on their values.
+    pub(crate) fn compare(&self, a: (&[u8], &Entry), b: (&[u8], &Entry)) -> Option<Ordering> {
+        Some(self.directed(match self.target {
+            SortTarget::Key => a.0.cmp(b.0),
+            SortTarget::Version => a.1.version.cmp(&b.1.version),
+            SortTarget::Create => a.1.create.cmp(&b.1.create),
+            SortTarget::Mod => a.1.revision().cmp(&b.1.revision()),
+            SortTarget::Value => return None,
+        }))
     }
 
     /// The part of each chosen key that has to be read.
@@ -170,14 +162,14 @@ impl Range {
         }
     }
 
-    fn directed(&self, ascending: Ordering) -> Ordering {
+    pub(crate) fn directed(&self, ascending: Ordering) -> Ordering {
         match self.order {
             SortOrder::Unsorted | SortOrder::Ascend => ascending,
             SortOrder::Descend => ascending.reverse(),
         }
     }
 
-    fn most(&self) -> usize {
+    pub(crate) fn most(&self) -> usize {
         self.limit.map_or(usize::MAX, NonZeroUsize::get)
     }
 }
@@ -203,13 +195,7 @@ impl Store {
         let size =
             |(key, entry): &Chosen| key.len() + KEY_OVERHEAD + if has_values { entry.value_bytes } else { 0 };
         let reservation = budget.reserve(chosen.iter().map(size).sum(), &self.response_bytes)?;
-        let mut kvs = match has_values {
-            true => self.read_values(chosen)?,
-            false => chosen
-                .iter()
-                .map(|(key, entry)| entry.to_key_only(key.clone()))
-                .collect(),
-        };
+        let mut kvs = self.load_unbounded(chosen, projection)?;
         if let Some((reservation, first)) = reservation.zip(kvs.first_mut()) {
             reservation.tie_to(first);
         }
@@ -222,19 +208,25 @@ impl Store {
         chosen: &[Chosen],
         budget: &mut ResponseBudget,
     ) -> Option<Vec<KeyValue>> {
-        if chosen.len() > SHORT_RANGE
-            || !budget.is_small(chosen.iter().map(|(key, entry)| entry.size(key)).sum())
-        {
+        if chosen.len() > SHORT_RANGE {
             return None;
         }
-        let load = |(key, entry): &Chosen| {
-            budget.spend(entry.size(key)).ok()?;
-            Some(self.log.find(entry.position).ok()?.in_memory()?.to_key_value())
-        };
+        budget.spend_at_once(chosen.iter().map(|(key, entry)| entry.size(key)).sum())?;
+        let load =
+            |(_, entry): &Chosen| Some(self.log.find(entry.position).ok()?.in_memory()?.to_key_value());
         chosen.iter().map(load).collect()
     }
 
-    fn read_values(&self, chosen: &[Chosen]) -> Result<Vec<KeyValue>, Error> {
+    /// As [`Self::load`], for a caller who has bounded the memory.
+    pub(crate) fn load_unbounded(
+        &self,
+        chosen: &[Chosen],
+        projection: Projection,
+    ) -> Result<Vec<KeyValue>, Error> {
+        if projection != Projection::KeysAndValues {
+            let key_only = |(key, entry): &Chosen| entry.to_key_only(key.clone());
+            return Ok(chosen.iter().map(key_only).collect());
+        }
         let mut kvs = Vec::with_capacity(chosen.len());
         for part in chosen.chunks(SHORT_RANGE) {
             for found in self.log.prefetch(part.iter().map(|(_, entry)| entry.position))? {
@@ -245,8 +237,21 @@ impl Store {
     }
 }
 
+impl RangeResponse {
+    /// The response to a range that has not been read yet: see [`Listing`].
+    #[must_use]
+    pub fn unread(revision: Revision) -> Self {
+        Self {
+            revision,
+            kvs: Vec::new(),
+            more: false,
+            count: 0,
+        }
+    }
+}
+
 impl RevisionFilter {
-    fn passes(&self, entry: &Entry) -> bool {
+    pub(crate) fn passes(&self, entry: &Entry) -> bool {
         let within = |revision: Revision, min: Option<Revision>, max: Option<Revision>| {
             min.is_none_or(|min| min <= revision) && max.is_none_or(|max| revision <= max)
         };

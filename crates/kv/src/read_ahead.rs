@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::log::{Found, RevisionLog};
-use crate::{Assign, Command, KeyRange, Keyspace, Op, Operand, Put, Txn};
+use crate::{Assign, Command, Error, KeyRange, Keyspace, Op, Operand, Put, Txn};
 
 /// Values that are in files, and that a command will probably need.
 #[derive(Debug)]
@@ -44,10 +44,17 @@ impl Keyspace {
 impl ReadAhead {
     /// Brings the values into the cache. This waits for a disk, and any thread can do it.
     pub fn read(self) {
-        for found in self.records {
-            // The command reports the error, if it needs this value after all.
-            let _ = self.log.read(found);
-        }
+        // The command reports the error, if it needs this value after all.
+        let _ = self.try_read();
+    }
+
+    /// As [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`]. Do not propose the command then: a member that lacks the value cannot apply it.
+    pub fn try_read(self) -> Result<(), Error> {
+        let read = |found| self.log.read(found).map(drop);
+        self.records.into_iter().try_for_each(read)
     }
 }
 

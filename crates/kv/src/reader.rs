@@ -70,6 +70,17 @@ impl Reader {
         self.store.history(keys, from, limits)
     }
 
+    /// Empties the keyspace's cache, and gives it a new [`crate::Storage::cache_bytes`].
+    pub fn resize_cache(&self, bytes: usize) {
+        self.store.log.resize_cache(bytes);
+    }
+
+    /// The bytes of the values in the keyspace's cache.
+    #[must_use]
+    pub fn cached_bytes(&self) -> usize {
+        self.store.log.cached_bytes()
+    }
+
     /// Adds up the cost of deletions. No file is read.
     #[must_use]
     pub fn deletion_cost(&self, deletions: &[&DeleteRange]) -> DeletionCost {

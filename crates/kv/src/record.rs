@@ -52,6 +52,14 @@ impl Position {
         Self { main, sub: 0 }
     }
 
+    /// The position right before this one.
+    pub(crate) fn prev(self) -> Self {
+        match self.sub.checked_sub(1) {
+            Some(sub) => Self { sub, ..self },
+            None => Self::end_of(self.main.prev()),
+        }
+    }
+
     /// The position right after this one.
     pub(crate) fn next(self) -> Self {
         Self {

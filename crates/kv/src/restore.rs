@@ -7,9 +7,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 
 use crate::index::{Block, Entry, KeyIndex};
-use crate::lease::Leases;
+use crate::lease::{Leases, SavedLease};
 use crate::log::{RevisionLog, Storage};
-use crate::record::Record;
+use crate::record::{Position, Record};
 use crate::snapshot::{
     AlarmMessage, EndMessage, FORMAT, FORMAT_OF_INDEX, FORMAT_WITHOUT_AUTH, FRAME_HEADER, FrameKind,
     HeadMessage, LeasesMessage, MAGIC, frame_crc,
@@ -19,7 +19,7 @@ use crate::store::Store;
 use crate::sweep::Sweep;
 use crate::wire::{MemberMessage, alarm_from_wire, resource_from_wire};
 use crate::{
-    Alarm, Features, Keyspace, LeaseEpoch, LeaseId, Member, MemberId, Resource, RestoreError, Revision,
+    Alarm, Error, Features, Keyspace, LeaseEpoch, LeaseId, Member, MemberId, Resource, RestoreError, Revision,
 };
 
 /// The chunks of a snapshot. Their borders have no meaning.
@@ -42,6 +42,32 @@ impl Keyspace {
     /// As [`Self::restore`], and if the segments do not belong to the snapshot.
     pub fn restore_on(storage: Storage, chunks: &mut Chunks<'_>) -> Result<Self, RestoreError> {
         Self::restore_into(RevisionLog::on(storage), chunks)
+    }
+
+    /// As [`Self::restore_on`], for a snapshot of the index in which the index is damaged: it is built anew from the
+    /// records, which are all read. Those that cannot be are left out, and their number is returned.
+    ///
+    /// # Errors
+    /// As [`Self::restore_on`], for the frames before the index: nothing else has the leases and the users.
+    pub fn rebuild_on(storage: Storage, chunks: &mut Chunks<'_>) -> Result<(Self, usize), RestoreError> {
+        let mut input = Input {
+            chunks,
+            buffer: BytesMut::new(),
+            offset: 0,
+        };
+        let format = input.expect_magic()?;
+        let mut building = Building::new(format, input.next_frame()?)?;
+        while !input.is_at_index()? {
+            building.add(input.next_frame()?)?;
+        }
+        let log = RevisionLog::on(storage);
+        let lost = building.index_records(&log).map_err(RestoreError::Storage)?;
+        let end = Frame {
+            offset: input.offset,
+            kind: FrameKind::End as u8,
+            payload: Bytes::new(),
+        };
+        Ok((building.finish(&end, log)?, lost))
     }
 
     fn restore_into(log: RevisionLog, chunks: &mut Chunks<'_>) -> Result<Self, RestoreError> {
@@ -151,7 +177,23 @@ impl Input<'_, '_> {
         }
     }
 
+    /// True if the next frame begins as one of the index does. Its kind alone could be that of a damaged frame of
+    /// users, and then authentication would be off.
+    fn is_at_index(&mut self) -> Result<bool, RestoreError> {
+        self.fill(FRAME_HEADER + 4)?;
+        let mut start = &self.buffer[..];
+        let (length, _crc, kind) = (start.get_u32_le(), start.get_u32_le(), start.get_u8());
+        let first_block = start.get_u32_le();
+        Ok(kind == FrameKind::Index as u8 && first_block < length && length < LARGEST_INDEX_FRAME)
+    }
+
     fn take(&mut self, length: usize) -> Result<Bytes, RestoreError> {
+        self.fill(length)?;
+        self.offset += length as u64;
+        Ok(self.buffer.split_to(length).freeze())
+    }
+
+    fn fill(&mut self, length: usize) -> Result<(), RestoreError> {
         // Memory grows only with the bytes that come, so a made-up length does not fill it.
         while self.buffer.len() < length {
             let Some(chunk) = self.chunks.next() else {
@@ -161,8 +203,7 @@ impl Input<'_, '_> {
             };
             self.buffer.extend_from_slice(&chunk?);
         }
-        self.offset += length as u64;
-        Ok(self.buffer.split_to(length).freeze())
+        Ok(())
     }
 }
 
@@ -172,7 +213,8 @@ struct Building {
     revision: Revision,
     compacted: Revision,
     last_lease_epoch: LeaseEpoch,
-    leases: Vec<(LeaseId, i64, LeaseEpoch)>,
+    lease_checkpoint: u64,
+    leases: Vec<SavedLease>,
     members: BTreeMap<MemberId, Member>,
     features: BTreeMap<MemberId, Features>,
     alarms: BTreeSet<Alarm>,
@@ -203,6 +245,7 @@ impl Building {
             revision,
             compacted,
             last_lease_epoch: LeaseEpoch(message.last_lease_epoch),
+            lease_checkpoint: message.lease_checkpoint,
             leases: Vec::new(),
             members: BTreeMap::new(),
             features: BTreeMap::new(),
@@ -234,7 +277,7 @@ impl Building {
 
     fn add_leases(&mut self, frame: &Frame) -> Result<(), RestoreError> {
         for lease in frame.message::<LeasesMessage>()?.leases {
-            let previous = self.leases.last().map(|(id, ..)| id.0);
+            let previous = self.leases.last().map(|lease| lease.id.0);
             // Leases are written in order of id, so this also finds an id that is there twice.
             if previous.is_some_and(|previous| previous >= lease.id) || lease.id == 0 {
                 return Err(frame.wrong("leases are out of order"));
@@ -243,8 +286,7 @@ impl Building {
             if lease.epoch > self.last_lease_epoch.0 {
                 return Err(frame.wrong("the epoch of a lease is above the last one"));
             }
-            self.leases
-                .push((LeaseId(lease.id), lease.ttl_secs, LeaseEpoch(lease.epoch)));
+            self.leases.push(lease.into());
         }
         Ok(())
     }
@@ -309,6 +351,24 @@ impl Building {
         Ok(())
     }
 
+    /// Indexes all records of the log. Those that cannot be read are removed from it, and counted.
+    fn index_records(&mut self, log: &RevisionLog) -> Result<usize, Error> {
+        let leases: BTreeSet<LeaseId> = self.leases.iter().map(|lease| lease.id).collect();
+        let mut lost = Vec::new();
+        for (position, record) in log.between(Position::FIRST, self.revision)? {
+            let Ok(record) = record else {
+                lost.push(position);
+                continue;
+            };
+            // In a restored backup, and before a lost version, a key can have outlived its lease.
+            let mut entry = Entry::of(&record);
+            entry.lease = entry.lease.filter(|lease| leases.contains(lease));
+            self.index.insert(record.key(), entry);
+        }
+        lost.iter().for_each(|position| log.remove(*position));
+        Ok(lost.len())
+    }
+
     fn check_end(&self, frame: &Frame) -> Result<(), RestoreError> {
         let end: EndMessage = frame.message()?;
         if (end.frames, end.records) == (self.frames, self.records.len() as u64) {
@@ -320,7 +380,8 @@ impl Building {
 
     fn finish(mut self, end: &Frame, log: RevisionLog) -> Result<Keyspace, RestoreError> {
         let (is_whole, stored) = (self.is_whole(), self.fill(&log, end)?);
-        let mut leases = Leases::restored(self.leases.into_iter(), self.last_lease_epoch);
+        let mut leases = Leases::restored(self.leases.into_iter(), self.last_lease_epoch)
+            .at_checkpoint(self.lease_checkpoint);
         let mut has_orphan = false;
         let store = Store::restored((self.revision, self.compacted), self.index, log, |key, entry| {
             has_orphan |= entry.lease.is_some_and(|lease| leases.get(lease).is_none());
@@ -374,6 +435,7 @@ fn split_block(payload: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
+const LARGEST_INDEX_FRAME: u32 = 16 << 20;
 const MALFORMED: &str = "a version of a key is malformed";
 
 /// The highest epoch accepted from a snapshot. Each grant or renewal adds only 1, so no real cluster comes near

@@ -18,15 +18,18 @@
 //! - A snapshot *of the index* (format 3) has no records. It belongs to the list of segments of the same moment.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::index::{Bookmark, Branch};
+use crate::lease::SavedLease;
+use crate::log_entry::millis;
 use crate::reader::IN_MEMORY;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::{MemberMessage, alarm_to_wire, resource_to_wire};
-use crate::{Error, Keyspace, Lease, LeaseId, Revision};
+use crate::{Error, Keyspace, LeaseEpoch, LeaseId, Revision};
 
 pub(crate) const MAGIC: &[u8; 7] = b"QUORKVS";
 
@@ -81,6 +84,9 @@ pub(crate) struct HeadMessage {
     pub(crate) compacted: i64,
     #[prost(uint64, tag = "3")]
     pub(crate) last_lease_epoch: u64,
+    /// The log index of the last checkpoint of leases; 0 if there was none. Earlier releases ignore this field.
+    #[prost(uint64, tag = "4")]
+    pub(crate) lease_checkpoint: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -97,6 +103,9 @@ pub(crate) struct LeaseMessage {
     pub(crate) ttl_secs: i64,
     #[prost(uint64, tag = "3")]
     pub(crate) epoch: u64,
+    /// The time left at the last checkpoint. Absent means the whole time. Earlier releases ignore this field.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) left_millis: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -235,9 +244,10 @@ impl Keyspace {
             revision: self.revision().0,
             compacted: self.compacted().0,
             last_lease_epoch: self.leases.last_epoch().0,
+            lease_checkpoint: self.leases.last_checkpoint(),
         };
         snapshot.write_message(FrameKind::Head, &head);
-        let leases: Vec<LeaseMessage> = self.leases.iter().map(LeaseMessage::from).collect();
+        let leases: Vec<LeaseMessage> = self.leases.saved().map(LeaseMessage::from).collect();
         for leases in leases.chunks(FRAME_LEASES) {
             snapshot.write_message(
                 FrameKind::Leases,
@@ -349,12 +359,24 @@ fn put_block(payload: &mut BytesMut, block: &[u8]) {
     payload.put_slice(block);
 }
 
-impl From<(LeaseId, &Lease)> for LeaseMessage {
-    fn from((id, lease): (LeaseId, &Lease)) -> Self {
+impl From<SavedLease> for LeaseMessage {
+    fn from(lease: SavedLease) -> Self {
         Self {
-            id: id.0,
+            id: lease.id.0,
             ttl_secs: lease.ttl_secs,
             epoch: lease.epoch.0,
+            left_millis: lease.left.map(millis),
+        }
+    }
+}
+
+impl From<LeaseMessage> for SavedLease {
+    fn from(lease: LeaseMessage) -> Self {
+        Self {
+            id: LeaseId(lease.id),
+            ttl_secs: lease.ttl_secs,
+            epoch: LeaseEpoch(lease.epoch),
+            left: lease.left_millis.map(Duration::from_millis),
         }
     }
 }

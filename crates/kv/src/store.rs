@@ -120,7 +120,7 @@ impl Store {
         })
     }
 
-    /// A clone that can only load versions which were chosen already. It makes no later change copy the index.
+    /// A clone that only keeps its versions from being removed. It makes no later change copy the index.
     pub(crate) fn without_index(&self) -> Self {
         Self {
             index: KeyIndex::default(),
@@ -281,6 +281,18 @@ impl Store {
 
     /// Removes superseded versions, which are in the order of the index and have this many bytes together.
     pub(crate) fn remove(&mut self, versions: &[Bookmark], bytes: usize) {
+        assert!(
+            versions
+                .iter()
+                .all(|version| version.position.main <= self.compacted),
+            "a version is removed that is newer than the compacted revision {:?}",
+            self.compacted
+        );
+        assert!(
+            self.size.total_bytes >= bytes + self.size.live_bytes,
+            "removing {bytes} bytes of {:?} takes the newest version of a key",
+            self.size
+        );
         self.index.remove(versions);
         versions
             .iter()

@@ -11,7 +11,51 @@ use std::sync::Weak;
 
 use crate::index::Bookmark;
 use crate::store::Store;
-use crate::{Error, Revision};
+use crate::{Error, Keyspace, Revision};
+
+/// The deletions at the compacted revision itself. They are kept because a watch may begin there, and only a
+/// compaction to a later revision removes them. After a deletion of everything there is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastDeletions {
+    /// Their revision.
+    pub revision: Revision,
+    /// Their part of [`Keyspace::bytes`].
+    pub bytes: usize,
+    /// Their approximate part of [`Keyspace::index_bytes`].
+    pub index_bytes: usize,
+}
+
+impl Default for LastDeletions {
+    fn default() -> Self {
+        Self {
+            revision: Revision::NOTHING_COMPACTED,
+            bytes: 0,
+            index_bytes: 0,
+        }
+    }
+}
+
+impl Keyspace {
+    /// The deletions that the last finished compaction had to keep.
+    #[must_use]
+    pub fn last_deletions(&self) -> LastDeletions {
+        let (kept, all) = (self.sweep.kept, self.size().versions);
+        let share = self.store.index.memory() as u128 * kept.versions as u128 / all.max(1) as u128;
+        LastDeletions {
+            revision: self.sweep.done_to,
+            bytes: kept.bytes,
+            index_bytes: usize::try_from(share).unwrap_or(0),
+        }
+    }
+}
+
+/// The tombstones of one revision.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tombstones {
+    versions: usize,
+    bytes: usize,
+}
 
 /// The progress of removing versions.
 #[derive(Debug)]
@@ -22,6 +66,10 @@ pub(crate) struct Sweep {
     done_to: Revision,
     /// Earlier compacted revisions in order, each with a handle that lives as long as it has a reader.
     readers: Vec<(Revision, Weak<()>)>,
+    /// What the last pass has kept at its own revision, as far as it is still there.
+    kept: Tombstones,
+    /// The same for the pass that is under way.
+    keeping: Tombstones,
 }
 
 impl Sweep {
@@ -30,6 +78,8 @@ impl Sweep {
             pass: None,
             done_to: compacted,
             readers: Vec::new(),
+            kept: Tombstones::default(),
+            keeping: Tombstones::default(),
         }
     }
 
@@ -51,13 +101,23 @@ impl Sweep {
         let Some((compacted, last)) = self.pass.take().or(next_pass) else {
             return false;
         };
+        assert!(
+            self.done_to < compacted && compacted <= store.compacted(),
+            "a pass for {compacted:?} follows one for {:?}, and the store is compacted to {:?}",
+            self.done_to,
+            store.compacted()
+        );
         let mut cursor = store.index.after(last);
         let (mut superseded, mut bytes) = (Vec::new(), 0);
         for _ in 0..budget {
             let Some(entry) = cursor.advance() else {
                 self.done_to = compacted;
+                self.kept = std::mem::take(&mut self.keeping);
                 break;
             };
+            if !entry.is_put() {
+                self.count_tombstone(entry.revision(), entry.size(cursor.key()), compacted);
+            }
             if entry.is_superseded(cursor.successor(), compacted) {
                 bytes += entry.size(cursor.key());
                 superseded.push(cursor.bookmark());
@@ -66,6 +126,16 @@ impl Sweep {
         self.pass = (self.done_to < compacted).then(|| (compacted, cursor.bookmark()));
         store.remove(&superseded, bytes);
         self.next_pass(store).is_some()
+    }
+
+    fn count_tombstone(&mut self, revision: Revision, bytes: usize, compacted: Revision) {
+        if revision == compacted {
+            self.keeping.versions += 1;
+            self.keeping.bytes += bytes;
+        } else if revision == self.done_to && self.kept.versions > 0 {
+            self.kept.versions -= 1;
+            self.kept.bytes -= bytes;
+        }
     }
 
     /// The oldest revision that anybody can still read, if a pass for it may find something.
@@ -106,7 +176,9 @@ mod tests {
 
     /// Removes all that can be removed, and returns the revisions that are left.
     fn swept(keyspace: &mut Keyspace) -> Vec<i64> {
-        while keyspace.compact_step(1) {}
+        while keyspace.compact_step(1) {
+            crate::invariants::check(keyspace);
+        }
         let left = keyspace
             .store
             .log

@@ -10,8 +10,8 @@ use crate::keyspace::Effects;
 use crate::store::Store;
 use crate::writer::Writer;
 use crate::{
-    Compare, Error, KeyRange, Keyspace, LeaseId, Op, OpResponse, Operand, Range, RangeResponse, ReadTxn,
-    Reader, Relation, Revision, Txn, TxnResponse,
+    Compare, Error, KeyRange, Keyspace, LeaseId, Listing, Op, OpResponse, Operand, Range, RangeResponse,
+    ReadTxn, Reader, Relation, Revision, Txn, TxnResponse,
 };
 
 /// A transaction whose conditions have been evaluated: only the operations that will run are left.
@@ -135,6 +135,19 @@ impl Reader {
         let (store, revision, mut budget) = (&self.store, self.revision(), self.store.response_budget());
         read.evaluate(store)?
             .read(revision, |range| range.read(store, revision, &mut budget))
+    }
+
+    /// As [`Self::read_txn`], but the ranges in the response are empty. Each has a listing, in the same order.
+    ///
+    /// # Errors
+    /// The errors of [`Self::list`], and [`Error::Unreadable`] for a value that is compared.
+    pub fn list_txn(&self, read: &ReadTxn) -> Result<(TxnResponse, Vec<Listing>), Error> {
+        let (revision, mut listings) = (self.revision(), Vec::new());
+        let response = read.evaluate(&self.store)?.read(revision, |range| {
+            listings.push(self.list(range)?);
+            Ok::<_, Error>(RangeResponse::unread(revision))
+        })?;
+        Ok((response, listings))
     }
 }
 

@@ -6,15 +6,15 @@
 use bytes::Bytes;
 
 use crate::budget::ResponseBudget;
-use crate::deferred::{DeferredRead, DeferredReads, Wanted};
+use crate::deferred::{DeferredRead, DeferredReads};
 use crate::index::Entry;
 use crate::lease::Leases;
 use crate::range::Chosen;
 use crate::record::{NewVersion, Position, Record};
 use crate::store::Store;
 use crate::{
-    Assign, Change, DeleteRange, DeleteRangeResponse, Error, KeyValue, Put, PutResponse, Range,
-    RangeResponse, Revision,
+    Assign, Change, DeleteRange, DeleteRangeResponse, Error, KeyRange, KeyValue, Listing, Put, PutResponse,
+    Range, RangeResponse, Revision,
 };
 
 /// A revision that is being written. It exists only once it has a change. Every error of its methods is
@@ -60,13 +60,8 @@ impl<'a> Writer<'a> {
             self.budget = budget;
             RangeResponse { revision, ..response }
         } else {
-            self.defer(self.store.clone(), Wanted::Range(range.clone()));
-            RangeResponse {
-                revision,
-                kvs: Vec::new(),
-                more: false,
-                count: 0,
-            }
+            self.defer(range.clone(), self.position);
+            RangeResponse::unread(revision)
         };
         self.operation += 1;
         response
@@ -93,7 +88,10 @@ impl<'a> Writer<'a> {
             })
         })?;
         let wanted = replaced.filter(|_| put.prev_kv);
-        let prev = wanted.and_then(|entry| self.load(vec![(put.key.clone(), entry)]).pop());
+        let prev = wanted.and_then(|entry| {
+            let keys = KeyRange::Single(put.key.clone());
+            self.load(&[(put.key.clone(), entry)], &keys, position).pop()
+        });
         self.operation += 1;
         Ok(PutResponse {
             revision: position.main,
@@ -109,10 +107,11 @@ impl<'a> Writer<'a> {
                 .map(|entry| (Bytes::copy_from_slice(keys.key()), entry))
         };
         let found: Vec<Chosen> = std::iter::from_fn(next).collect();
+        let position = self.position;
         found.iter().try_for_each(|(key, _)| self.delete(key))?;
         let deleted = found.len();
         let prev = if delete.prev_kv {
-            self.load(found)
+            self.load(&found, &delete.keys, position)
         } else {
             Vec::new()
         };
@@ -171,22 +170,22 @@ impl<'a> Writer<'a> {
             .map_or(Ok(Bytes::new()), |entry| self.store.value(&entry))
     }
 
-    /// Returns previous versions, or defers that and returns none.
-    fn load(&mut self, chosen: Vec<Chosen>) -> Vec<KeyValue> {
+    /// Returns the versions that `keys` had before a position, or defers that and returns none.
+    fn load(&mut self, chosen: &[Chosen], keys: &KeyRange, before: Position) -> Vec<KeyValue> {
         let mut budget = self.budget;
-        if let Some(kvs) = self.store.load_at_once(&chosen, &mut budget) {
+        if let Some(kvs) = self.store.load_at_once(chosen, &mut budget) {
             self.budget = budget;
             return kvs;
         }
-        self.defer(self.store.without_index(), Wanted::Previous(chosen));
+        self.defer(Range::new(keys.clone()), before);
         Vec::new()
     }
 
-    fn defer(&mut self, store: Store, wanted: Wanted) {
+    fn defer(&mut self, range: Range, before: Position) {
         self.deferred.push(DeferredRead {
             operation: self.operation,
-            store,
-            wanted,
+            store: self.store.clone(),
+            listing: Listing::new(range, self.store, before.prev()),
         });
     }
 }

@@ -1,12 +1,9 @@
 //! Users, roles and permissions: etcd's rules for changing them, and the rights that follow from them.
-#![allow(missing_docs, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
-mod support;
-
+use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::*;
-use support::*;
 
 fn user(name: &str) -> UserName {
     UserName::parse(name).unwrap()

@@ -1,8 +1,6 @@
 //! A state restored from a backup is the same state: at every revision, with the same leases, alarms, users and
 //! roles.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::{
@@ -152,8 +150,6 @@ fn apply(keyspace: &mut Keyspace, step: &Step) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
-
     #[test]
     fn a_backup_is_the_state_it_was_begun_on(
         before in proptest::collection::vec(step(), 0..120),

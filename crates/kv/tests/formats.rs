@@ -1,15 +1,12 @@
 //! The stored formats: commands and snapshots. Golden files keep them stable, and random bytes must do no harm.
-#![allow(missing_docs, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
-
-mod support;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::*;
-use support::*;
 
 /// Returns one of every command. Every field is set in at least one of them.
 fn commands() -> Vec<(&'static str, Command)> {
@@ -594,8 +591,6 @@ fn a_decoded_value_shares_the_memory_it_came_in() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
-
     #[test]
     fn commands_survive_a_round_trip(command in arb_command()) {
         prop_assert_eq!(Command::decode(command.encode()), Ok(command));

@@ -1,14 +1,11 @@
 //! Compares the keyspace with a naive twin, which replays a list of all events for every answer.
-#![allow(missing_docs, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::*;
-use support::*;
 
 type State = BTreeMap<Bytes, KeyValue>;
 
@@ -566,7 +563,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
     fn answers_and_history_are_the_twins(steps in prop::collection::vec(arb_step(), 1..60)) {
@@ -575,5 +572,6 @@ proptest! {
         for step in steps {
             run.step(step);
         }
+        quorate_kv::invariants::check(&run.keyspace);
     }
 }

@@ -1,14 +1,11 @@
 //! The rules of watching, one test each.
-#![allow(missing_docs, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
-
-mod support;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::support::*;
 use quorate_kv::*;
-use support::*;
 
 /// A keyspace with its hub and one stream.
 struct Server {

@@ -1,16 +1,13 @@
 //! Compares watching with the plain list of all events. Whatever the streams do, no event is lost, repeated, out
 //! of order or split, and the revision in every header is right.
-#![allow(missing_docs, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::*;
 use proptest::prelude::*;
 use quorate_kv::*;
-use support::*;
 
 const STREAMS: usize = 2;
 
@@ -374,7 +371,7 @@ fn assert_same(told: &[Event], expected: &[Event]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
     fn everybody_is_told_everything_once(steps in prop::collection::vec(arb_step(), 1..50)) {

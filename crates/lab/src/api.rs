@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::command::number;
 use crate::view::{self, list};
-use crate::{Bugs, Error, HELP, Lesson, MAX_TIME, Run, Script, StepKind, Tracing, refuse};
+use crate::{Bugs, Choice, Error, HELP, Lesson, MAX_TIME, Run, Script, StepKind, Tracing, refuse};
 
 /// The state behind one page.
 pub struct Api {
@@ -35,6 +35,7 @@ impl Api {
             }
             ("open", _) => self.open(&argument.parse()?),
             ("command", Some(run)) => run.command(argument).map(|()| Value::Null),
+            ("understand", Some(run)) => Ok(run.understand(argument)?.into()),
             ("advance", Some(run)) => advance(run, argument),
             ("motion", Some(run)) => Ok(view::motion(run)),
             ("state", Some(run)) => Ok(view::state(run)),
@@ -67,7 +68,7 @@ fn advance(run: &mut Run, argument: &str) -> Result<Value, Error> {
     let (end, stop) = argument.split_once(' ').unwrap_or((argument, ""));
     let measure: fn(&Run) -> u64 = match stop {
         "event" => Run::hash,
-        "step" => |run| (run.steps_done() + run.violations().len()) as u64,
+        "step" => |run| run.milestones() + run.violations().len() as u64,
         "violation" => |run| run.violations().len() as u64,
         _ => |_| 0,
     };
@@ -85,13 +86,26 @@ fn lesson(lesson: &Lesson) -> Value {
         "breaks": lesson.breaks,
         "conclusion": lesson.conclusion,
         "question": lesson.question,
-        "choices": list(&lesson.choices, |choice| json!([choice.text, choice.is_right, choice.reason])),
-        "steps": list(&lesson.steps, |step| json!({
+        "choices": choices(&lesson.choices),
+        "steps": list(lesson.steps.iter().zip(lesson.guidance()), |(step, guidance)| json!({
             "scene": step.kind == StepKind::Scene,
             "challenge": step.kind == StepKind::Challenge,
             "text": step.text,
             "task": step.task,
             "commands": step.commands,
+            "question": guidance.question,
+            "choices": choices(&guidance.choices),
+            "hint": guidance.hint,
+            "moves": guidance.moves,
+            "panels": guidance.panels,
+            "fork": guidance.is_fork(),
+            "ending": guidance.ending.as_ref().map(|ending| json!({ "title": ending.title, "text": ending.text })),
         })),
+    })
+}
+
+fn choices(choices: &[Choice]) -> Value {
+    list(choices, |choice| {
+        json!([choice.text, choice.is_right, choice.reason])
     })
 }

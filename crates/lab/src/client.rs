@@ -9,6 +9,8 @@ use quorate_node::Failure;
 use quorate_node::apply::Respond;
 use quorate_raft::{EntryId, NodeId};
 
+use crate::Millis;
+
 /// The answer to a call.
 pub(crate) enum Reply {
     Written {
@@ -80,27 +82,34 @@ impl Respond<Reply> for Caller {
 }
 
 /// A line of the console.
+#[derive(Clone)]
 pub(crate) struct Line {
     pub(crate) number: u64,
     pub(crate) node: NodeId,
     pub(crate) request: String,
     pub(crate) state: &'static str,
     pub(crate) answer: String,
+    /// The time of the request, and then that of the answer.
+    pub(crate) time: Millis,
 }
 
 #[derive(Default)]
 pub(crate) struct Clients {
     pub(crate) console: VecDeque<Line>,
+    /// The latest calls for the picture, those of the load included.
+    pub(crate) latest: VecDeque<Line>,
+    pub(crate) now: Millis,
     replies: Replies,
     last_number: u64,
 }
 
 impl Clients {
     pub(crate) fn begin(&mut self, node: NodeId, text: &str, origin: Origin) -> Caller {
-        match origin {
-            Origin::Person => self.print(node, text, "waiting", "waiting…".to_owned()),
-            Origin::Load => self.last_number += 1,
+        let line = self.line(node, text, "waiting", "waiting…".to_owned());
+        if origin == Origin::Person {
+            keep(&mut self.console, line.clone(), KEPT_LINES);
         }
+        keep(&mut self.latest, line, KEPT_CALLS);
         let call = Call {
             number: self.last_number,
             node,
@@ -116,40 +125,57 @@ impl Clients {
     }
 
     pub(crate) fn print(&mut self, node: NodeId, request: &str, state: &'static str, answer: String) {
-        self.last_number += 1;
-        if self.console.len() == KEPT_LINES {
-            self.console.pop_front();
-        }
-        self.console.push_back(Line {
-            number: self.last_number,
-            node,
-            request: request.to_owned(),
-            state,
-            answer,
-        });
+        let line = self.line(node, request, state, answer);
+        keep(&mut self.console, line, KEPT_LINES);
     }
 
     /// Takes the calls that were answered, and shows their answers.
     pub(crate) fn take_replies(&mut self) -> Vec<(Call, Reply)> {
         let replies = self.replies.take();
         for (call, reply) in &replies {
-            if let Some(line) = self.console.iter_mut().find(|line| line.number == call.number) {
-                (line.state, line.answer) = reply.describe();
-            }
+            self.answer(reply, |line| line.number == call.number);
         }
         replies
     }
 
     /// Ends the calls that wait at a node whose process has ended.
     pub(crate) fn disconnect(&mut self, node: NodeId) {
+        self.answer(&Reply::Unknown, |line| {
+            line.node == node && line.state == "waiting"
+        });
+    }
+
+    fn answer(&mut self, reply: &Reply, is_meant: impl Fn(&Line) -> bool) {
         for line in self
             .console
             .iter_mut()
-            .filter(|line| line.node == node && line.state == "waiting")
+            .chain(&mut self.latest)
+            .filter(|line| is_meant(line))
         {
-            (line.state, line.answer) = Reply::Unknown.describe();
+            (line.state, line.answer) = reply.describe();
+            line.time = self.now;
+        }
+    }
+
+    fn line(&mut self, node: NodeId, request: &str, state: &'static str, answer: String) -> Line {
+        self.last_number += 1;
+        Line {
+            number: self.last_number,
+            node,
+            request: request.to_owned(),
+            state,
+            answer,
+            time: self.now,
         }
     }
 }
 
+fn keep(lines: &mut VecDeque<Line>, line: Line, most: usize) {
+    if lines.len() == most {
+        lines.pop_front();
+    }
+    lines.push_back(line);
+}
+
 const KEPT_LINES: usize = 40;
+const KEPT_CALLS: usize = 6;

@@ -30,10 +30,17 @@ pub const HELP: &[(&str, &str)] = &[
         "compact REVISION",
         "Forget the history of keys before a revision.",
     ),
-    ("kill NODE", "End the process. Its peers notice at once."),
+    (
+        "stop NODE",
+        "Switch the machine off. It falls silent, and loses what it has not synced.",
+    ),
+    (
+        "kill NODE",
+        "End only the process. The machine closes its connections, so the peers notice at once.",
+    ),
     (
         "unplug NODE [torn]",
-        "Cut the power. Unsynced data is lost; with `torn`, random sectors of it.",
+        "The same as `stop`. With `torn`, only random sectors of the unsynced data are lost.",
     ),
     ("wipe NODE", "Stop the node and give it an empty disk."),
     ("start NODE", "Start the node from its disk."),
@@ -102,7 +109,7 @@ impl Command {
     pub(crate) fn parse(line: &str) -> Result<Self, Error> {
         Ok(match words(line)?.as_slice() {
             ["kill", id] => Self::Stop(node(id)?, Stop::Kill),
-            ["unplug", id] => Self::Stop(node(id)?, Stop::Unplug),
+            ["stop" | "unplug", id] => Self::Stop(node(id)?, Stop::Unplug),
             ["unplug", id, "torn"] => Self::Stop(node(id)?, Stop::Tear),
             ["wipe", id] => Self::Stop(node(id)?, Stop::Wipe),
             ["start", id] => Self::Start(node(id)?),

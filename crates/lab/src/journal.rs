@@ -12,7 +12,7 @@ pub struct Note {
     pub number: u64,
     /// The time of the event.
     pub time: Millis,
-    /// The topic: `command`, `election`, `log`, `client`, `fault` or `violation`.
+    /// The topic: `command`, `election`, `log`, `refusal`, `client`, `fault` or `violation`.
     pub topic: &'static str,
     /// The sentences.
     pub text: String,

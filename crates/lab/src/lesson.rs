@@ -1,8 +1,9 @@
-//! Lessons and levels: the files in `lessons/` and `levels/`. `docs/lab.md` describes their lines.
+//! Lessons and levels: the files in `lessons/` and `levels/`. `docs/internals/lessons.md` describes their lines.
 
 use std::sync::LazyLock;
 
 use crate::command::{Command, number};
+use crate::guidance::{Effect, Ending, Guidance, choice};
 use crate::{Error, refuse};
 
 /// A scene, and steps that lead to a goal. A level is a lesson with a bug; its steps are the hints.
@@ -24,7 +25,7 @@ pub struct Lesson {
     pub rule: &'static str,
     /// The name of the invariant whose violation wins the level.
     pub breaks: &'static str,
-    /// The steps, those of the scene first.
+    /// The steps, those of the scene first. After a fork, those of each ending follow each other.
     pub steps: Vec<Step>,
     /// The paragraphs that follow the last step.
     pub conclusion: Vec<String>,
@@ -77,11 +78,14 @@ impl Lesson {
     /// All lessons in their order, then all levels.
     #[must_use]
     pub fn all() -> &'static [Self] {
-        static ALL: LazyLock<Vec<Lesson>> = LazyLock::new(|| {
-            let parse = |&(name, source)| Lesson::parse(name, source).expect("the tests read all lessons");
-            FILES.iter().map(parse).collect()
-        });
-        &ALL
+        &LIBRARY.0
+    }
+
+    /// The guidance for each of the steps; empty if this is not one of [`Self::all`].
+    #[must_use]
+    pub fn guidance(&self) -> &'static [Guidance] {
+        let place = Self::all().iter().position(|known| std::ptr::eq(known, self));
+        place.map_or(&[], |place| &LIBRARY.1[place])
     }
 
     /// Finds a lesson or a level.
@@ -101,75 +105,101 @@ impl Lesson {
                 ))
             })
     }
+}
 
-    fn parse(name: &'static str, source: &'static str) -> Result<Self, Error> {
-        let mut lesson = Self {
-            name,
-            nodes: 3,
-            seed: 1,
-            ..Self::default()
+/// A lesson while its file is read.
+struct Draft {
+    lesson: Lesson,
+    guidance: Vec<Guidance>,
+}
+
+impl Draft {
+    fn parse(name: &'static str, source: &'static str) -> Result<(Lesson, Vec<Guidance>), Error> {
+        let mut draft = Self {
+            lesson: Lesson {
+                name,
+                nodes: 3,
+                seed: 1,
+                ..Lesson::default()
+            },
+            guidance: Vec::new(),
         };
         for block in source.split("\n\n") {
             if !block.starts_with('.') {
-                // The next step takes the paragraphs; those after the last step stay.
-                lesson.conclusion.push(block.trim().replace('\n', " "));
+                // The next step or ending takes the paragraphs; those after the last one stay.
+                draft.lesson.conclusion.push(block.trim().replace('\n', " "));
                 continue;
             }
             for line in block.lines() {
                 let (key, value) = line.split_once(' ').unwrap_or((line, ""));
-                if let Err(error) = lesson.set(key, value) {
+                if let Err(error) = draft.set(key, value) {
                     refuse!("{name}: {line}: {error}");
                 }
             }
         }
-        Ok(lesson)
+        for (step, guidance) in draft.lesson.steps.iter_mut().zip(&draft.guidance) {
+            for outcome in &guidance.outcomes {
+                match outcome.effect {
+                    Effect::Detour(_) => step.unless.push(outcome.sign),
+                    Effect::Fork(label) if draft.guidance.iter().all(|other| other.label != label) => {
+                        refuse!("{name}: no step has the label {label}")
+                    }
+                    Effect::Fork(_) | Effect::Remark(_) => {}
+                }
+            }
+        }
+        Ok((draft.lesson, draft.guidance))
     }
 
     fn set(&mut self, key: &str, value: &'static str) -> Result<(), Error> {
-        match (key, self.steps.last_mut()) {
-            (".title", _) => self.title = value,
-            (".goal", _) => self.goal = value,
-            (".nodes", _) => self.nodes = number(value, 3..=5)?,
-            (".seed", _) => self.seed = number(value, 0..=u64::MAX)?,
+        let lesson = &mut self.lesson;
+        match (key, lesson.steps.last_mut().zip(self.guidance.last_mut())) {
+            (".title", _) => lesson.title = value,
+            (".goal", _) => lesson.goal = value,
+            (".nodes", _) => lesson.nodes = number(value, 3..=5)?,
+            (".seed", _) => lesson.seed = number(value, 0..=u64::MAX)?,
             // `xtask lab` turns these into `sources.json`.
             (".thesis" | ".code" | ".scenario", _) => {}
-            (".bug", _) => self.bug = Some(value),
-            (".rule", _) => self.rule = value,
-            (".breaks", _) => self.breaks = value,
+            (".bug", _) => lesson.bug = Some(value),
+            (".rule", _) => lesson.rule = value,
+            (".breaks", _) => lesson.breaks = value,
             (".scene", _) => self.begin_step(StepKind::Scene, value),
             (".task", _) => self.begin_step(StepKind::Task, value),
             (".challenge", _) => self.begin_step(StepKind::Challenge, value),
-            (".do", Some(step)) => step.commands.push(Command::parse(value).map(|_| value)?),
-            (".until", Some(step)) => step.until.push(value),
-            (".unless", Some(step)) => step.unless.push(value),
-            (".ask", _) => self.question = value,
-            (".right" | ".wrong", _) => {
-                let (text, reason) = value
-                    .split_once(" | ")
-                    .ok_or_else(|| Error::new("write ANSWER | REASON"))?;
-                self.choices.push(Choice {
-                    text,
-                    is_right: key == ".right",
-                    reason,
-                });
+            (".ask", _) => lesson.question = value,
+            (".right" | ".wrong", _) if !lesson.question.is_empty() => {
+                lesson.choices.push(choice(key, value)?)
             }
-            _ => refuse!("the key is unknown, or comes before the first step"),
+            (".do", Some((step, _))) => step.commands.push(Command::parse(value).map(|_| value)?),
+            (".until", Some((step, _))) => step.until.push(value),
+            (".ending", Some((_, guidance))) => {
+                let text = std::mem::take(&mut lesson.conclusion);
+                guidance.ending = Some(Ending { title: value, text });
+            }
+            (_, Some((_, guidance))) => guidance.set(key, value)?,
+            (_, None) => refuse!("the key is unknown, or comes before the first step"),
         }
         Ok(())
     }
 
     fn begin_step(&mut self, kind: StepKind, task: &'static str) {
-        let text = std::mem::take(&mut self.conclusion);
-        self.steps.push(Step {
+        self.lesson.steps.push(Step {
             kind,
-            text,
+            text: std::mem::take(&mut self.lesson.conclusion),
             task,
             commands: Vec::new(),
             until: Vec::new(),
             unless: Vec::new(),
         });
+        let guidance = self.guidance.last().map(Guidance::successor);
+        self.guidance.push(guidance.unwrap_or_default());
     }
 }
+
+static LIBRARY: LazyLock<(Vec<Lesson>, Vec<Vec<Guidance>>)> = LazyLock::new(|| {
+    let parse = |&(name, source)| Draft::parse(name, source).expect("the tests read all lessons");
+    FILES.iter().map(parse).unzip()
+});
 
 macro_rules! files {
     ($($folder:literal: $($name:literal)*;)*) => {

@@ -7,9 +7,10 @@
 //! - This crate has no deliberate bugs. The page's WebAssembly is built in the copy of the workspace that has them.
 //!
 //! Reading order: `command` and `request` are the language; `cluster` carries it out on `server`s and a `network`,
-//! watched by `safety`; `run` adds a `lesson`; `view` and `api` serve the page in `web/`.
+//! watched by `safety`; `run` adds a `lesson` and its `progress`; `tally`, `refusal` and `explanation` say why things
+//! happen; `view` and `api` serve the page in `web/`.
 //!
-//! Left out: the search for bugs (`quorate-sim`), the peer protocol's frames, leases and users.
+//! Left out: the search for bugs (`quorate-sim`), the encoding of messages, leases and users.
 
 #![forbid(unsafe_code)]
 
@@ -20,21 +21,28 @@ pub mod page;
 mod client;
 mod cluster;
 mod command;
+mod explanation;
+mod guidance;
 mod journal;
 mod lesson;
 mod machine;
 mod narration;
 mod network;
+mod phrase;
 mod ports;
+mod progress;
+mod refusal;
 mod request;
 mod rng;
 mod run;
 mod safety;
 mod script;
 mod server;
+mod tally;
 mod view;
 
 pub use command::HELP;
+pub use guidance::{Ending, Guidance};
 pub use journal::Note;
 pub use lesson::{Choice, Lesson, Step, StepKind};
 pub use run::{Bugs, Run, Tracing};
@@ -78,6 +86,7 @@ from_errors!(
     std::io::Error,
     quorate_node::apply::ApplyFailure,
     quorate_node::machine::SnapshotError,
+    quorate_node::transfer::TransferError,
     quorate_node::storage::StorageError,
     quorate_raft::ConfigError
 );

@@ -3,31 +3,44 @@
 use std::collections::BTreeSet;
 
 use quorate_kv::{Assign, Command, Proposal, Put};
-use quorate_raft::message::{AppendEntriesResponse, PreVerdict, Verdict};
-use quorate_raft::{
-    Configuration, Entry, EntryId, Event, Message, Node, NodeId, Payload, RoleKind, StepDown,
-};
+use quorate_raft::message::AppendEntriesResponse;
+use quorate_raft::{Configuration, Entry, EntryId, Event, Message, NodeId, Payload, RoleKind, StepDown};
 
 use crate::command::Stop;
-use crate::network::Content;
+use crate::network::{Content, Packet};
+use crate::server::Server;
+use crate::tally::{has_copy, share};
 
 /// The topic and the text of a note about an event, if it deserves one.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the other events explain themselves"
 )]
-pub(crate) fn event(node: &Node, event: &Event) -> Option<(&'static str, String)> {
-    let (id, leads) = (node.view().id, node.view().role == RoleKind::Leader);
+pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, String)> {
+    let (id, status) = (server.id, server.node()?.status());
+    let (leads, ballot) = (status.role == RoleKind::Leader, &server.process.as_ref()?.ballot);
+    let voted = |voter| ballot.as_ref().is_some_and(|ballot| ballot.is_granted_by(voter));
     let election = |text| Some(("election", text));
     let log = |text| Some(("log", text));
     match event {
         Event::BecamePreCandidate { term } => election(format!(
-            "{id} hears no leader and asks if it could win (pre-vote). Its term stays {term}."
+            "{id} has no leader, and asks if it could win term {} (pre-vote).",
+            term.next()
         )),
         Event::BecameCandidate { term } => election(format!(
             "{id} begins term {term}: it votes for itself and asks for votes."
         )),
-        Event::BecameLeader { term } => election(format!("{id} has enough votes and leads term {term}.")),
+        Event::BecameLeader { term } => election(format!(
+            "{id} has the votes of {}, and leads term {term}.",
+            share(&status.configuration, voted)
+        )),
+        Event::LeaderGone { leader } => election(format!(
+            "{id} sees its connection to {leader} close. It knows that its leader is gone, and does not wait for its timer."
+        )),
+        Event::LogFetched { from, last } => log(format!(
+            "{id} cannot win with its own log, so it fetches the newer log of {from}, up to entry {}.",
+            last.index
+        )),
         Event::SteppedDown { reason, .. } => election(format!(
             "{id} stops leading: {}.",
             match reason {
@@ -37,10 +50,13 @@ pub(crate) fn event(node: &Node, event: &Event) -> Option<(&'static str, String)
                 StepDown::StalledDisk => "its disk does not answer",
             }
         )),
-        Event::Committed { index } if leads => log(format!("{id} commits the log up to entry {index}.")),
+        Event::Committed { index } if leads => log(format!(
+            "{id} commits the log up to entry {index}, which is on the disks of {}.",
+            share(&status.configuration, |node| has_copy(&status, node, *index))
+        )),
         Event::ConfigurationChanged { .. } if leads => log(format!(
             "{id} uses new members. {}.",
-            members(&node.status().configuration)
+            members(&status.configuration)
         )),
         Event::LogTruncated { from } => log(format!(
             "{id} deletes its entries from {from} on: they conflict with a newer log."
@@ -49,7 +65,7 @@ pub(crate) fn event(node: &Node, event: &Event) -> Option<(&'static str, String)
             "{id} installs a snapshot of entries 1 to {}.",
             last.index
         )),
-        Event::CaughtUp { .. } | Event::SnapshotNeeded { .. } => log(format!("{event}.")),
+        Event::CaughtUp { .. } | Event::SnapshotNeeded { .. } => log(format!("{id} {event}.")),
         Event::BecameFollower { leader: None, .. }
         | Event::Committed { .. }
         | Event::ConfigurationChanged { .. } => None,
@@ -68,31 +84,35 @@ pub(crate) fn stop(id: NodeId, how: Stop, lost: &[EntryId]) -> String {
     };
     match how {
         Stop::Kill => {
-            format!("The process of {id} ends; its machine keeps what it wrote, synced or not. {loss}")
+            format!(
+                "The process of {id} ends; its machine keeps what it wrote, and closes its connections. {loss}"
+            )
         }
-        Stop::Unplug | Stop::Tear => format!("{id} is off. {loss}"),
+        Stop::Unplug | Stop::Tear => format!("{id} is off, and nobody is told. {loss}"),
         Stop::Wipe => format!("{id} loses its disk, with its log, its term and its vote."),
     }
 }
 
 /// The kind of a packet for the picture, and its meaning in the sender's words.
-pub(crate) fn packet(content: &Content) -> (&'static str, String) {
-    let envelope = match content {
+pub(crate) fn packet(packet: &Packet) -> (&'static str, String) {
+    if let Some(reason) = &packet.reason {
+        return ("no", format!("No. {reason}"));
+    }
+    let envelope = match &packet.content {
         Content::Message(envelope) => envelope,
         Content::Snapshot(request, _) => &request.announcement,
-        Content::Closed => return ("no", "The process on this machine has ended.".to_owned()),
+        Content::Closed => {
+            return (
+                "closed",
+                "The operating system closes the connection: the process has ended.".to_owned(),
+            );
+        }
     };
     let (kind, text) = match &envelope.message {
         Message::RequestPreVote(_) => ("prevote", "Would you vote for me?"),
-        Message::PreVoteResponse(answer) => match answer.verdict {
-            PreVerdict::Granted => ("yes", "I would vote for you."),
-            PreVerdict::HasLeader => ("no", "I would not vote for you: I have a leader."),
-            PreVerdict::MoreUpToDate(_) => ("no", "I would not vote for you: my log is newer."),
-            PreVerdict::TermPassed => ("no", "I would not vote for you: that term has begun already."),
-        },
+        Message::PreVoteResponse(_) => ("yes", "I would vote for you."),
         Message::RequestVote(_) => return ("vote", format!("Vote for me in term {}.", envelope.term)),
-        Message::VoteResponse(Verdict::Granted) => ("yes", "You have my vote."),
-        Message::VoteResponse(Verdict::Denied) => ("no", "You do not get my vote."),
+        Message::VoteResponse(_) => ("yes", "You have my vote."),
         Message::AppendEntries(append) => {
             let (EntryId { index, term }, last) = (append.slice.prev(), append.slice.last().index);
             return match append.slice.is_empty() {
@@ -106,20 +126,13 @@ pub(crate) fn packet(content: &Content) -> (&'static str, String) {
         Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
             return ("yes", format!("My disk has your log up to entry {match_index}."));
         }
-        Message::AppendEntriesResponse(AppendEntriesResponse::Rejected { prev, .. }) => {
-            return (
-                "no",
-                format!(
-                    "I have no entry {} of term {}. Go further back.",
-                    prev.index, prev.term
-                ),
-            );
+        Message::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. }) | Message::StaleTerm => {
+            ("no", "No.")
         }
         Message::Commit(index) => return ("beat", format!("The log is committed up to entry {index}.")),
         Message::Heartbeat(_) => ("beat", "I still lead."),
         Message::HeartbeatResponse(_) => ("echo", "I still follow you."),
         Message::InstallSnapshot(_) => ("snapshot", "Replace your keys and your log by this snapshot."),
-        Message::StaleTerm => ("no", "Your term is over."),
         Message::TimeoutNow => ("other", "Take over: begin an election now."),
         Message::FetchLog(_) => ("other", "Send me the entries that I need to be elected."),
         Message::LogSuffix(_) => ("other", "This is the end of my log."),
@@ -158,6 +171,15 @@ pub(crate) fn entry(entry: &Entry) -> String {
         },
     }
     .to_owned()
+}
+
+/// Names nodes in a sentence: "n1, n2 and n3".
+pub(crate) fn names(ids: impl IntoIterator<Item = NodeId>) -> String {
+    let names: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    match names.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => names.concat(),
+    }
 }
 
 pub(crate) fn members(members: &Configuration) -> String {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use quorate_node::codec::Frame;
 use quorate_raft::{Envelope, NodeId, SendSnapshot};
 
 use crate::rng::Rng;
@@ -14,6 +14,8 @@ pub(crate) struct Packet {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) content: Content,
+    /// The sender's reason, if the packet says no.
+    pub(crate) reason: Option<String>,
     pub(crate) arrives: Millis,
     departs: Millis,
     /// The thousandths of its way that it had come at `departs`. A delayed packet goes on from there.
@@ -23,7 +25,7 @@ pub(crate) struct Packet {
 #[derive(Clone)]
 pub(crate) enum Content {
     Message(Envelope),
-    Snapshot(Box<SendSnapshot>, Vec<Bytes>),
+    Snapshot(Box<SendSnapshot>, Vec<Frame>),
     /// The operating system closes the connection of a process that has ended.
     Closed,
 }
@@ -96,6 +98,7 @@ impl Network {
             from,
             to,
             content,
+            reason: None,
             arrives,
             departs,
             head_start: 0,
@@ -121,10 +124,14 @@ impl Network {
 
     pub(crate) fn duplicate(&mut self, now: Millis, number: u64) -> Result<(), Error> {
         let Packet {
-            from, to, content, ..
+            from,
+            to,
+            content,
+            reason,
+            ..
         } = self.packets[self.find(number)?].clone();
         let copy = self.address(now, from, to, content);
-        self.packets.push(copy);
+        self.packets.push(Packet { reason, ..copy });
         Ok(())
     }
 

@@ -25,9 +25,10 @@ macro_rules! files {
 /// All files. `cargo run -p xtask -- lab` builds `lab.wasm.gz` and `sources.json`.
 pub static FILES: &[File] = files! {
     "text/html; charset=utf-8": "index.html";
-    "text/css; charset=utf-8": "page.css" "narrow.css" "picture.css";
+    "text/css; charset=utf-8": "page.css" "narrow.css" "picture.css" "teaching.css";
     "text/javascript; charset=utf-8": "main.js" "dom.js" "engine.js" "timeline.js" "player.js" "ring.js" "logs.js"
-        "inspector.js" "guide.js" "console.js" "controls.js" "offline.js";
+        "inspector.js" "guide.js" "console.js" "controls.js" "offline.js" "geometry.js" "callouts.js"
+        "tallies.js" "step.js" "tour.js" "practice.js";
     "image/svg+xml": "icon.svg";
     "application/json": "sources.json";
     "application/gzip": "lab.wasm.gz";

@@ -1,8 +1,15 @@
-//! A run: a cluster, and the progress of a lesson on it. The progress follows from the trace alone.
+//! A run: a cluster, and the progress of a lesson on it.
+
+use std::cell::LazyCell;
 
 use crate::client::Origin;
 use crate::cluster::Cluster;
-use crate::{Error, Lesson, MAX_TIME, Millis, Note, Script, Step, StepKind, Violation, refuse};
+use crate::progress::Progress;
+use crate::script::RAFT;
+use crate::{
+    Ending, Error, Guidance, MAX_TIME, Millis, Note, Script, Step, StepKind, Violation, explanation, phrase,
+    refuse,
+};
 
 /// Says if this program has the deliberate bugs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,13 +32,7 @@ pub enum Tracing {
 /// A cluster at one moment of virtual time.
 pub struct Run {
     pub(crate) cluster: Cluster,
-    pub(crate) lesson: Option<&'static Lesson>,
-    /// For each step that has begun: its time, and the number of commands before it.
-    pub(crate) beginnings: Vec<(Millis, usize)>,
-    /// The texts that the present step still waits for.
-    awaited: Vec<&'static str>,
-    /// True if the trace has shown a text that the present step rules out.
-    has_strayed: bool,
+    pub(crate) progress: Progress,
     script: Script,
     trace: Option<String>,
 }
@@ -42,7 +43,9 @@ impl Run {
     /// # Errors
     /// If the script needs a bug that this program lacks.
     pub fn new(script: &Script, bugs: Bugs, tracing: Tracing) -> Result<Self, Error> {
-        if let (Some(bug), Bugs::Absent) = (&script.bug, bugs) {
+        if let (Some(bug), Bugs::Absent) = (&script.bug, bugs)
+            && bug != RAFT
+        {
             refuse!(
                 "this run needs the deliberate bug {bug}, and this program has none; open the URL in `quorate lab`, \
                  or run in the sources of Quorate: cargo run -p xtask -- lab replay URL"
@@ -50,17 +53,14 @@ impl Run {
         }
         let mut run = Self {
             cluster: Cluster::new(script)?,
-            lesson: script.lesson,
-            beginnings: Vec::new(),
-            awaited: Vec::new(),
-            has_strayed: false,
+            progress: Progress::new(script.lesson),
             script: Script {
                 commands: Vec::new(),
                 ..script.clone()
             },
             trace: (tracing == Tracing::Lines).then(String::new),
         };
-        run.begin_step();
+        run.set_scene();
         run.read_trace();
         Ok(run)
     }
@@ -92,8 +92,17 @@ impl Run {
     pub fn command(&mut self, line: &str) -> Result<(), Error> {
         self.cluster.command(line, Origin::Person)?;
         self.script.commands.push((self.now(), line.to_owned()));
+        self.progress.on_command(line);
         self.read_trace();
         Ok(())
+    }
+
+    /// The commands that a move in plain words means now, such as `stop n1` for "Stop the leader".
+    ///
+    /// # Errors
+    /// If the line is neither a command nor made of known words.
+    pub fn understand(&self, line: &str) -> Result<Vec<String>, Error> {
+        phrase::commands(line, &self.cluster)
     }
 
     /// Lets time run until `end`, or [`MAX_TIME`].
@@ -101,9 +110,16 @@ impl Run {
         self.advance_until_change(end, |_| 0);
     }
 
-    /// Lets time run until the present step is done. Returns false if that takes too long.
+    /// Lets time run until the present step is done. Returns false if that takes too long, or becomes impossible.
     pub fn finish_step(&mut self) -> bool {
-        self.advance_until_change(self.now() + PATIENCE, |run| run.steps_done() as u64)
+        let done = self.steps_done();
+        self.advance_until_change(self.now() + PATIENCE, Self::milestones);
+        self.steps_done() > done
+    }
+
+    /// A number that grows when a step is done, or cannot be done any more.
+    pub(crate) fn milestones(&self) -> u64 {
+        self.steps_done() as u64 + u64::from(self.progress.has_strayed)
     }
 
     /// Lets time run until `end`. Stops earlier and returns true when `measure` changes.
@@ -157,19 +173,45 @@ impl Run {
     /// The present step; `None` after the last, and without a lesson.
     #[must_use]
     pub fn step(&self) -> Option<&'static Step> {
-        self.lesson?.steps.get(self.steps_done())
+        self.progress.step()
+    }
+
+    /// The guidance for the present step.
+    #[must_use]
+    pub fn guidance(&self) -> Option<&'static Guidance> {
+        self.progress.guidance()
+    }
+
+    /// The ending that the run has reached, in a lesson that has several.
+    #[must_use]
+    pub fn ending(&self) -> Option<&'static Ending> {
+        self.progress.ending()
+    }
+
+    /// The lesson's explanations of what the reader has caused, in all steps so far.
+    pub fn remarks(&self) -> impl Iterator<Item = &'static str> {
+        self.progress
+            .visits
+            .iter()
+            .flat_map(|visit| visit.remarks.iter().copied())
+    }
+
+    /// Sentences that say why the cluster is as it is: who leads, who could be elected, and what waits.
+    #[must_use]
+    pub fn explanation(&self) -> Vec<String> {
+        explanation::of(&self.cluster)
     }
 
     /// The number of steps that are done, those of the scene included.
     #[must_use]
     pub fn steps_done(&self) -> usize {
-        self.beginnings.len() - 1
+        self.progress.visits.len() - 1
     }
 
     /// The commands of the present step that were not given since it began.
     #[must_use]
     pub fn remaining_commands(&self) -> Vec<&'static str> {
-        let given = &self.script.commands[self.beginnings[self.steps_done()].1..];
+        let given = &self.script.commands[self.progress.present().commands..];
         let commands = self
             .step()
             .into_iter()
@@ -181,7 +223,7 @@ impl Run {
 
     /// True if the present step cannot be done any more, or should have been long ago.
     pub(crate) fn is_stuck(&self) -> bool {
-        let (begun, earlier) = self.beginnings[self.steps_done()];
+        let (begun, earlier) = (self.progress.present().time, self.progress.present().commands);
         let last_move = self.script.commands[earlier..].last().map(|(time, _)| *time);
         // A reader who only watches a challenge has not gone wrong yet.
         let since = last_move.or(self
@@ -189,33 +231,31 @@ impl Run {
             .filter(|step| step.kind != StepKind::Challenge)
             .map(|_| begun));
         self.step().is_some()
-            && (self.has_strayed || since.is_some_and(|since| self.now() >= since + PATIENCE))
+            && (self.progress.has_strayed || since.is_some_and(|since| self.now() >= since + PATIENCE))
     }
 
-    fn begin_step(&mut self) {
-        self.beginnings.push((self.now(), self.script.commands.len()));
-        let Some(step) = self.step() else { return };
-        self.awaited.clone_from(&step.until);
-        if step.kind == StepKind::Scene {
-            for line in &step.commands {
-                self.has_strayed |= self.cluster.command(line, Origin::Person).is_err();
-            }
+    /// Gives the commands of the present step if it is a scene.
+    fn set_scene(&mut self) {
+        let scene = self.step().filter(|step| step.kind == StepKind::Scene);
+        for line in scene.iter().flat_map(|step| &step.commands) {
+            self.progress.has_strayed |= self.cluster.command(line, Origin::Person).is_err();
         }
     }
 
     fn read_trace(&mut self) {
         while !self.cluster.journal.fresh.is_empty() {
-            let (step, lines) = (self.step(), &mut self.cluster.journal.fresh);
+            let lines = std::mem::take(&mut self.cluster.journal.fresh);
             if let Some(trace) = &mut self.trace {
-                trace.push_str(lines);
+                trace.push_str(&lines);
             }
-            if let Some(step) = step {
-                self.awaited.retain(|text| !lines.contains(text));
-                self.has_strayed |= step.unless.iter().any(|text| lines.contains(text));
-            }
-            lines.clear();
-            if step.is_some() && self.awaited.is_empty() && !self.has_strayed {
-                self.begin_step();
+            let facts = LazyCell::new(|| self.cluster.facts());
+            let next = self.progress.read(|sign| match sign.starts_with("now ") {
+                true => facts.contains(sign),
+                false => lines.contains(sign),
+            });
+            if let Some(place) = next {
+                self.progress.begin(place, self.now(), self.script.commands.len());
+                self.set_scene();
             }
         }
     }

@@ -64,11 +64,26 @@ pub(crate) struct Safety {
     /// The newest revision that a client was told of.
     pub(crate) revision: Option<Revision>,
     pub(crate) acknowledged: u64,
+    /// True if the nodes have promised nothing, because they do not run Raft together.
+    is_off: bool,
     /// In order of the index.
     committed: Vec<Committed>,
 }
 
 impl Safety {
+    /// An observer that reports nothing.
+    pub(crate) fn off() -> Self {
+        Self {
+            is_off: true,
+            ..Self::default()
+        }
+    }
+
+    /// The entries that were committed, in order.
+    pub(crate) fn committed(&self) -> impl Iterator<Item = EntryId> {
+        self.committed.iter().map(|entry| entry.id)
+    }
+
     pub(crate) fn elected(&mut self, journal: &mut Journal, node: &Node) {
         let status = node.status();
         let (id, term) = (status.id, status.term);
@@ -172,7 +187,7 @@ impl Safety {
     }
 
     fn report(&mut self, journal: &mut Journal, invariant: Invariant, detail: String) {
-        if self.violations.iter().all(|known| known.invariant != invariant) {
+        if !self.is_off && self.violations.iter().all(|known| known.invariant != invariant) {
             journal.trace(format_args!("violation of {}", invariant.name()));
             journal.note("violation", format!("{} is broken. {detail}", invariant.name()));
             self.violations.push(Violation { invariant, detail });

@@ -17,7 +17,7 @@ pub struct Script {
     pub seed: u64,
     /// The number of first members.
     pub nodes: u64,
-    /// The name of the deliberate bug that switches a rule off.
+    /// The name of the deliberate bug that switches a rule off, or `raft` for nodes that keep their keys alone.
     pub bug: Option<String>,
     /// The commands, in order of their times.
     pub commands: Vec<(Millis, String)>,
@@ -45,9 +45,9 @@ impl Script {
             "lesson" => {}
             "seed" => self.seed = number(value, 0..=u64::MAX)?,
             "nodes" if self.lesson.is_some() => refuse!("a lesson has its own number of nodes"),
-            "nodes" => self.nodes = number(value, 3..=5)?,
+            "nodes" => self.nodes = number(value, 1..=5)?,
             "t" => self.time = Some(number(value, 0..=MAX_TIME)?),
-            "off" if Lesson::all().iter().any(|level| level.bug == Some(value)) => {
+            "off" if value == RAFT || Lesson::all().iter().any(|level| level.bug == Some(value)) => {
                 self.bug = Some(value.into())
             }
             "off" => refuse!("no level has the bug {value:?}"),
@@ -108,5 +108,8 @@ impl fmt::Display for Script {
         self.time.map_or(Ok(()), |time| write!(f, "&t={time}"))
     }
 }
+
+/// The value of `off` that makes each node a cluster of its own. It needs no deliberate bug.
+pub(crate) const RAFT: &str = "raft";
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');

@@ -1,17 +1,20 @@
 //! One machine: a disk, a clock, and perhaps a process made of the production driver, storage and applier.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_kv::Proposal;
 use quorate_node::apply::Applier;
-use quorate_node::codec::{Incarnation, frame::ClusterId};
+use quorate_node::codec::{Frame, Incarnation, frame::ClusterId};
 use quorate_node::driver::InputOf;
+use quorate_node::saver::{Saver, SaverOutput};
 use quorate_node::storage::{Identity, KnownPeers, Opened, Options, Storage};
+use quorate_node::transfer::{Received, Receiver, Stream};
 use quorate_node::{Driver, DriverInput, SnapshotPolicy};
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, Node, NodeId,
-    Session, SnapshotMeta, Write,
+    Session, Write,
 };
 use quorate_wal::MemDisk;
 
@@ -19,7 +22,9 @@ use crate::client::Caller;
 use crate::command::Stop;
 use crate::machine::Store;
 use crate::ports::Queues;
+use crate::refusal::Refusal;
 use crate::rng::Rng;
+use crate::tally::Ballot;
 use crate::{Error, Millis};
 
 pub(crate) struct Server {
@@ -51,6 +56,8 @@ pub(crate) struct Process {
     pub(crate) driver: Driver<Queues>,
     pub(crate) storage: Storage,
     pub(crate) applier: Applier<Store, Caller>,
+    saver: Saver,
+    receiver: Receiver,
     pub(crate) peers: KnownPeers,
     pub(crate) incarnation: Incarnation,
     pub(crate) next_tick: Millis,
@@ -59,6 +66,14 @@ pub(crate) struct Process {
     pub(crate) snapshot: Index,
     /// True if the process got an input since its driver was last flushed.
     pub(crate) is_busy: bool,
+    /// The answers in its latest campaign.
+    pub(crate) ballot: Option<Ballot>,
+    /// True if it has asked for pre-votes since it last had a leader.
+    pub(crate) has_asked: bool,
+    /// Its latest no to each node.
+    pub(crate) refusals: BTreeMap<NodeId, Refusal>,
+    /// The next indexes that each follower has refused to this leader, highest first.
+    pub(crate) refused_next: BTreeMap<NodeId, Vec<Index>>,
 }
 
 impl Server {
@@ -100,6 +115,8 @@ impl Server {
                 &snapshot,
                 SnapshotPolicy::default(),
             )?,
+            saver: Saver::new(storage.snapshots(), None),
+            receiver: Receiver::new(self.id, storage.snapshots()),
             storage,
             peers: KnownPeers::open(Arc::new(self.disk.clone()), &self.id.to_string())?,
             incarnation: opened.identity.incarnation,
@@ -107,6 +124,10 @@ impl Server {
             syncing_since: None,
             snapshot: snapshot.id.index,
             is_busy: true,
+            ballot: None,
+            has_asked: false,
+            refusals: BTreeMap::new(),
+            refused_next: BTreeMap::new(),
         }));
         Ok(())
     }
@@ -158,6 +179,12 @@ impl Server {
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
         let offset = index.0.checked_sub(self.log.first()?.id.index.0)?;
         self.log.get(usize::try_from(offset).ok()?)
+    }
+
+    /// The last entry of the log.
+    pub(crate) fn last(&self) -> EntryId {
+        let on_disk = || self.log.last().map(|entry| entry.id).unwrap_or_default();
+        self.node().map_or_else(on_disk, |node| node.status().last)
     }
 
     /// The length of a tick by this machine's clock.
@@ -239,29 +266,42 @@ impl Process {
     }
 
     /// Saves a snapshot, if anything was applied since the last one. It takes no virtual time.
-    pub(crate) fn save_snapshot(&mut self) -> Result<Option<EntryId>, Error> {
-        let Some(meta) = self.applier.begin_snapshot() else {
-            return Ok(None);
-        };
-        let mut chunks = Vec::new();
-        while let Some(chunk) = self.applier.snapshot_chunk(CHUNK_BYTES)? {
-            chunks.push(chunk);
+    pub(crate) fn save_snapshot(&mut self, now: Millis) -> Result<Option<EntryId>, Error> {
+        let (now, applied) = (Duration::from_millis(now), self.applier.applied().index);
+        let (mut next, mut saved) = (self.applier.trigger_snapshot(), None);
+        while let Some(step) = next.take() {
+            for output in self.saver.step(step, now, applied)? {
+                match output {
+                    SaverOutput::Reply(reply) => next = self.applier.on_saver(reply, CHUNK_BYTES),
+                    SaverOutput::BoundLog(bounds) => self.give(DriverInput::BoundLog(bounds)),
+                    SaverOutput::ReleaseSpares => _ = self.storage.release_spares()?,
+                    SaverOutput::Saved { meta, .. } => {
+                        (self.snapshot, saved) = (meta.id.index, Some(meta.id));
+                        self.give(DriverInput::SnapshotSaved(meta));
+                    }
+                }
+            }
         }
-        self.applier.snapshot_ended();
-        self.store_snapshot(&meta, &chunks)?;
-        self.storage.snapshots().prune()?;
-        let id = meta.id;
-        self.snapshot = id.index;
-        self.give(DriverInput::SnapshotSaved(meta));
-        Ok(Some(id))
+        Ok(saved)
     }
 
-    pub(crate) fn store_snapshot(&self, meta: &SnapshotMeta, chunks: &[Bytes]) -> Result<(), Error> {
-        let snapshots = self.storage.snapshots();
-        if !snapshots.ids()?.contains(&meta.id) {
-            let mut writer = snapshots.create(meta)?;
-            chunks.iter().try_for_each(|chunk| writer.write_chunk(chunk))?;
-            writer.finish()?;
+    /// Takes the frames of a snapshot, which have come in the packet with this number.
+    pub(crate) fn receive_snapshot(
+        &mut self,
+        peer: NodeId,
+        number: u64,
+        frames: Vec<Frame>,
+    ) -> Result<(), Error> {
+        let stream = Stream {
+            number,
+            peer,
+            requested: None,
+        };
+        for frame in frames {
+            if let Received::Complete(announcement) = self.receiver.on_frame(stream, frame)? {
+                self.give(DriverInput::Receive(announcement));
+                break;
+            }
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The state of a run for the eye: JSON for the page, and text for a terminal.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroUsize;
 
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::network::{Content, Packet};
 use crate::server::Server;
+use crate::tally::{self, Tally};
 use crate::{Millis, Run, machine, narration};
 
 /// The facts about a node, from its process or else from its disk.
@@ -88,7 +90,13 @@ pub(crate) fn state(run: &Run) -> Value {
         "elections": list(&safety.elections, |(time, term, _)| json!([time, term.0])),
         "acknowledged": safety.acknowledged,
         "violations": list(&safety.violations, |broken| json!([broken.invariant.name(), broken.detail])),
-        "beginnings": run.beginnings,
+        "beginnings": list(&run.progress.visits, |visit| json!([visit.time, visit.commands])),
+        "places": list(&run.progress.visits, |visit| json!(visit.place)),
+        "remarks": list(&run.progress.visits, |visit| json!(visit.remarks)),
+        "strayed": run.progress.has_strayed,
+        "calls": list(&cluster.clients.latest, |line| json!([line.node.0, line.request, line.state, line.answer, line.time])),
+        "tallies": list(cluster.servers.iter().flat_map(tally::of), |tally| count(&tally)),
+        "why": run.explanation(),
         "remaining": run.remaining_commands(),
     })
 }
@@ -101,6 +109,17 @@ fn node(server: &Server) -> Value {
     let summary = Summary::of(server, ENTRIES_ON_PAGE);
     let status = server.node().map(quorate_raft::Node::status);
     let progress = status.iter().flat_map(|status| &status.progress);
+    let process = server.process.as_deref();
+    let refused = |id| {
+        let indexes = process.and_then(|process| process.refused_next.get(id));
+        list(indexes.into_iter().flatten(), |index| json!(index.0))
+    };
+    let refusal = process.and_then(|process| process.refusals.values().max_by_key(|refusal| refusal.time));
+    let joint = status
+        .as_ref()
+        .map(|status| &status.configuration)
+        .filter(|members| members.is_joint());
+    let ids = |ids: &BTreeSet<NodeId>| list(ids, |id| json!(id.0));
     json!({
         "id": server.id.0,
         "up": server.process.is_some(),
@@ -116,7 +135,25 @@ fn node(server: &Server) -> Value {
         "clock": server.clock_percent,
         "keys": keys(server),
         "members": status.as_ref().map(|status| narration::members(&status.configuration)),
-        "matches": list(progress, |(id, peer)| json!([id.0, peer.match_index.0])),
+        "matches": list(progress, |(id, peer)| json!([id.0, peer.match_index.0, peer.next_index.0, refused(id)])),
+        "joint": joint.map(|members| [ids(members.outgoing()), ids(members.voters())]),
+        "refusal": refusal.map(|refusal| json!([refusal.time, refusal.to.0, refusal.reason])),
+    })
+}
+
+fn count(tally: &Tally) -> Value {
+    json!({
+        "node": tally.node.0,
+        "kind": tally.kind,
+        "term": tally.term.0,
+        "title": tally.title,
+        "decided": tally.is_decided,
+        "result": tally.result,
+        "groups": list(&tally.groups, |group| json!({
+            "name": group.name,
+            "needed": group.needed,
+            "seats": list(&group.seats, |(id, answer)| json!([id.0, answer])),
+        })),
     })
 }
 
@@ -145,7 +182,7 @@ fn timer(server: &Server, now: Millis) -> Option<u64> {
 }
 
 fn packet(packet: &Packet, now: Millis) -> Value {
-    let (kind, meaning) = narration::packet(&packet.content);
+    let (kind, meaning) = narration::packet(packet);
     let mut entry = None;
     if let Content::Message(envelope) = &packet.content
         && let Message::AppendEntries(append) = &envelope.message
@@ -169,6 +206,13 @@ fn packet(packet: &Packet, now: Millis) -> Value {
 }
 
 impl Run {
+    /// The votes that candidates count and the copies that leaders count, a line each.
+    #[must_use]
+    pub fn tallies(&self) -> Vec<String> {
+        let tallies = self.cluster.servers.iter().flat_map(tally::of);
+        tallies.map(|tally| tally.to_string()).collect()
+    }
+
     /// The messages in flight, a line each.
     #[must_use]
     pub fn messages(&self) -> Vec<String> {
@@ -178,7 +222,7 @@ impl Run {
                 packet.number,
                 packet.from,
                 packet.to,
-                narration::packet(&packet.content).1
+                narration::packet(packet).1
             )
         };
         self.cluster.network.packets.iter().map(line).collect()

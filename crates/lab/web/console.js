@@ -35,8 +35,6 @@ export function drawConsole({ state }) {
     `n${node}> ${request} `,
     h("span", { class: `answer-${stage}` }, answer),
   ];
-  const last = state.console.at(-1) ?? null;
-  redraw($("last-call"), last, () => ["Client: ", last ? call(last) : "no request yet"]);
   const hint = () => h("li", { class: "muted" }, "put, get, del, watch, txn … or help");
   const lines = () => (state.console.length > 0 ? state.console.map((line) => h("li", {}, call(line))) : hint());
   if (redraw($("calls"), state.console, lines)) $("calls").scrollTop = $("calls").scrollHeight;

@@ -16,7 +16,8 @@ let elections = [];
 export function setUpControls(player) {
   $("play").onclick = () => player.toggle();
   $("back").onclick = () => player.travel((timeline) => timeline.stepBack());
-  $("next").onclick = () => player.travel((timeline) => timeline.advance(after(player, 1000), "event"));
+  $("next").onclick = () =>
+    player.demandsPrediction() || player.travel((timeline) => timeline.advance(after(player, 1000), "event"));
   $("time").oninput = () => player.travel((timeline) => timeline.seek($("time").valueAsNumber));
   $("speed").onchange = () => (player.speed = Number($("speed").value));
   $("speed").onchange();
@@ -36,7 +37,22 @@ export function setUpControls(player) {
   };
 }
 
-export function drawControls({ timeline: { now, end }, playing, state, lesson }) {
+/** Shows the panels that this mode or this step of a lesson needs. */
+export function drawLayout({ lesson, program, panels, isFocused }) {
+  const mode = program?.mode ?? (lesson ? (lesson.bug ? "levels" : "lessons") : "sandbox");
+  const hasSide = panels.has("events") || panels.has("console");
+  set(document.body, { class: `${mode}${isFocused ? " focused" : ""}${hasSide ? "" : " no-side"}` });
+  for (const part of document.querySelectorAll("[data-panel]")) {
+    part.hidden = !part.dataset.panel.split(" ").some((name) => panels.has(name));
+  }
+  $("logs").classList.toggle("marked", panels.has("next"));
+  $("ring").toggleAttribute("data-fixed", Boolean(program));
+  for (const name of ["lessons", "practice", "levels", "sandbox"]) {
+    set($(`open-${name}`), { "aria-current": name === mode });
+  }
+}
+
+export function drawControls({ timeline: { now, end }, playing, state }) {
   setText($("play"), playing ? "Pause" : "Play");
   setText($("clock"), seconds(now));
   set($("time"), { max: end, "aria-valuetext": seconds(now) });
@@ -48,8 +64,6 @@ export function drawControls({ timeline: { now, end }, playing, state, lesson })
   starts.forEach(([time], place) => {
     $("terms").children[place].style.flexGrow = (starts[place + 1]?.[0] ?? end + 1) - time;
   });
-  const mode = lesson ? (lesson.bug ? "levels" : "lessons") : "sandbox";
-  for (const name of ["lessons", "levels", "sandbox"]) set($(`open-${name}`), { "aria-current": name === mode });
 }
 
 const after = (player, millis) => Math.max(0, Math.min(player.catalog.maxTime, player.timeline.now + millis));
@@ -57,18 +71,22 @@ const after = (player, millis) => Math.max(0, Math.min(player.catalog.maxTime, p
 function onKey(player, event) {
   const { key, target } = event;
   if (event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey || $("dialog").open) return;
+  if (player.program) return;
   if (key === "Escape") {
     target.blur();
     return player.select({});
   }
   if (target.matches("input:not(#time), select") || (key === " " && target.matches("button"))) return;
   const direction = { ArrowLeft: -1, ArrowRight: 1 }[key];
+  if (direction > 0 && player.demandsPrediction()) return;
   if (direction && event.shiftKey) player.travel((timeline) => timeline.seek(after(player, 1000 * direction)));
   else if (direction) $(direction < 0 ? "back" : "next").click();
   else if (key === " ") $("play").click();
-  else if (key === "/") $("line").focus();
-  else if (key === "?") showHelp(player);
-  else if (key.toLowerCase() === "g") ($("guide").querySelector(".primary") ?? $("guide")).focus();
+  else if (key === "/") {
+    if (!player.panels.has("console")) player.switchShown("showsAll");
+    $("line").focus();
+  } else if (key === "?") showHelp(player);
+  else if (key.toLowerCase() === "g") ($("guide").querySelector(".lead, .primary") ?? $("guide")).focus();
   else if (/^[1-9]$/.test(key)) {
     player.select({ node: Number(key) });
     $("inspector").querySelector(".actions button").focus();
@@ -97,6 +115,7 @@ export function showHelp(player) {
     h("h3", {}, "Keys"),
     table(KEYS),
     h("h3", {}, "Commands of the console"),
+    h("p", {}, "Plain words work too, such as “stop the leader” or “cut n3 off”."),
     table(player.catalog.help),
   );
 }
@@ -104,7 +123,7 @@ export function showHelp(player) {
 function showShare(player) {
   player.pause();
   const url = new URL(player.url, location.href).href;
-  const program = player.timeline.script.bug ? "cargo run -p xtask -- lab replay" : "quorate sim replay";
+  const program = /&off=M/.test(url) ? "cargo run -p xtask -- lab replay" : "quorate sim replay";
   showDialog(
     "This moment",
     h("p", {}, "The link holds the seed and all your moves."),

@@ -1,28 +1,43 @@
 // The guide: the present step of a lesson, the rule and the hints of a level, or the settings of the sandbox.
 
-import { $, button, h, prose, redraw, remembered, showDialog } from "./dom.js";
+import { $, button, h, redraw, remembered, showDialog } from "./dom.js";
+import { drawWhy, explanation, lookBack, paragraphs, step } from "./step.js";
 
-/** The challenge whose commands the reader has asked to see. */
-let revealed;
-let shownPage;
+let [shownPage, shownTrouble] = [];
 
 export function drawGuide(player) {
-  const { lesson, state, motion, playing, showsHints, stepNumber } = player;
+  const { lesson, program, state, motion, playing, showsHints, stepNumber, guesses, help } = player;
   const { seed, nodes, bug } = player.timeline.script;
-  const page = [lesson?.name, player.isGuided && stepNumber, state.violations].join();
-  const step = player.isGuided && [state.remaining, motion.stuck, playing, revealed];
+  const page = [program?.address, lesson?.name, player.isGuided && stepNumber, !lesson?.bug && state.places.at(-1)];
+  const trouble = player.isGuided && [state.remarks.at(-1), motion.stuck];
+  const step = player.isGuided && [state.remaining, player.moves, playing, guesses, help, trouble];
+  const settings = [
+    seed,
+    nodes,
+    bug,
+    showsHints,
+    player.showsAll,
+    player.showsWhy,
+    state.violations,
+    program?.signature(),
+  ];
   const hadFocus = $("guide").contains(document.activeElement);
-  const build = () => (lesson ? ofLesson(player) : ofSandbox(player));
-  if (!redraw($("guide"), [page, step, seed, nodes, bug, showsHints], build)) return;
-  if (hadFocus) ($("guide").querySelector(".lead") ?? $("guide")).focus({ preventScroll: true });
-  if (page !== shownPage) $("guide").scrollTop = 0;
-  shownPage = page;
-  document.title = `${lesson?.title ?? "Sandbox"} · Quorate laboratory`;
+  const build = () => (program ? program.guide() : lesson ? ofLesson(player) : ofSandbox(player));
+  drawWhy(player);
+  if (!redraw($("guide"), [page, step, settings], build)) return;
+  const isNewPage = `${page}${state.violations}` !== shownPage;
+  if (hadFocus && isNewPage) ($("guide").querySelector(".lead") ?? $("guide")).focus({ preventScroll: true });
+  if (isNewPage) $("guide").scrollTop = 0;
+  else if (`${trouble}` !== shownTrouble) $("guide").querySelector(".task")?.scrollIntoView();
+  [shownPage, shownTrouble] = [`${page}${state.violations}`, `${trouble}`];
+  const name = { tour: "Why Raft?", practice: "Practice" }[program?.mode] ?? lesson?.title ?? "Sandbox";
+  document.title = `${name} · Quorate laboratory`;
 }
 
-const paragraphs = (texts) => texts.map((text) => h("p", {}, prose(text)));
 const link = (label, href, attributes) => h("a", { href, ...attributes }, label);
 const outside = (label, href) => link(label, href, { target: "_blank", rel: "noreferrer" });
+const switchButton = (player, name, label) =>
+  button(label, () => player.switchShown(name), { "aria-pressed": player[name] });
 const violations = ({ state }) =>
   state.violations.map(([name, detail]) => h("p", { class: "broken" }, h("strong", {}, `${name} is broken. `), detail));
 
@@ -30,9 +45,8 @@ function ofLesson(player) {
   const { lesson, catalog, stepNumber } = player;
   const series = catalog.lessons.filter(({ bug }) => !bug === !lesson.bug);
   const first = lesson.steps.findIndex(({ scene }) => !scene);
-  const counter =
-    player.isGuided && stepNumber >= first && ` · step ${stepNumber - first + 1} of ${lesson.steps.length - first}`;
-  const undo = (number) => () => player.travel((timeline) => timeline.undo(...player.state.beginnings[number]));
+  const length = lesson.steps.findIndex(({ ending }) => ending) + 1 || lesson.steps.length;
+  const counter = player.isGuided && stepNumber >= first && ` · step ${stepNumber - first + 1} of ${length - first}`;
   return [
     h(
       "p",
@@ -41,63 +55,49 @@ function ofLesson(player) {
       counter,
     ),
     h("h2", {}, lesson.title),
-    h("p", { class: stepNumber > first ? "goal known" : "goal" }, `Goal: ${lesson.goal}`),
-    lesson.bug
-      ? level(player)
-      : player.isGuided
-        ? step(player)
-        : [paragraphs(lesson.conclusion), quiz(lesson), finish(player)],
+    (lesson.bug || stepNumber <= first) && h("p", { class: "goal" }, `Goal: ${lesson.goal}`),
+    lesson.bug ? level(player) : player.isGuided ? step(player) : conclusion(player),
     h(
       "div",
       { class: "actions quiet" },
-      (!lesson.bug || player.isGuided) && stepNumber > first && button("Previous step", undo(stepNumber - 1)),
-      player.isGuided && button("Retry step", undo(stepNumber)),
-      link("Start over", beginning(player), { class: "button" }),
+      (!lesson.bug || player.isGuided) &&
+        stepNumber > first &&
+        button("Previous step", () => player.undo(stepNumber - 1)),
+      player.isGuided && player.moves.length > 0 && button("Retry step", () => player.undo(stepNumber)),
+      (lesson.bug || stepNumber > first) && link("Start over", beginning(player), { class: "button" }),
+      player.isGuided && switchButton(player, "showsWhy", "Explain"),
+      !lesson.bug && switchButton(player, "showsAll", "All panels"),
     ),
-    sources(player),
+    (lesson.bug || !player.isGuided) && sources(player),
+  ];
+}
+
+/** The end of a lesson. One with several endings sends the reader back to its fork until all are found. */
+function conclusion(player) {
+  const { lesson, state, reached } = player;
+  const endings = lesson.steps.map(({ ending }) => ending).filter(Boolean);
+  const { ending } = lesson.steps[state.places.at(-2)];
+  const summary = () => [paragraphs(lesson.conclusion), quiz(lesson), finish(player)];
+  if (!ending) return [lookBack(player), summary()];
+  reached.add(ending);
+  const found = endings.filter((other) => reached.has(other));
+  const fork = state.places.findIndex((place) => lesson.steps[place].fork);
+  const tell = (other, label) => [h("h3", {}, `${label}: ${other.title}`), paragraphs(other.text)];
+  return [
+    lookBack(player),
+    tell(ending, `Ending ${found.length} of ${endings.length}`),
+    found.length < endings.length
+      ? button("Go back, and find the other ending", () => player.undo(fork), { class: "primary lead" })
+      : [
+          found.filter((other) => other !== ending).map((other) => tell(other, "The other ending")),
+          h("h3", {}, "The rule"),
+          summary(),
+        ],
   ];
 }
 
 function beginning({ timeline: { script } }) {
   return `#lesson=${script.lesson}${script.bug ? `&off=${script.bug}` : ""}`;
-}
-
-function step(player) {
-  const { lesson, stepNumber, state, playing, motion } = player;
-  const { scene, challenge, text, task, commands } = lesson.steps[stepNumber];
-  if (scene) return h("p", {}, "This is the time before the first step. Press Play, or start over.");
-  const name = `${lesson.name} ${stepNumber}`;
-  const isHidden = challenge && revealed !== name;
-  const reveal = () => {
-    revealed = name;
-    player.refresh();
-  };
-  const command = (line) => h("code", { class: state.remaining.includes(line) ? "" : "given" }, line);
-  const label = state.remaining.length > 0 ? "Do it" : playing ? "Running…" : "Let time run";
-  const isProtected = lesson.bug && !player.timeline.script.bug;
-  const trouble = isProtected
-    ? "The rule prevents this. Switch it off."
-    : "The run has taken another way. Retry this step or the previous one.";
-  return [
-    paragraphs(text),
-    h(
-      "div",
-      { class: "task" },
-      h("p", {}, h("strong", {}, challenge ? "Your turn: " : "Next: "), task),
-      isHidden
-        ? [
-            h("p", { class: "muted" }, "Select a node or a link, and choose an action. The page says if it needs Play."),
-            button("Show me how", reveal, { class: "lead" }),
-          ]
-        : h(
-            "div",
-            { class: "actions" },
-            button(label, () => player.solveStep(), { class: "primary lead" }),
-            commands.map(command),
-          ),
-      motion.stuck && h("p", { class: "bad" }, trouble),
-    ),
-  ];
 }
 
 function level(player) {
@@ -126,7 +126,7 @@ function level(player) {
   return [
     rule,
     violations(player),
-    player.isGuided ? step(player) : [h("p", {}, advice), button("Give me hints", hints)],
+    player.isGuided ? step(player) : [h("p", {}, advice), button("Give me hints", hints), explanation()],
   ];
 }
 
@@ -144,7 +144,8 @@ function quiz({ question, choices }) {
 function finish({ lesson, catalog }) {
   remembered(`done:${lesson.name}`, "yes");
   const next = catalog.lessons[catalog.lessons.indexOf(lesson) + 1];
-  const [label, href] = next ? [next.title, `#lesson=${next.name}`] : ["the sandbox", "#seed=1"];
+  const after = lesson.bug ? ["the sandbox", "#seed=1"] : ["cases to predict", "#practice=1"];
+  const [label, href] = next && !next.bug === !lesson.bug ? [next.title, `#lesson=${next.name}`] : after;
   return link(`Goal reached. Next: ${label}`, href, { class: "button primary", id: "finished" });
 }
 
@@ -172,12 +173,13 @@ function ofSandbox(player) {
   const nodes = h(
     "select",
     {},
-    [3, 4, 5].map((count) => option(count)),
+    [1, 2, 3, 4, 5].map((count) => option(count)),
   );
   const off = h(
     "select",
     {},
     option("", "none"),
+    option("raft", "All of Raft: each node keeps its keys alone."),
     levels.map(({ bug, rule }) => option(bug, rule)),
   );
   [nodes.value, off.value] = [script.nodes, script.bug ?? ""];
@@ -200,5 +202,6 @@ function ofSandbox(player) {
       h("button", {}, "New cluster"),
     ),
     h("p", {}, "New to Raft? ", link("Begin with the first lesson.", "#lesson=election")),
+    explanation(),
   ];
 }

@@ -4,17 +4,39 @@ import { $, button, h, redraw, set } from "./dom.js";
 
 // Facts change often. The buttons are apart from them, so that no click is lost.
 const [heading, facts, actions] = [h("h2", {}), h("div", { class: "facts" }), h("div", { class: "actions" })];
+/** The selection for which the reader has asked to see all moves. */
+let unfolded;
 
 export function drawInspector(player) {
   if (!heading.isConnected) $("inspector").append(heading, actions, facts);
   const selected = ofNode(player) ?? ofLink(player) ?? ofPacket(player);
   const { title, lines, commands } = selected ?? ofCluster(player);
+  const isFolded = player.isFocused && player.selection.node && unfolded !== player.selection && player.step;
+  const offered = commands.filter((command) => command && (!isFolded || player.step.moves.includes(command[2])));
+  const unfold = () => {
+    unfolded = player.selection;
+    drawInspector(player);
+  };
   set($("inspector"), { class: selected ? "panel open" : "panel" });
   redraw(heading, title, () => [title, selected && button("✕", () => player.select({}), { "aria-label": "Deselect" })]);
-  redraw(facts, lines, () => lines.map((line) => line && h("p", {}, line)));
-  redraw(actions, commands, () =>
-    commands.filter(Boolean).map(([label, line]) => button(label, () => player.command(line), { title: line })),
-  );
+  redraw(facts, [lines, !isFolded], () => !isFolded && lines.map((line) => line && h("p", {}, line)));
+  redraw(actions, [offered, !isFolded], () => [
+    offered.map(([label, line]) => button(label, () => player.command(line), { title: line })),
+    isFolded && button("More…", unfold, { class: "muted" }),
+  ]);
+  if (selected && player.isFocused) placeBesideSelection();
+}
+
+function placeBesideSelection() {
+  const shape = $("ring").querySelector('[aria-pressed="true"] :is(.halo, .gap)');
+  if (!shape) return;
+  const [{ right, left, top, bottom }, { offsetWidth, offsetHeight, style }] = [
+    shape.getBoundingClientRect(),
+    $("inspector"),
+  ];
+  const beside = [right + 8, left - offsetWidth - 8].find((x) => x > 0 && x + offsetWidth < innerWidth);
+  style.setProperty("--left", `${beside ?? (innerWidth - offsetWidth) / 2}px`);
+  style.setProperty("--top", `${Math.min(beside ? top : bottom + 4, innerHeight - offsetHeight - 8)}px`);
 }
 
 const nextValue = ({ timeline }) => 1 + timeline.script.commands.filter(([, line]) => line.includes("put x")).length;
@@ -51,21 +73,24 @@ function ofNode(player) {
       node.members,
     ],
     commands: [
-      node.up ? ["Kill", `kill ${name}`] : ["Start", `start ${name}`],
-      (node.up || node.role === "killed") && ["Cut power", `unplug ${name}`],
-      cuts < state.nodes.length - 1 && ["Cut off", `isolate ${name}`],
-      cuts > 0 && ["Reconnect", `heal ${name}`],
-      node.up && ["Write x", `${name} put x ${nextValue(player)}`],
-      node.up && ["Read x", `${name} get x`],
+      node.up ? ["Stop", `stop ${name}`, "stop"] : ["Start", `start ${name}`, "stop"],
+      cuts < state.nodes.length - 1 && ["Cut off", `isolate ${name}`, "isolate"],
+      cuts > 0 && ["Reconnect", `heal ${name}`, "isolate"],
+      node.up && ["Write x", `${name} put x ${nextValue(player)}`, "put"],
+      node.up && ["Read x", `${name} get x`, "get"],
+      node.up && ["Read x locally", `${name} get x --consistency=s`, "local"],
+      node.up && ["Kill process", `kill ${name}`],
+      node.role === "killed" && ["Cut power", `stop ${name}`],
       follows && ["Time out", `timeout ${name}`],
       follows && ["Make leader", `transfer ${name}`],
       node.disk === 40 ? ["Slow disk", `disk ${name} 600`] : ["Normal disk", `disk ${name} 40`],
       node.clock === 100 ? ["Slow clock", `clock ${name} 10`] : ["Normal clock", `clock ${name} 100`],
       node.clock === 100 && ["Fast clock", `clock ${name} 400`],
-      node.up && ["Snapshot", `snapshot ${name}`],
+      node.up && ["Snapshot", `snapshot ${name}`, "snapshot"],
       ["Wipe disk", `wipe ${name}`],
-      ["Replace", `replace ${name}`],
-      ["Remove", `remove ${name}`],
+      ["Replace", `replace ${name}`, "replace"],
+      ["Remove", `remove ${name}`, "remove"],
+      player.isFocused && ["Add a member", "add", "remove"],
     ],
   };
 }

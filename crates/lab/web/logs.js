@@ -14,9 +14,10 @@ export function setUpLogs(player) {
   }).observe($("logs"));
 }
 
-export function drawLogs({ state, selection }) {
+export function drawLogs({ state, selection, panels }) {
   // The window ends with the longest log, unless the selected node would then show nothing.
-  const longest = Math.max(...state.nodes.map(lastIndex));
+  const leader = panels.has("next") ? state.nodes.find(({ id }) => id === state.leader) : undefined;
+  const longest = Math.max(...state.nodes.map(lastIndex), leader ? lastIndex(leader) + 1 : 0);
   const behind = state.nodes.find((node) => node.id === selection.node && lastIndex(node) <= longest - columns);
   const first = Math.max(1, (behind ? lastIndex(behind) : longest) - columns + 1);
   const indexes = Array.from({ length: columns }, (_, column) => first + column);
@@ -34,6 +35,7 @@ export function drawLogs({ state, selection }) {
       };
       reconcile(row, [0, ...indexes], String, createCell, (cell, index) => {
         if (node && index) drawCell(cell, node, index, first);
+        if (node && index) drawMark(cell, leader, node, index);
       });
     },
   );
@@ -54,6 +56,13 @@ function drawCell(cell, node, index, first) {
   const title = `Entry ${index} of term ${term}, ${content}: ${WORDS[stage]}`;
   set(cell, { class: `entry ${stage} ${termClass(term)}`, title, "aria-label": title });
   redraw(cell, entry, () => [h("b", {}, content), h("small", {}, `term ${term}`)]);
+}
+
+/** Marks the leader's next index for a follower and, until it has caught up, those that it has refused. */
+function drawMark(cell, leader, node, index) {
+  const [, match, next, refused] = leader?.matches.find(([id]) => id === node.id) ?? [];
+  const wasRefused = refused?.includes(index) && match < lastIndex(leader);
+  set(cell, { "data-mark": index === next ? "▲ next" : wasRefused ? "← refused" : "" });
 }
 
 function placeholder(node, index, first) {

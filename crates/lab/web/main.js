@@ -1,34 +1,41 @@
 // Loads the module, opens the run that the address names, and draws the parts of the page.
 
+import { drawCallouts } from "./callouts.js";
 import { drawConsole, drawStory, setUpConsole } from "./console.js";
-import { drawControls, setUpControls } from "./controls.js";
+import { drawControls, drawLayout, setUpControls } from "./controls.js";
 import { $, h, showDialog } from "./dom.js";
 import { compile } from "./engine.js";
 import { drawGuide } from "./guide.js";
 import { drawInspector } from "./inspector.js";
 import { drawLogs, setUpLogs } from "./logs.js";
 import { Player } from "./player.js";
+import { openPractice } from "./practice.js";
 import { drawMotion, drawRing, drawVerdict, setUpRing } from "./ring.js";
+import { drawTallies } from "./tallies.js";
+import { openTour } from "./tour.js";
 
-const FIRST_RUN = "#lesson=election";
-let drawn = {};
+const SLOW_PARTS = [drawLayout, drawRing, drawVerdict, drawTallies, drawLogs, drawInspector, drawStory, drawConsole];
+let drawn = [];
 
 function draw(player) {
-  const { state, selection } = player;
-  if (state !== drawn.state || selection !== drawn.selection) {
-    drawn = { state, selection };
-    for (const part of [drawRing, drawVerdict, drawLogs, drawInspector, drawStory, drawConsole]) part(player);
+  const inputs = [player.state, player.selection, player.showsAll];
+  if (inputs.some((input, place) => input !== drawn[place])) {
+    drawn = inputs;
+    for (const part of SLOW_PARTS) part(player);
   }
-  for (const part of [drawMotion, drawControls, drawGuide]) part(player);
+  for (const part of [drawMotion, drawCallouts, drawControls, drawGuide]) part(player);
 }
 
 function openAddress(player) {
   $("dialog").close();
   const link = location.hash;
   try {
-    player.open(link || FIRST_RUN);
+    const [, practice] = link.match(/^#practice=(\d{1,9})$/) ?? [];
+    if (practice) openPractice(player, Number(practice));
+    else if (link === "" || link === "#intro") openTour(player);
+    else player.open(link);
   } catch (error) {
-    if (!player.timeline) player.open(FIRST_RUN);
+    if (!player.timeline) openTour(player);
     showDialog(
       "This link cannot be opened",
       h("p", {}, `${error.message}.`),

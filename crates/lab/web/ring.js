@@ -1,9 +1,9 @@
 // The picture of the cluster: nodes in a ring, their links, and the messages in flight.
 
+import { drawCallouts, jointGroups, overlay, underlay } from "./callouts.js";
 import { $, h, reconcile, redraw, set, setText, svg, termClass } from "./dom.js";
+import { along, arrange, places, RADIUS, TIMER_RADIUS, translate, WIDTH } from "./geometry.js";
 
-const RADIUS = 39;
-const TIMER_RADIUS = RADIUS + 6;
 /** The name and the sign of each kind of message. */
 const KINDS = {
   beat: ["heartbeat"],
@@ -15,12 +15,23 @@ const KINDS = {
   snapshot: ["snapshot", "S"],
 };
 const [links, packets, nodes] = [svg("g", {}), svg("g", {}), svg("g", {})];
-let places;
+/** The height at which the picture has the shape of its place on the screen. */
+let fittingHeight = 400;
 
-export function setUpRing() {
-  $("ring").append(links, nodes, packets);
+export function setUpRing(player) {
+  $("ring").append(underlay, links, nodes, packets, overlay);
+  new ResizeObserver(() => {
+    const box = $("ring").getBoundingClientRect();
+    fittingHeight = Math.round(Math.min(440, (WIDTH * box.height) / box.width));
+    for (const part of [drawRing, drawMotion, drawCallouts]) part(player);
+  }).observe($("picture"));
   const item = (name, ...shape) =>
-    h("li", {}, svg("svg", { viewBox: "-11 -11 22 22", "aria-hidden": true }, shape), name);
+    h(
+      "li",
+      /entry|snapshot/.test(name) ? { "data-panel": "logs" } : {},
+      svg("svg", { viewBox: "-11 -11 22 22", "aria-hidden": true }, shape),
+      name,
+    );
   $("message-legend").append(
     item("election timer", svg("circle", { class: "timer", r: 8, "stroke-dasharray": "36 99" })),
     ...Object.entries(KINDS).map(([kind, [name]]) => item(name, glyph({ kind }))),
@@ -31,12 +42,14 @@ export function setUpRing() {
 export function drawRing(player) {
   const { state, selection } = player;
   const ids = state.nodes.map(({ id }) => id);
-  places = new Map(ids.map((id, place) => [id, position(place, ids.length)]));
-  const pairs = ids.flatMap((a) => ids.filter((b) => a < b).map((b) => [a, b]));
+  const height = Math.max(fittingHeight, ids.length > 3 ? 345 : 290);
+  set($("ring"), { viewBox: `0 0 ${WIDTH} ${height}` });
+  arrange(ids, height);
+  const pairs = isAlone(player) ? [] : ids.flatMap((a) => ids.filter((b) => a < b).map((b) => [a, b]));
   reconcile(
     links,
     pairs,
-    (link) => `${link}/${ids}`,
+    (link) => `${link}/${ids}/${height}`,
     (link) => createLink(player, link),
     (element, link) => {
       const isCut = state.cuts.some((cut) => `${cut}` === `${link}`);
@@ -54,7 +67,7 @@ export function drawRing(player) {
     (node) => createNode(player, node),
     (element, node) => {
       set(element, { "aria-pressed": selection.node === node.id });
-      updateNode(element, node);
+      updateNode(element, node, player);
     },
   );
 }
@@ -81,24 +94,8 @@ export function drawMotion(player) {
   );
 }
 
-/** Spreads the ring over the whole height, whatever the number of nodes. */
-function position(place, count) {
-  const angle = (at) => (2 * Math.PI * at) / count;
-  const depth = (at) => 1 - Math.cos(angle(at));
-  return { x: 260 + 198 * Math.sin(angle(place)), y: 68 + (262 * depth(place)) / depth(Math.floor(count / 2)) };
-}
-
-/** A point between the rims of two nodes, `aside` to the right of their link. */
-function along(from, to, part, aside = 0) {
-  const [a, b] = [places.get(from), places.get(to)];
-  const length = Math.hypot(b.x - a.x, b.y - a.y);
-  const [dx, dy] = [(b.x - a.x) / length, (b.y - a.y) / length];
-  const rim = TIMER_RADIUS + 7;
-  const way = rim + part * (length - 2 * rim);
-  return { x: a.x + dx * way - dy * aside, y: a.y + dy * way + dx * aside };
-}
-
-const translate = ({ x, y }) => `translate(${x.toFixed(1)} ${y.toFixed(1)})`;
+/** True if each node keeps its keys by itself, so that roles and terms mean nothing. */
+const isAlone = ({ timeline, program }) => timeline.script.bug === "raft" || program?.hasRoles === false;
 
 function selectable(player, selection) {
   return {
@@ -137,23 +134,41 @@ function createNode(player, { id }) {
     svg("text", { class: "name", y: -11 }, `n${id}`),
     svg("text", { class: "role", y: 6 }),
     svg("text", { class: "term", y: 23 }),
-    svg("text", { class: "remark" }),
+    svg("text", { class: "label" }),
   );
 }
 
-function updateNode(element, node) {
+function updateNode(element, node, player) {
   const place = places.get(node.id);
-  const remarks = [node.disk > 40 && "slow disk", node.clock !== 100 && `clock ${node.clock}%`];
-  const remark = remarks.filter(Boolean).join(", ") || (node.vote ? `voted for n${node.vote}` : "");
+  const showsValue = player.program?.mode === "tour" || isAlone(player);
+  const role = isAlone(player) && node.up ? "server" : node.role;
+  const value = node.keys?.match(/\bx=(\w{1,4})\b/)?.[1];
+  // Without Raft the color tells the values apart.
+  const color = termClass(isAlone(player) ? Number(value) || 1 : node.term);
   set(element, {
-    class: `node ${node.up ? node.role : "down"} ${termClass(node.term)}`,
+    class: `node ${node.up ? role : "down"} ${color}`,
     transform: translate(place),
-    "aria-label": `n${node.id}, ${node.role}, term ${node.term}`,
+    "aria-label": `n${node.id}, ${role}, term ${node.term}`,
   });
-  setText(element.querySelector(".role"), node.role);
-  setText(element.querySelector(".term"), `term ${node.term}`);
-  setText(element.querySelector(".remark"), remark);
-  set(element.querySelector(".remark"), { y: place.y < 190 ? -54 : 63 });
+  setText(element.querySelector(".role"), role);
+  setText(element.querySelector(".term"), showsValue ? (value ? `x=${value}` : "") : `term ${node.term}`);
+  const words = showsValue ? "" : label(node, player);
+  const group = words.match(/^(old|new) voter/)?.[1] ?? "";
+  setText(element.querySelector(".label"), words);
+  set(element.querySelector(".label"), { class: `label ${group}`, y: place.y < 100 ? -54 : 63 });
+}
+
+/** The words beside a node: its group in a joint change, its count of votes, its faults, or its vote. */
+function label(node, { state, program }) {
+  const [isOld, isNew] = jointGroups(state)?.map((ids) => ids.includes(node.id)) ?? [];
+  if (isOld || isNew) return isOld && isNew ? "old and new" : isOld ? "old voter" : "new voter";
+  const ballot = state.tallies.find((tally) => tally.node === node.id && tally.kind !== "copies" && !tally.decided);
+  if (ballot) {
+    const { seats } = ballot.groups[0];
+    return `${seats.filter(([, answer]) => answer).length} of ${seats.length} ${ballot.kind}`;
+  }
+  const faults = [node.disk > 40 && "slow disk", node.clock !== 100 && `clock ${node.clock}%`];
+  return faults.filter(Boolean).join(", ") || (node.vote && !program ? `voted for n${node.vote}` : "");
 }
 
 function createPacket(player, packet) {
@@ -169,12 +184,11 @@ function createPacket(player, packet) {
 }
 
 function glyph({ kind, entry }) {
-  const sign = String(entry?.[0] ?? KINDS[kind]?.[1] ?? "");
+  const sign = String(entry?.[0] ?? KINDS[kind]?.[1] ?? (kind === "closed" ? "closed" : ""));
   const width = 13 + 7 * sign.length;
-  const shape =
-    kind === "append" || kind === "snapshot"
-      ? svg("rect", { x: -width / 2, y: -10, width, height: 20, rx: 4 })
-      : svg("circle", { r: sign ? 10 : 5 });
+  const shape = ["append", "snapshot", "closed"].includes(kind)
+    ? svg("rect", { x: -width / 2, y: -10, width, height: 20, rx: 4 })
+    : svg("circle", { r: sign ? 10 : 5 });
   return svg(
     "g",
     { class: `glyph ${kind} ${termClass(entry?.[1] ?? 1)}` },

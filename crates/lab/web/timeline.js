@@ -20,6 +20,10 @@ export class Timeline {
     this.#save();
   }
 
+  get given() {
+    return this.#given;
+  }
+
   /** Carries out a command now. It replaces the future. */
   command(line) {
     this.#call(`command ${line}`);

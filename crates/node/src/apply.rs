@@ -1,13 +1,19 @@
 //! The apply side, which owns the state machine.
 //!
-//! - Entries are applied in the order of the log, each once, without a gap.
+//! - Entries are applied in the order of the log, each once, without a gap. Only a snapshot can take their place.
 //! - The caller that proposed a command is answered here, with the machine's response.
 //! - A query is answered once its index is applied (thesis §6.4), and never before.
+//! - A panic in a query fails that query, and nothing else.
 //! - A snapshot is a view of the state at one index. It is read chunk by chunk between batches, so that commands
 //!   wait for one chunk at a time. With [`Typed`](crate::Typed) they wait for the whole state, which is encoded at
 //!   once.
 //!
-//! Left out: threads, and the writing of snapshots (the owner does both).
+//! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
+
+mod detached;
+mod rescue;
+mod saving;
+mod supervision;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +23,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
 
-use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError};
+use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError, TooNew};
+use crate::saver::Retry;
 use crate::storage::{RecordStore, Snapshots, StorageError};
+pub(crate) use supervision::{Outcome, dispatch};
 
 /// Work for the apply side, to be done in the order of the fields.
 #[derive(Debug)]
@@ -63,6 +71,22 @@ impl<P, R> Default for ApplyTask<P, R> {
 pub trait Respond<T> {
     /// Sends the answer.
     fn respond(self, value: T);
+
+    /// Tells the caller that there will be no answer: its command is in a snapshot that another member has sent, or its
+    /// query has panicked.
+    fn lose(self)
+    where
+        Self: Sized,
+    {
+    }
+
+    /// Tells the caller that every member has skipped its command.
+    fn refuse(self, _reason: TooNew)
+    where
+        Self: Sized,
+    {
+        self.lose();
+    }
 }
 
 /// A query, and the means to answer it.
@@ -82,16 +106,16 @@ pub struct Reading<Q, A> {
 /// much as the snapshot, which holds only an index.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
-    /// The number of entries.
+    /// The number of entries; 100,000 by default.
     pub every_entries: u64,
-    /// The size of these entries in bytes.
+    /// The size of these entries in bytes; 64 MiB by default.
     pub every_bytes: u64,
 }
 
 impl Default for SnapshotPolicy {
     fn default() -> Self {
         Self {
-            every_entries: 10_000,
+            every_entries: 100_000,
             every_bytes: 64 << 20,
         }
     }
@@ -115,7 +139,7 @@ pub enum ApplyFailure {
     Apply(#[from] ApplyError),
     /// The machine panicked.
     #[error(
-        "`apply` panicked at entry {0}: correct `apply` and start again; all members apply the same entries, so the others have stopped too, or will"
+        "`apply` panicked at entry {0}: correct `apply` and start again; all members apply the same entries, so the others have stopped too, or will. `quorate::describe_entry` prints the entry"
     )]
     Panicked(EntryId),
     /// The file of a snapshot cannot be opened.
@@ -141,7 +165,11 @@ pub struct Applier<M: Machine, A> {
     records: Option<Arc<RecordStore>>,
     policy: SnapshotPolicy,
     applied: EntryId,
+    /// The last entry that the core has given, or that was in its snapshot. Before `applied` only after a rescue.
+    given: Index,
     configuration: Arc<Configuration>,
+    /// The index that must be applied before any query is answered.
+    least_read: Index,
     /// Queries whose index is not applied yet.
     waiting: BTreeMap<Index, Vec<Reading<M::Query, A>>>,
     view: View<M>,
@@ -153,6 +181,8 @@ pub struct Applier<M: Machine, A> {
     before: Option<Before>,
     /// True if a snapshot was put off and none was begun since.
     is_owed: bool,
+    /// Set while the snapshot that is owed waits for disk space.
+    retry: Option<Retry>,
 }
 
 /// The state of the snapshot being made.
@@ -224,13 +254,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             snapshots,
             policy,
             applied: EntryId::ZERO,
+            given: start.id.index,
             configuration: Arc::clone(&start.configuration),
+            least_read: Index::ZERO,
             waiting: BTreeMap::new(),
             view: View::None,
             since: Since::default(),
             snapshot_bytes: 0,
             before: None,
             is_owed: false,
+            retry: None,
         };
         // The snapshot at index 0 only names the first members. It has no state to restore.
         if start.id.index > Index::ZERO {
@@ -262,7 +295,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             while let Some(entry) = entries.next_if(|entry| entry.id.index <= meta.id.index) {
                 answers.extend(self.apply(entry, &mut proposers)?);
             }
-            self.restore(meta)?;
+            if self.given >= self.applied.index || meta.id.index > self.applied.index {
+                self.restore(meta)?;
+            }
+            self.given = meta.id.index;
         }
         for entry in entries {
             answers.extend(self.apply(entry, &mut proposers)?);
@@ -279,14 +315,30 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.answer_queries();
         Ok(Progress {
             restored,
-            applied: self.applied.index,
+            applied: self.given,
         })
+    }
+
+    /// Lets local queries wait until `committed` is applied. A member that was restarted then shows no state that is
+    /// older than the one that it has shown before.
+    pub fn replay_first(&mut self, committed: Index) {
+        self.least_read = committed;
     }
 
     /// Answers a query from the present state, however old that is.
     pub fn read_local(&mut self, reading: Reading<M::Query, A>) {
-        let answer = self.machine.query(reading.query);
-        reading.responder.respond(answer);
+        match self.applied.index < self.least_read {
+            true => self.waiting.entry(self.least_read).or_default().push(reading),
+            false => self.answer(reading),
+        }
+    }
+
+    fn answer(&mut self, Reading { query, responder }: Reading<M::Query, A>) {
+        // Unwind safe: a query changes nothing that is replicated.
+        match catch_unwind(AssertUnwindSafe(|| self.machine.query(query))) {
+            Ok(answer) => responder.respond(answer),
+            Err(_told) => responder.lose(),
+        }
     }
 
     /// The id of the last entry applied.
@@ -342,7 +394,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// one is damaged.
     pub fn begin_snapshot_again(&mut self) -> Option<SnapshotMeta> {
         let is_idle = matches!(self.view, View::None) && self.applied.index > Index::ZERO;
-        if !is_idle || self.configuration.is_unknown() {
+        // The core takes no snapshot that is ahead of what it has given.
+        if !is_idle || self.configuration.is_unknown() || self.given < self.applied.index {
             return None;
         }
         self.view = match self.kind {
@@ -362,7 +415,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             since: std::mem::take(&mut self.since),
             snapshot_bytes: std::mem::take(&mut self.snapshot_bytes),
         });
-        self.is_owed = false;
+        (self.is_owed, self.retry) = (false, None);
         Some(SnapshotMeta {
             id: self.applied,
             configuration: Arc::clone(&self.configuration),
@@ -419,6 +472,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         proposers: &mut Proposers<P>,
     ) -> Result<Option<(P, M::Response)>, ApplyFailure> {
         let id = entry.id;
+        let is_covered = id.index == self.given.next() && id.index <= self.applied.index;
+        self.given = id.index;
+        if is_covered {
+            proposers.next_for(id).into_iter().for_each(P::lose);
+            return Ok(None);
+        }
         assert!(
             id.index == self.applied.index.next() && id.term >= self.applied.term,
             "entry {id} came to be applied after {}: the core must hand over each entry once and in order",
@@ -431,11 +490,24 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             // A witness keeps no state: it only notes that there was a command.
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
             Payload::Command(command) => {
-                let machine = &mut self.machine;
+                let (misses, machine) = (self.misses(), &mut self.machine);
                 // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
-                let applied = catch_unwind(AssertUnwindSafe(|| machine.apply(id, command)));
-                let response = applied.map_err(|_told| ApplyFailure::Panicked(id))??;
-                answer = proposers.next_for(id).map(|proposer| (proposer, response));
+                let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
+                let applied = applied.map_err(|_told| ApplyFailure::Panicked(id))?;
+                if applied.is_err() && self.misses() > misses && self.rescue(id)? {
+                    proposers.next_for(id).into_iter().for_each(P::lose);
+                    return Ok(None);
+                }
+                match (applied?, proposers.next_for(id)) {
+                    (Outcome::Response(response), proposer) => answer = proposer.map(|to| (to, response)),
+                    (Outcome::Refused(reason), Some(proposer)) => proposer.refuse(reason),
+                    (Outcome::Refused(_), None) => {}
+                    (Outcome::Own { is_upgrade }, proposer) => {
+                        // After this snapshot no restart needs the rules of the earlier version.
+                        self.is_owed |= is_upgrade;
+                        proposer.into_iter().for_each(P::lose);
+                    }
+                }
             }
             // The next snapshot names the members.
             Payload::Configuration(configuration) => self.configuration = configuration,
@@ -456,7 +528,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             // Not `None`: the file of the interrupted snapshot is still open, and there may be only one.
             self.close_view(View::Read);
         }
-        self.is_owed = false;
+        (self.is_owed, self.retry) = (false, None);
         if self.kind == MemberKind::Full {
             self.restore_machine(meta)?;
         }
@@ -496,7 +568,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 return;
             }
             for reading in first.remove() {
-                self.read_local(reading);
+                self.answer(reading);
             }
         }
     }

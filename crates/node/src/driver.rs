@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{
     Configuration, Consistency, EntryId, Envelope, Event, Index, Input, LogReadError, Node, NodeId, Outcome,
     Precondition, Proposal, ReadLog, Ready, Rejection, Resolved, SendSnapshot, SnapshotMeta, SnapshotSent,
@@ -125,6 +126,8 @@ pub enum DriverInput<P, R, O> {
     },
     /// A snapshot of the state machine is durable.
     SnapshotSaved(SnapshotMeta),
+    /// The bounds of the log, from the [`Housekeeper`](crate::storage::Housekeeper).
+    BoundLog(LogBounds),
     /// The transfer of a snapshot by [`Ports::send_snapshot`] has ended.
     SnapshotSent(SnapshotSent),
     /// The state machine was restored from the received snapshot of this id.
@@ -132,6 +135,8 @@ pub enum DriverInput<P, R, O> {
     /// A peer's host refuses connections, so its process is probably gone. May be reported repeatedly, and may be
     /// wrong.
     PeerGone(NodeId),
+    /// Messages to or from a peer are arriving, but wait behind large ones. Repeated while that lasts.
+    PeerBusy(NodeId),
 }
 
 /// The input that a driver over `P` takes.
@@ -225,8 +230,10 @@ impl<P: Ports> Driver<P> {
             DriverInput::Applied(index) => self.node.step(Input::Applied(index)),
             DriverInput::LogRead { request, entries } => self.node.step(Input::LogRead { request, entries }),
             DriverInput::SnapshotSaved(meta) => self.node.step(Input::SnapshotSaved(meta)),
+            DriverInput::BoundLog(bounds) => self.node.bound_log(bounds),
             DriverInput::SnapshotSent(sent) => self.node.step(Input::SnapshotSent(sent)),
             DriverInput::PeerGone(peer) => self.node.step(Input::PeerGone(peer)),
+            DriverInput::PeerBusy(peer) => self.node.peer_is_busy(peer),
             DriverInput::Restored(id) => self.node.step(Input::Restored(id)),
         }
     }

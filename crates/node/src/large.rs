@@ -14,9 +14,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{
-    ApplyError, DecodeResponseError, EncodeError, EncodedState, Machine, Repeatable, RestoreError,
-    SnapshotError, decode_state, encode_value,
+    ApplyError, Context, DecodeResponseError, EncodeError, EncodedState, HasCommands, Machine, Publishes,
+    Repeatable, RestoreError, SnapshotError, never_called,
 };
+use crate::supervisor::{Application, Effects, Supervise, Supervisor, encode_command};
+use crate::typed::{decode_response, encode_response};
 
 /// As [`StateMachine`](crate::StateMachine), with [`Values`] on disk. The same rules hold.
 pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
@@ -29,14 +31,51 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// The result of a query.
     type Answer: Send + 'static;
 
+    /// As [`StateMachine::VERSION`](crate::StateMachine::VERSION).
+    const VERSION: u32 = 1;
+
+    /// As [`StateMachine::OLDEST_VERSION`](crate::StateMachine::OLDEST_VERSION).
+    const OLDEST_VERSION: u32 = 1;
+
+    /// As [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES). The handles are compared, not the values.
+    const COMPARES_STATES: bool = true;
+
     /// Changes the state. All members must insert the same values in the same order.
     ///
     /// # Errors
     /// Only those of `values`. Each of them stops the node, even if it is not returned: other members may not have it.
-    fn apply(&mut self, command: Self::Command, values: &mut Values) -> io::Result<Self::Response>;
+    fn apply(&mut self, _command: Self::Command, _values: &mut Values) -> io::Result<Self::Response> {
+        never_called::<Self>()
+    }
+
+    /// As [`Self::apply`], with the entry's [`Context`]. Implement one of the two.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    fn apply_with(
+        &mut self,
+        command: Self::Command,
+        values: &mut Values,
+        _context: &mut Context<'_, Large<Self>>,
+    ) -> io::Result<Self::Response> {
+        LargeStateMachine::apply(self, command, values)
+    }
 
     /// Answers a query from the state. Commands wait meanwhile, and while a value is read from the disk.
     fn query(&self, query: Self::Query, values: &Values) -> Self::Answer;
+
+    /// As [`StateMachine::migrate`](crate::StateMachine::migrate).
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    fn migrate(&mut self, _values: &mut Values, _context: &mut Context<'_, Large<Self>>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// As [`StateMachine::introduced_in`](crate::StateMachine::introduced_in).
+    fn introduced_in(_command: &Self::Command) -> u32 {
+        1
+    }
 }
 
 /// The handle of a value on disk. The value stays until the handle is given to [`Values::remove`].
@@ -114,8 +153,7 @@ impl Values {
 /// Turns a [`LargeStateMachine`] into a [`Machine`].
 #[derive(Debug)]
 pub struct Large<S> {
-    state: S,
-    values: Values,
+    supervisor: Supervisor<OnDisk<S>>,
     options: Options,
 }
 
@@ -123,11 +161,24 @@ impl<S: LargeStateMachine> Large<S> {
     /// A machine whose segments have these sizes.
     #[must_use]
     pub fn new(options: Options) -> Self {
-        Self {
+        let application = OnDisk {
             state: S::default(),
             values: Values::in_memory(),
-            options,
-        }
+        };
+        let supervisor = Supervisor::new(application);
+        Self { supervisor, options }
+    }
+}
+
+impl<S: LargeStateMachine> Large<S> {
+    /// Replaces the state before the first command. `state` inserts the values, and returns the state with their handles.
+    ///
+    /// # Errors
+    /// Those of `state`.
+    pub fn begin_with(&mut self, state: impl FnOnce(&mut Values) -> io::Result<S>) -> io::Result<()> {
+        let application = &mut self.supervisor.application;
+        application.state = state(&mut application.values)?;
+        Ok(())
     }
 }
 
@@ -145,30 +196,20 @@ impl<S: LargeStateMachine> Machine for Large<S> {
     type Snapshot = EncodedState;
 
     fn encode(command: S::Command) -> Result<Bytes, EncodeError> {
-        encode_value(&command)
+        encode_command::<OnDisk<S>>(&command)
     }
 
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<S::Response, ApplyError> {
-        let failed = |error: &dyn fmt::Display| ApplyError(format!("entry {id}: {error}"));
-        let command = rmp_serde::from_slice(&command).map_err(|error| failed(&error))?;
-        // The error of a query has changed nothing.
-        self.values.failure.take();
-        let response = self
-            .state
-            .apply(command, &mut self.values)
-            .map_err(|error| failed(&error))?;
-        self.values
-            .failure
-            .take()
-            .map_or(Ok(response), |error| Err(failed(&error)))
+        self.supervisor.apply(id, &command)
     }
 
     fn query(&mut self, query: S::Query) -> S::Answer {
-        self.state.query(query, &self.values)
+        let OnDisk { state, values } = &self.supervisor.application;
+        state.query(query, values)
     }
 
     fn begin_snapshot(&mut self) -> EncodedState {
-        EncodedState::of(&self.state)
+        self.supervisor.begin_snapshot()
     }
 
     fn snapshot_chunk(
@@ -179,11 +220,12 @@ impl<S: LargeStateMachine> Machine for Large<S> {
         snapshot.chunk(max_bytes)
     }
 
-    fn end_snapshot(&mut self, _snapshot: EncodedState) {}
+    fn end_snapshot(&mut self, _snapshot: EncodedState) {
+        self.supervisor.end_snapshot();
+    }
 
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
-        self.state = decode_state(chunks)?;
-        Ok(())
+        self.supervisor.restore(chunks)
     }
 
     fn segment_options(&self) -> Option<Options> {
@@ -191,17 +233,81 @@ impl<S: LargeStateMachine> Machine for Large<S> {
     }
 
     fn attach(&mut self, segments: Segments) {
-        self.values.segments = segments;
+        self.supervisor.application.values.segments = segments;
+    }
+
+    fn kind(&self) -> Option<String> {
+        Some("a large state machine".to_owned())
+    }
+
+    fn supervisor(&mut self) -> Option<&mut dyn Supervise> {
+        Some(&mut self.supervisor)
     }
 }
 
 impl<S: LargeStateMachine<Response: Serialize + DeserializeOwned>> Repeatable for Large<S> {
     fn encode_response(response: &S::Response) -> Result<Bytes, EncodeError> {
-        encode_value(response)
+        encode_response(response)
     }
 
     fn decode_response(bytes: Bytes) -> Result<S::Response, DecodeResponseError> {
-        rmp_serde::from_slice(&bytes).map_err(|error| DecodeResponseError(error.to_string()))
+        decode_response(&bytes)
+    }
+}
+
+impl<S: LargeStateMachine> HasCommands for Large<S> {
+    type Timed = S::Command;
+}
+
+impl<S: Publishes> Publishes for Large<S> {
+    type Change = S::Change;
+
+    const KEPT_BYTES: usize = S::KEPT_BYTES;
+}
+
+#[derive(Debug)]
+struct OnDisk<S> {
+    state: S,
+    values: Values,
+}
+
+impl<S> OnDisk<S> {
+    /// Changes the state. An error of the values counts even if `change` hides it.
+    fn change<T>(&mut self, change: impl FnOnce(&mut S, &mut Values) -> io::Result<T>) -> Result<T, String> {
+        // The error of a query has changed nothing.
+        self.values.failure.take();
+        let outcome = change(&mut self.state, &mut self.values).map_err(|error| error.to_string())?;
+        self.values.failure.take().map_or(Ok(outcome), Err)
+    }
+}
+
+impl<S: LargeStateMachine> Application for OnDisk<S> {
+    type State = S;
+    type Command = S::Command;
+    type Response = S::Response;
+
+    const VERSION: u32 = S::VERSION;
+    const OLDEST_VERSION: u32 = S::OLDEST_VERSION;
+    const COMPARES_STATES: bool = S::COMPARES_STATES;
+
+    fn state(&self) -> &S {
+        &self.state
+    }
+
+    fn set_state(&mut self, state: S) {
+        self.state = state;
+    }
+
+    fn introduced_in(command: &S::Command) -> u32 {
+        S::introduced_in(command)
+    }
+
+    fn apply(&mut self, command: S::Command, effects: &mut Effects) -> Result<S::Response, String> {
+        self.change(|state, values| state.apply_with(command, values, &mut effects.context()))
+    }
+
+    fn migrate(&mut self, effects: &mut Effects) -> Result<(), String> {
+        self.change(|state, values| state.migrate(values, &mut effects.context()))
     }
 }
 
@@ -235,7 +341,7 @@ mod tests {
             number: 9,
             value: PhantomData,
         };
-        let present = machine.values.insert(&7).unwrap();
+        let present = machine.supervisor.application.values.insert(&7).unwrap();
         assert_eq!(machine.query(missing()), None);
         let mut apply = |stored| machine.apply(EntryId::ZERO, Large::<Careless>::encode(stored).unwrap());
         assert_eq!(apply(present), Ok(Some(7)));

@@ -42,8 +42,14 @@
 //! - [`driver`]: the loop around the core, and the [`Ports`]; `pending_requests` holds the callers that wait.
 //! - [`apply`]: the state machine's side. [`sessions`] is a machine around another one, which applies a repeated
 //!   command once.
+//! - [`supervisor`]: versions, timers and the comparison of states for typed machines. [`encoding`] has their bytes.
 //! - [`storage`]: the data directory. `recovery` has the table of what happens if log and snapshots disagree.
+//! - [`saver`]: the saving of the member's own snapshots. [`maintenance`]: the background work of its segments.
+//! - [`transfer`]: both ends of the transfer of a snapshot, and the search among the members for what is damaged here.
+//! - [`tuning`]: the sizes and paces of those three, and the one measure of load.
 //! - [`codec`]: the frames between members, and the records in files.
+//! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
+//! - [`link`]: decides which messages overtake entries on their way to a peer.
 //! - [`clock`]: compares the readings of several clocks, for leases.
 //!
 //! Users of `quorate` need [`machine`] and [`sessions`], and find both there. All other modules are for programs
@@ -55,12 +61,22 @@ pub mod apply;
 pub mod clock;
 pub mod codec;
 pub mod driver;
+pub mod encoding;
+pub mod health;
 pub mod large;
+pub mod link;
 pub mod machine;
+pub mod maintenance;
+pub mod saver;
 pub mod sessions;
 pub mod storage;
+pub mod supervisor;
+pub mod transfer;
+pub mod tuning;
 
+mod compat;
 mod pending_requests;
+mod typed;
 
 pub use apply::SnapshotPolicy;
 pub use codec::MemberContext;

@@ -16,23 +16,33 @@ use quorate_segments::Segments;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::supervisor::Supervise;
+pub use crate::supervisor::{Context, EncodedState, HasCommands, Publishes, TooNew};
+pub use crate::typed::Typed;
+
 /// A state that is kept identical on several machines.
 ///
 /// [`StateMachine::apply`] changes the state, and must do the same on every machine: it must not read a clock, a
-/// file or a random number, nor depend on the order of a hash map. Put such values into the command before it is
-/// proposed.
+/// file or a random number, nor depend on the order of a hash map. For a time or a random number, implement
+/// [`StateMachine::apply_with`] instead. The members compare their states, and one that differs stops.
 ///
 /// `Default` is the state before the first command, and must be the same on every machine too.
 ///
 /// # Snapshots
 ///
 /// From time to time the state is written to a snapshot, so that the log before it can be deleted. A node that
-/// starts restores its newest snapshot and applies the commands after it again. Snapshots name the fields of the
+/// starts restores its newest snapshot and applies the commands after it again. Each snapshot is read back before it
+/// counts, on another thread. Snapshots name the fields of the
 /// state: a later version of the type may add fields that have a `#[serde(default)]`.
 ///
 /// The whole state is encoded at once, on the thread that applies commands. Commands wait meanwhile, and the bytes
 /// stay in memory until they are written. If that is too much for your state, implement [`Machine`], which makes
 /// its own chunks.
+///
+/// # Versions
+///
+/// When the rules change, raise [`Self::VERSION`], and let the new rules depend on [`Context::version`]. The new
+/// version takes effect at one entry of the log, as soon as all members run it. [`Self::migrate`] runs there.
 pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
     /// A change of the state, as callers propose it. The log keeps it on disk, and every member applies it.
     type Command: Serialize + DeserializeOwned + Send + 'static;
@@ -43,7 +53,18 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     /// The result of a query.
     type Answer: Send + 'static;
 
-    /// Changes the state. Called for each committed command, in the same order on every machine.
+    /// The version of the machine's rules. Raise it whenever an existing command gets another effect.
+    const VERSION: u32 = 1;
+
+    /// The oldest version whose rules this program still has. It refuses to apply the entries of an older one.
+    const OLDEST_VERSION: u32 = 1;
+
+    /// Whether the members compare their states. Turn it off only if equal states can look different to serde, for
+    /// example because a hand-written `Serialize` joins a hash set into one string.
+    const COMPARES_STATES: bool = true;
+
+    /// Changes the state. Called for each committed command, in the same order on every machine. Implement this method
+    /// or [`Self::apply_with`]: a machine without either does not build.
     ///
     /// Let it change nothing but the state: after a restart the commands since the newest snapshot are applied
     /// again.
@@ -53,10 +74,41 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     /// members apply the same commands, so a panic stops every one of them, and again at each start, since the
     /// command is committed. Nothing is lost: correct this method in the same way for all members, and start them
     /// again.
-    fn apply(&mut self, command: Self::Command) -> Self::Response;
+    fn apply(&mut self, _command: Self::Command) -> Self::Response {
+        never_called::<Self>()
+    }
 
-    /// Answers a query from the state. Runs on the thread that applies commands, which wait meanwhile.
+    /// As [`Self::apply`], with the entry's index, version, time and seed, and with timers and a stream of changes.
+    fn apply_with(&mut self, command: Self::Command, _context: &mut Context<'_, Self>) -> Self::Response {
+        StateMachine::apply(self, command)
+    }
+
+    /// Answers a query from the state. Runs on the thread that applies commands, which wait meanwhile. A panic fails
+    /// only this query.
     fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// Brings the state to [`Context::version`], from the version before it. It runs once for each version, at the same
+    /// entry on all members, and not at all in a cluster that begins with that version. It must be deterministic.
+    fn migrate(&mut self, _context: &mut Context<'_, Self>) {}
+
+    /// The first version that understands `command`. Until that is in effect, proposing it fails with [`TooNew`].
+    ///
+    /// New variants and fields are recognized without this method, unless serde hides them in an untagged, internally
+    /// tagged or flattened type. Implement it for those, and for a new meaning of an old field.
+    fn introduced_in(_command: &Self::Command) -> u32 {
+        1
+    }
+}
+
+/// Fails the build of each program that would call it. The condition depends on `S` so that no other build fails.
+pub(crate) fn never_called<S>() -> ! {
+    const {
+        assert!(
+            size_of::<S>() == usize::MAX,
+            "a state machine must implement `apply` or `apply_with`"
+        )
+    };
+    unreachable!("this function is in no program")
 }
 
 /// The raw trait: a state machine that takes bytes and makes its own snapshots.
@@ -171,6 +223,25 @@ pub trait Machine: Send + 'static {
     ) -> io::Result<()> {
         no_export(segments, chunks, out)
     }
+
+    /// The kind of this machine, such as "a state machine". A data directory keeps it, and refuses a machine of another
+    /// kind. `None`: any directory is opened.
+    fn kind(&self) -> Option<String> {
+        None
+    }
+
+    /// The [supervisor](crate::supervisor) of a typed machine. A machine around one passes this call on, and implements
+    /// [`Self::inner_command`].
+    #[doc(hidden)]
+    fn supervisor(&mut self) -> Option<&mut dyn Supervise> {
+        None
+    }
+
+    /// The end of an encoded command that is for the supervised machine, if there is one.
+    #[doc(hidden)]
+    fn inner_command(command: &[u8]) -> Option<&[u8]> {
+        Some(command)
+    }
 }
 
 pub(crate) fn no_export(
@@ -210,7 +281,7 @@ pub struct EncodeError(pub String);
 #[error("a kept response cannot be read: {0}")]
 pub struct DecodeResponseError(pub String);
 
-/// A committed command that this process does not understand.
+/// The reason why a member cannot go on at a committed entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a committed command cannot be applied: {0}")]
 pub struct ApplyError(pub String);
@@ -230,166 +301,4 @@ pub enum RestoreError {
     /// The snapshot does not hold a state of this machine, or one of a newer version.
     #[error("the snapshot is not a state of this machine: {0}")]
     Invalid(String),
-}
-
-/// Turns a [`StateMachine`] into a [`Machine`]. Commands, responses and the state are encoded as MessagePack with
-/// named fields.
-#[derive(Debug, Default)]
-pub struct Typed<S: StateMachine>(S);
-
-impl<S: StateMachine> Machine for Typed<S> {
-    type Command = S::Command;
-    type Response = S::Response;
-    type Query = S::Query;
-    type Answer = S::Answer;
-    type Snapshot = EncodedState;
-
-    fn encode(command: S::Command) -> Result<Bytes, EncodeError> {
-        encode_value(&command)
-    }
-
-    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<S::Response, ApplyError> {
-        let command =
-            rmp_serde::from_slice(&command).map_err(|error| ApplyError(format!("entry {id}: {error}")))?;
-        Ok(self.0.apply(command))
-    }
-
-    fn query(&mut self, query: S::Query) -> S::Answer {
-        self.0.query(query)
-    }
-
-    fn begin_snapshot(&mut self) -> EncodedState {
-        EncodedState::of(&self.0)
-    }
-
-    fn snapshot_chunk(
-        &mut self,
-        snapshot: &mut EncodedState,
-        max_bytes: usize,
-    ) -> Result<Option<Bytes>, SnapshotError> {
-        snapshot.chunk(max_bytes)
-    }
-
-    fn end_snapshot(&mut self, _snapshot: EncodedState) {}
-
-    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
-        self.0 = decode_state(chunks)?;
-        Ok(())
-    }
-}
-
-impl<S: StateMachine> Repeatable for Typed<S>
-where
-    S::Response: Serialize + DeserializeOwned,
-{
-    fn encode_response(response: &S::Response) -> Result<Bytes, EncodeError> {
-        encode_value(response)
-    }
-
-    fn decode_response(bytes: Bytes) -> Result<S::Response, DecodeResponseError> {
-        rmp_serde::from_slice(&bytes).map_err(|error| DecodeResponseError(error.to_string()))
-    }
-}
-
-/// A snapshot of a [`Typed`] machine: the part of the encoded state that is still to be read.
-#[derive(Debug)]
-pub struct EncodedState(Result<Bytes, SnapshotError>);
-
-impl EncodedState {
-    pub(crate) fn of(state: &impl Serialize) -> Self {
-        // This method cannot fail, so an error is kept for the first call of `snapshot_chunk`.
-        EncodedState(match rmp_serde::to_vec_named(state) {
-            Ok(bytes) => Ok(Bytes::from(bytes)),
-            Err(error) => Err(SnapshotError(error.to_string())),
-        })
-    }
-
-    pub(crate) fn chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
-        let rest = self.0.as_mut().map_err(|error| error.clone())?;
-        if rest.is_empty() {
-            return Ok(None);
-        }
-        // At least one byte, or a limit of 0 would mean that the snapshot never ends.
-        Ok(Some(rest.split_to(max_bytes.clamp(1, rest.len()))))
-    }
-}
-
-pub(crate) fn decode_state<S: DeserializeOwned>(
-    chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
-) -> Result<S, RestoreError> {
-    let mut bytes = Vec::new();
-    for chunk in chunks {
-        bytes.extend_from_slice(&chunk?);
-    }
-    rmp_serde::from_slice(&bytes).map_err(|error| RestoreError::Invalid(error.to_string()))
-}
-
-pub(crate) fn encode_value(value: &impl Serialize) -> Result<Bytes, EncodeError> {
-    let bytes = rmp_serde::to_vec_named(value).map_err(|error| EncodeError(error.to_string()))?;
-    Ok(Bytes::from(bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::Deserialize;
-
-    use super::*;
-
-    #[derive(Debug, Default, Serialize, Deserialize)]
-    struct Sum {
-        total: u64,
-    }
-
-    impl StateMachine for Sum {
-        type Command = u64;
-        type Response = u64;
-        type Query = ();
-        type Answer = u64;
-
-        fn apply(&mut self, command: u64) -> u64 {
-            self.total += command;
-            self.total
-        }
-
-        fn query(&self, (): ()) -> u64 {
-            self.total
-        }
-    }
-
-    fn snapshot(machine: &mut Typed<Sum>, max_bytes: usize) -> Vec<Bytes> {
-        let mut view = machine.begin_snapshot();
-        let mut chunks = Vec::new();
-        while let Some(chunk) = machine.snapshot_chunk(&mut view, max_bytes).unwrap() {
-            chunks.push(chunk);
-        }
-        machine.end_snapshot(view);
-        chunks
-    }
-
-    #[test]
-    fn a_snapshot_in_small_chunks_restores_the_state() {
-        let mut machine = Typed::<Sum>::default();
-        let command = Typed::<Sum>::encode(7).unwrap();
-        assert_eq!(machine.apply(EntryId::ZERO, command), Ok(7));
-
-        let chunks = snapshot(&mut machine, 3);
-        assert!(chunks.len() > 1 && chunks.iter().all(|chunk| chunk.len() <= 3));
-        let mut restored = Typed::<Sum>::default();
-        restored.restore(&mut chunks.into_iter().map(Ok)).unwrap();
-        assert_eq!(restored.query(()), 7);
-    }
-
-    #[test]
-    fn an_unknown_command_is_refused_and_changes_nothing() {
-        let mut machine = Typed::<Sum>::default();
-        assert!(machine.apply(EntryId::ZERO, Bytes::from_static(b"\xc1")).is_err());
-        assert_eq!(machine.query(()), 0);
-    }
-
-    #[test]
-    fn a_snapshot_of_something_else_is_refused() {
-        let mut chunks = [Ok(Bytes::from_static(b"\x01"))].into_iter();
-        let restored = Typed::<Sum>::default().restore(&mut chunks);
-        assert!(matches!(restored, Err(RestoreError::Invalid(_))));
-    }
 }

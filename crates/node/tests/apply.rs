@@ -1,8 +1,6 @@
 //! Tests of the apply side: each entry is applied once, each caller gets its own answer, and snapshots are made
 //! between batches.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;

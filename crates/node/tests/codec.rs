@@ -1,6 +1,5 @@
 //! Tests of the peer protocol's encoding: frames survive encoding and decoding, and all other bytes are refused.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 #![allow(
     clippy::cast_possible_truncation,
     clippy::wildcard_enum_match_arm,
@@ -164,6 +163,8 @@ fn frames() -> Vec<Frame> {
     let mut frames = frames_of_version_1();
     frames.extend(frames_new_in_version_2());
     frames.extend(frames_new_in_version_3());
+    frames.extend(frames_new_in_version_4());
+    frames.extend(frames_new_in_version_5());
     frames
 }
 
@@ -202,6 +203,31 @@ fn frames_new_in_version_3() -> Vec<Frame> {
         }
     }
     frames
+}
+
+fn frames_new_in_version_4() -> Vec<Frame> {
+    vec![
+        Frame::Hello(Hello {
+            version: 4,
+            oldest_version: 1,
+            cluster: ClusterId(0xcafe),
+            from: NodeId(2),
+            to: NodeId(3),
+            incarnation: Incarnation(5),
+            stream: StreamKind::Signals,
+            start: None,
+        }),
+        Frame::Report(Bytes::new()),
+        Frame::Report(Bytes::from_static(b"all is well")),
+        Frame::Receipt { bytes: 1 << 40 },
+    ]
+}
+
+fn frames_new_in_version_5() -> Vec<Frame> {
+    vec![
+        Frame::Request(Bytes::from_static(b"status")),
+        Frame::Response(Bytes::new()),
+    ]
 }
 
 fn frames_of_version_1() -> Vec<Frame> {
@@ -367,7 +393,7 @@ proptest! {
 
     #[test]
     fn random_bodies_in_good_frames_never_panic(
-        kind in 0..14_u8,
+        kind in 0..19_u8,
         body in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let mut like = encoded(&Frame::SnapshotDone);
@@ -461,6 +487,8 @@ fn each_version_of_the_protocol_is_as_it_was_released() {
     check_golden("frames-v1.txt", &frames_of_version_1());
     check_golden("frames-v2.txt", &frames_new_in_version_2());
     check_golden("frames-v3.txt", &frames_new_in_version_3());
+    check_golden("frames-v4.txt", &frames_new_in_version_4());
+    check_golden("frames-v5.txt", &frames_new_in_version_5());
 }
 
 fn check_golden(file: &str, frames: &[Frame]) {

@@ -1,7 +1,5 @@
 //! Tests of the driver with ports that only record their calls.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::time::Duration;
 
 use bytes::Bytes;

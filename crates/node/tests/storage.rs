@@ -1,14 +1,14 @@
 //! Storage after restarts and crashes: it finds everything that was written, or refuses with a reason.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::storage::{Contradiction, Identity, Opened, Options, Snapshots, Storage, StorageError};
+use quorate_node::storage::{
+    Allowance, Contradiction, Housekeeper, Identity, Opened, Options, Snapshots, Storage, StorageError,
+};
 use quorate_raft::{
     Configuration, Entry, EntryId, GroupId, HardState, Index, LogReadError, NodeId, Payload, Purpose,
     ReadLog, SnapshotMeta, Term, Write, WriteSeq,
@@ -590,4 +590,83 @@ fn a_start_on_a_full_disk_is_the_one_before_with_the_log_as_it_is() {
     let again = storage.progress_file().start().unwrap();
     assert_eq!((again.number, again.names), (first.number, first.names));
     assert_eq!((first.last, again.last), (id(0, 0), id(3, 1)));
+}
+
+/// A log of 100 entries, of which six fill a file, with snapshots of these members at 40 and 82.
+fn with_large_entries(disk: &MemDisk, members: &Configuration) -> (Storage, Housekeeper) {
+    let (mut storage, _) = open(disk);
+    for index in 1..=100 {
+        let payload = Payload::Command(Bytes::from(vec![1; 1800]));
+        let id = id(index, 1);
+        durably(&mut storage, &[write(index, vec![Entry { id, payload }])]);
+    }
+    for index in [40, 82] {
+        let configuration = Arc::new(members.clone());
+        save_snapshot(
+            &storage.snapshots(),
+            &SnapshotMeta {
+                id: id(index, 1),
+                configuration,
+            },
+            &["state"],
+        );
+    }
+    let mut allowance = Allowance::of(16 << 10);
+    allowance.retained_bytes = 24 << 10;
+    let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
+    (storage, housekeeper)
+}
+
+#[test]
+fn the_log_is_bounded_in_bytes_and_given_up_where_room_is_scarce() {
+    let lone = Configuration::new([NodeId(1)], []).unwrap();
+    for (members, deleted, kept) in [(configuration(), 65, None), (lone, 40, Some(Index(40)))] {
+        let disk = MemDisk::new();
+        let (mut storage, mut housekeeper) = with_large_entries(&disk, &members);
+        let chores = housekeeper.look(Index(100)).unwrap();
+        assert_eq!(
+            (chores.log.delete_through, chores.log.keep_after),
+            (Index(deleted), kept)
+        );
+        assert!(!chores.is_scarce && !chores.wants_snapshot);
+
+        disk.set_capacity(0);
+        assert!(
+            !housekeeper.look(Index(82)).unwrap().wants_snapshot,
+            "it would free no file"
+        );
+        let chores = housekeeper.look(Index(100)).unwrap();
+        assert_eq!(
+            (chores.log.delete_through, chores.log.keep_after),
+            (Index(77), None)
+        );
+        assert!(chores.is_scarce && chores.wants_snapshot);
+        storage.compact(id(77, 1)).unwrap();
+        storage.release_spares().unwrap();
+        assert_eq!((storage.stats().segments, storage.stats().spares), (4, 1));
+        let snapshots = storage.snapshots();
+        assert!(snapshots.release_reserve().unwrap() && !snapshots.release_reserve().unwrap());
+    }
+}
+
+#[test]
+fn any_flipped_bit_of_a_small_file_is_corrected() {
+    let whole = MemDisk::new();
+    with_entries(&whole, 3).end().unwrap();
+    for name in ["IDENTITY", "PROGRESS"].map(Path::new) {
+        let text = whole.contents(name).unwrap();
+        for bit in 0..text.len() as u64 * 8 {
+            let disk = whole.fork();
+            disk.flip(name, bit / 8, 1 << (bit % 8)).unwrap();
+            assert!(
+                refused(&disk).damage().is_some(),
+                "bit {bit} passes for another version"
+            );
+            assert_eq!(
+                quorate_node::storage::correct_small_files(&disk).unwrap().len(),
+                1
+            );
+            assert_eq!(disk.contents(name).unwrap(), text);
+        }
+    }
 }

@@ -22,7 +22,7 @@ use crate::message::{Envelope, Message};
 use crate::node::Next;
 use crate::requests::Requests;
 use crate::rng::Rng;
-use crate::snapshot::SnapshotMeta;
+use crate::snapshot::{LogBounds, SnapshotMeta};
 use crate::status::{IncompleteLeader, Load};
 use crate::types::{EntryId, Index, Moment, NodeId, Term, WriteSeq};
 
@@ -31,6 +31,7 @@ use crate::types::{EntryId, Index, Moment, NodeId, Term, WriteSeq};
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) log: Log,
+    pub(crate) log_bounds: LogBounds,
     pub(crate) requests: Requests,
     rng: Rng,
     hard_state: HardState,
@@ -69,6 +70,8 @@ struct Writes {
     commit: Index,
     /// Ticks since the disk last answered, while it owes an answer.
     silent_ticks: u32,
+    /// True from the moment at which an answer is long in coming until the disk has caught up with all writes.
+    is_slow: bool,
     /// Messages that wait for a write, in the order of the writes.
     held: VecDeque<(WriteSeq, Envelope)>,
     /// Messages that wait only for the term to be durable.
@@ -119,6 +122,7 @@ impl Core {
                 ..Writes::default()
             },
             log,
+            log_bounds: LogBounds::default(),
             apply: ApplyQueue::default(),
             restoring: None,
             reading_for_fetch: false,
@@ -164,6 +168,21 @@ impl Core {
         } else {
             0
         };
+        self.writes.is_slow |= self.writes.silent_ticks > self.config.election_ticks / 4;
+    }
+
+    /// True while the disk is so slow that nobody is to wait for it who need not.
+    pub(crate) fn disk_is_slow(&self) -> bool {
+        self.writes.is_slow
+    }
+
+    /// The last entry that may be applied. As a rule it is on this node's own disk, so that the state does not go
+    /// back at a restart. But a committed entry is on the disks of a quorum, and needs no slow one.
+    pub(crate) fn appliable_index(&self) -> Index {
+        match self.writes.is_slow {
+            true => self.log.commit_index(),
+            false => self.log.commit_index().min(self.log.durable_index()),
+        }
     }
 
     /// True if the disk has owed an answer for an election timeout.
@@ -458,6 +477,7 @@ impl Core {
         );
         self.writes.persisted = self.writes.persisted.max(seq);
         self.writes.silent_ticks = 0;
+        self.writes.is_slow &= self.writes.persisted < self.writes.last;
         self.log.on_persisted(seq);
         release(&mut self.writes.held, seq, &mut self.out.send);
         release(&mut self.writes.held_for_term, seq, &mut self.out.send);
@@ -484,7 +504,7 @@ impl Core {
         // `queue_apply` asks again for what is still missing.
         let Some(mut entries) = entries else { return };
         // A snapshot may have taken the place of some entries since they were asked for.
-        let up_to = self.log.appliable_index();
+        let up_to = self.appliable_index();
         entries.retain(|entry| entry.id.index >= next && entry.id.index <= up_to);
         let whole = entries.first().is_some_and(|first| first.id.index == next);
         if whole && self.restoring.is_none() && entries.iter().all(|entry| self.log.contains(entry.id)) {
@@ -500,9 +520,13 @@ impl Core {
 
     /// Deletes the entries that the snapshot covers, except for some that followers a little behind will
     /// need.
-    fn compact(&mut self, keep_after: Option<Index>) {
+    pub(crate) fn compact(&mut self, keep_after: Option<Index>) {
         let retained = self.config.limits.retained_entries;
         let up_to = Index(self.log.snapshot().id.index.0.saturating_sub(retained));
+        let bounds = self.log_bounds;
+        let up_to = up_to
+            .min(bounds.keep_after.unwrap_or(up_to))
+            .max(bounds.delete_through);
         // A follower that is being sent an older snapshot will need the entries after it
         // (docs/internals/scenarios.md V22).
         if let Some(base) = self

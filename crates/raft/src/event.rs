@@ -162,10 +162,10 @@ impl fmt::Display for Event {
             Self::Committed { index } => write!(f, "commit={index}"),
             Self::ConfigurationChanged { index } => write!(f, "uses the configuration as of entry {index}"),
             Self::Removed { index } => write!(f, "was removed by entry {index}"),
-            Self::CaughtUp { node } => write!(f, "{node} has caught up"),
+            Self::CaughtUp { node } => write!(f, "finds that {node} has caught up"),
             Self::TransferStarted { to } => write!(f, "hands over to {to}"),
             Self::TransferAborted { to } => write!(f, "gives up handing over to {to}"),
-            Self::SnapshotNeeded { by } => write!(f, "{by} needs a snapshot"),
+            Self::SnapshotNeeded { by } => write!(f, "finds that {by} needs a snapshot"),
             Self::SnapshotInstalled { id } => write!(f, "installs snapshot {id}"),
             Self::LeaderLacksCommitted(IncompleteLeader { leader, from, to }) => {
                 write!(

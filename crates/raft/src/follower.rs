@@ -18,7 +18,7 @@ use crate::message::{
 use crate::node::Next;
 use crate::snapshot::SnapshotMeta;
 use crate::status::IncompleteLeader;
-use crate::types::{EntryId, Index, NodeId, Ticket};
+use crate::types::{EntryId, Index, NodeId, Round, Ticket};
 
 /// A follower of a leader, or a node that waits for one.
 #[derive(Clone, Debug)]
@@ -33,6 +33,8 @@ pub(crate) struct Follower {
     verified: Index,
     /// True if an event has reported that its log lacks entries which it acknowledged.
     lost_entries: bool,
+    /// Ticks for which a request to the leader, or its answer, may still wait behind other messages.
+    busy_ticks: u32,
     failover: Failover,
 }
 
@@ -51,6 +53,7 @@ impl Follower {
             timeout: core.draw_election_timeout(),
             verified: core.log.commit_index(),
             lost_entries: false,
+            busy_ticks: 0,
             failover: Failover::default(),
         }
     }
@@ -100,8 +103,9 @@ impl Follower {
     pub(crate) fn on_tick(&mut self, core: &mut Core) -> Next {
         // `elapsed` is 0 only if the leader was heard of since the last tick.
         if let Some(leader) = self.leader.filter(|_| self.elapsed == 0) {
-            ask_after_forwards(core, leader);
+            self.ask_after_forwards(core, leader);
         }
+        self.busy_ticks = self.busy_ticks.saturating_sub(1);
         self.elapsed += 1;
         if self.elapsed >= self.timeout && self.leader.is_some() && !core.may_campaign() {
             // This node leaves the election to the others. Meanwhile it refuses requests, since the old
@@ -116,6 +120,33 @@ impl Follower {
             core.requests.on_removed_without_leader();
         }
         self.campaign_if_due(core)
+    }
+
+    /// Messages to or from `peer` are slow in arriving. If it is the leader, its answers are late and not lost.
+    pub(crate) fn on_peer_busy(&mut self, core: &Core, peer: NodeId) {
+        if self.leader == Some(peer) {
+            self.busy_ticks = core.config.election_ticks;
+        }
+    }
+
+    /// Asks the leader about forwards that it has not answered. It was heard of since the last tick, so it is
+    /// alive.
+    fn ask_after_forwards(&self, core: &mut Core, leader: NodeId) {
+        let (term, config) = (core.term(), &core.config);
+        if self.busy_ticks == 0 {
+            core.requests.on_leader_heard(term, config.election_ticks);
+        }
+        if let Some((session, seq)) = core.requests.ask_after_forwards(term, config.heartbeat_ticks) {
+            let commands = Vec::new();
+            core.send(
+                leader,
+                Message::Forward(Forward {
+                    session,
+                    seq,
+                    commands,
+                }),
+            );
+        }
     }
 
     fn campaign_if_due(&self, core: &Core) -> Next {
@@ -211,7 +242,16 @@ impl Follower {
                 round: msg.round,
                 verified: self.verified,
             };
-            core.send_when_term_durable(from, Message::HeartbeatResponse(answer));
+            if core.disk_is_slow() && !core.hard_state_is_durable() {
+                // An answer to no round confirms nothing. It tells the leader to go on sending entries.
+                let round = Round(0);
+                core.send(
+                    from,
+                    Message::HeartbeatResponse(HeartbeatResponse { round, ..answer }),
+                );
+            } else {
+                core.send_when_term_durable(from, Message::HeartbeatResponse(answer));
+            }
         }
         Next::Stay
     }
@@ -459,24 +499,6 @@ impl Batch {
                 session,
                 seq,
                 commands: self.commands,
-            }),
-        );
-    }
-}
-
-/// Asks the leader about forwards that it has not answered. It was heard of since the last tick, so it is
-/// alive.
-fn ask_after_forwards(core: &mut Core, leader: NodeId) {
-    let (term, config) = (core.term(), &core.config);
-    core.requests.on_leader_heard(term, config.election_ticks);
-    if let Some((session, seq)) = core.requests.ask_after_forwards(term, config.heartbeat_ticks) {
-        let commands = Vec::new();
-        core.send(
-            leader,
-            Message::Forward(Forward {
-                session,
-                seq,
-                commands,
             }),
         );
     }

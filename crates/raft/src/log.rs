@@ -348,12 +348,6 @@ impl Log {
         }
     }
 
-    /// The last entry that may be applied: committed, and on this node's own disk. Otherwise a restart could
-    /// forget an entry whose effect a client has seen.
-    pub(crate) fn appliable_index(&self) -> Index {
-        self.commit.min(self.durable)
-    }
-
     /// Notes that entries up to `index` were handed out to be applied.
     pub(crate) fn hand_out(&mut self, index: Index) {
         self.handed = index;

@@ -22,7 +22,7 @@ use crate::message::{
     Campaign, Envelope, Forward, ForwardResponse, Forwarded, Message, ReadOutcome, Reconfigure,
     ReconfigureResponse, Verdict,
 };
-use crate::snapshot::SnapshotMeta;
+use crate::snapshot::{LogBounds, SnapshotMeta};
 use crate::status::{RoleKind, Status};
 use crate::types::{EntryId, Index, Moment, NodeId, Term, Ticket};
 
@@ -128,6 +128,14 @@ impl Node {
         };
         if next != Next::Stay {
             self.turn(next);
+        }
+    }
+
+    /// Tells the node that messages to or from `peer` are arriving, but slowly: they wait behind large ones. A
+    /// follower then does not give up the requests that it has passed on. Repeat it while that lasts.
+    pub fn peer_is_busy(&mut self, peer: NodeId) {
+        if let Role::Follower(follower) = &mut self.role {
+            follower.on_peer_busy(&self.core, peer);
         }
     }
 
@@ -641,12 +649,25 @@ impl Node {
             self.core.id(),
             meta.id
         );
-        let keep_after = match &self.role {
-            Role::Leader(leader) => leader.keep_after(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        };
-        self.core.on_snapshot_saved(meta, keep_after);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_snapshot_saved();
+        }
+        self.core.on_snapshot_saved(meta, self.keep_after());
         Next::Stay
+    }
+
+    /// The index after which a follower that is being sent a snapshot will need the log.
+    fn keep_after(&self) -> Option<Index> {
+        match &self.role {
+            Role::Leader(leader) => leader.keep_after(&self.core),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
+        }
+    }
+
+    /// Sets the bounds of the log, and deletes the entries that are not kept within them.
+    pub fn bound_log(&mut self, bounds: LogBounds) {
+        self.core.log_bounds = bounds;
+        self.core.compact(self.keep_after());
     }
 
     /// The state machine has taken over a leader's snapshot. Only now is that leader told

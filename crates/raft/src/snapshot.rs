@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::members::configuration::Configuration;
-use crate::types::EntryId;
+use crate::types::{EntryId, Index};
 
 /// The identity of a snapshot (paper §7, figure 12).
 ///
@@ -21,4 +21,14 @@ impl fmt::Display for SnapshotMeta {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.id, self.configuration)
     }
+}
+
+/// The part of the log before the snapshot that is kept, where the number of entries does not decide: the caller knows
+/// their bytes, the room on its disk, and its older snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogBounds {
+    /// Entries up to this one go once a snapshot covers them, unless a follower that is being sent one needs them.
+    pub delete_through: Index,
+    /// Entries after this one stay, unless `delete_through` reaches them.
+    pub keep_after: Option<Index>,
 }

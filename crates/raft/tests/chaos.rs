@@ -6,12 +6,10 @@
 //! request, and commit again. One number decides everything: `CHAOS_SEED=n` repeats a run and prints it,
 //! `CHAOS_SEEDS=n` runs that many, and `CHAOS_FIRST=n` begins with another one.
 
-mod cluster;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use cluster::{Cluster, LogRead, Options, PROMISE};
+use crate::cluster::{Cluster, LogRead, Options, PROMISE};
 use quorate_raft::status::RoleKind;
 use quorate_raft::{
     Consistency, Delivery, DriftBound, Envelope, Index, Input, Limits, MemberInfo, MemberKind, NodeId,
@@ -52,7 +50,7 @@ fn nothing_is_broken_and_all_comes_right_in_the_end() {
         return repeat(seed);
     }
     let first = number("CHAOS_FIRST").unwrap_or(0);
-    for seed in first..first + number("CHAOS_SEEDS").unwrap_or(2_000) {
+    for seed in first..first + number("CHAOS_SEEDS").unwrap_or(SEEDS) {
         let run = AssertUnwindSafe(|| Run::new(seed, true).go());
         assert!(
             catch_unwind(run).is_ok(),
@@ -542,3 +540,9 @@ const MOST_COPIES: usize = 30;
 const STEPS: u32 = 3_000;
 /// Election timeouts that a healed cluster may take to come to rest.
 const PATIENCE: u32 = 40;
+
+const SEEDS: u64 = if option_env!("QUORATE_LONG_TESTS").is_some() {
+    2_000
+} else {
+    50
+};

@@ -1,7 +1,5 @@
 //! Messages that no correct peer sends. The node ignores them and keeps working.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, LogSlice, Payload};
 use quorate_raft::message::AppendEntries;

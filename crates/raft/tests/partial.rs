@@ -4,9 +4,7 @@
 //! The named cases are those of OmniPaxos (EuroSys 2023, §2). Ticks come to all nodes alike and messages take
 //! no time, so the tests count ticks and terms.
 
-mod cluster;
-
-use cluster::{Cluster, Options};
+use crate::cluster::{Cluster, Options};
 use quorate_raft::status::RoleKind;
 use quorate_raft::{Input, Limits, MemberInfo, NodeId, Outcome, Precondition, Priority, Target, Term};
 
@@ -267,7 +265,11 @@ fn somebody_reaches_a_quorum(cluster: &Cluster) -> bool {
 const BOUND: u32 = 20;
 /// Election timeouts for which it must stay.
 const KEPT: u32 = 40;
-const SEEDS: u64 = 30;
+const SEEDS: u64 = if option_env!("QUORATE_LONG_TESTS").is_some() {
+    30
+} else {
+    4
+};
 
 /// Each attempt to hand over ends the leadership of the only node that can win. If the wait between attempts
 /// began anew with each leadership, elections would never end.

@@ -1,7 +1,7 @@
 //! Runs the golden traces of `tests/traces`. Each is a scenario that shows one claim.
 //!
 //! The first line of a file is its claim. After each block of commands follows what the nodes did. To write
-//! the output anew, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-raft --test traces`, then read the
+//! the output anew, run `UPDATE_GOLDENFILES=1 cargo test -p quorate-raft traces::`, then read the
 //! changes. `TRACE=text` runs only the files whose name contains the text.
 //!
 //! Set up a cluster and start nodes:
@@ -16,6 +16,7 @@
 //!
 //! - `tick [n1…] [count]`, `campaign n1`, `elect n1 [n2…]`, `transfer n1 [n2]`.
 //! - `gone n1 [n2…]`: n2… are told that the process of n1 has ended.
+//! - `busy n1 n2`: n1 is told that messages to or from n2 wait behind large ones.
 //! - `wait MILLISECONDS`: on all clocks. A promise to a leader lasts 1,000. `doubt n1`: n1 doubts its clock.
 //!
 //! Requests and members:
@@ -39,14 +40,11 @@
 //!
 //! In the output `2@3` is the entry at index 2 that the leader of term 3 made, and `n1@4` is n1 in term 4.
 
-mod cluster;
-mod script;
-
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use script::Script;
+use crate::script::Script;
 
 #[test]
 fn every_trace_shows_its_claim() {

@@ -1,4 +1,4 @@
-//! The settings of a node.
+//! The settings of a node, and the types of its rarer settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,20 +7,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::{
-    Configuration, Delivery, DriftBound, Event, GroupId, Limits, MemberInfo, MemberKind, NodeId,
-};
+pub use quorate_node::SnapshotPolicy;
+pub use quorate_node::codec::frame::ClusterId;
+use quorate_raft::{Configuration, Delivery, Event, GroupId, MemberInfo, MemberKind, NodeId};
+pub use quorate_raft::{DriftBound, Limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::apply::SnapshotPolicy;
+use crate::cluster_id;
 use crate::codec::MemberContext;
-use crate::codec::frame::{self, ClusterId};
+use crate::codec::frame;
 use crate::error::StartError;
+#[doc(hidden)]
+pub use crate::host::Host;
 use crate::machine::{StateMachine, Typed};
 use crate::replica::Replica;
 use crate::sessions::{SessionLimits, Sessions};
 use crate::tls::PeerTls;
+#[cfg(feature = "tls")]
+pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
 
 /// The settings of a node.
 ///
@@ -43,7 +48,9 @@ use crate::tls::PeerTls;
 pub struct Config {
     /// The id of this node. It must never be given to another node of the cluster, even after this one is gone.
     pub node: NodeId,
-    /// The id of the cluster. Nodes of different clusters refuse each other.
+    /// The id of the cluster; 1 by default. Nodes of different clusters refuse each other, so give each new cluster
+    /// its own, for example with [`Config::cluster_name`]. A cluster that was [restored](Config::restore) keeps this
+    /// setting, and runs under an id that is derived from it.
     pub cluster: ClusterId,
     /// The peer address of every member, this node included, as `host:port`. A new group begins with these
     /// members; a node that joins a group connects to them first. After that the log says who the members are and
@@ -98,7 +105,7 @@ pub struct Config {
     /// them.
     pub max_unsent_bytes: u64,
     /// The number of peer connections from one IP address, or from one IPv6 network of 64 bits. Further
-    /// connections are closed. Each peer needs one for messages, and one for each snapshot that it sends.
+    /// connections are closed. Each peer needs two, and one for each snapshot that it sends.
     pub max_peer_connections_per_address: usize,
     /// The number of connections that have not identified themselves yet. A quarter of them may come from one
     /// address. Further connections are closed.
@@ -106,9 +113,11 @@ pub struct Config {
     /// The size of one file of the log in bytes: a multiple of 512 between 8 KiB and 1 GiB. It limits the size of
     /// a command.
     pub segment_bytes: u64,
-    /// Receives what happens in the node, for metrics. A node without an observer logs the events of the core
-    /// itself; with one, logging them is up to the observer.
+    /// Receives what happens in the node. The log and the metrics for the crate `metrics` need no observer.
     pub observer: Option<Arc<dyn Observer>>,
+    /// The program that runs the node. Only Quorate's server sets it.
+    #[doc(hidden)]
+    pub host: Host,
 }
 
 /// The role of a node whose data directory is empty. A node that has data goes on from there.
@@ -121,18 +130,15 @@ pub enum Start {
     Join,
 }
 
-impl Start {
-    /// The old name of [`Self::Bootstrap`].
-    #[deprecated(since = "0.2.0", note = "renamed to `Bootstrap`")]
-    #[allow(non_upper_case_globals)]
-    pub const Found: Self = Self::Bootstrap;
-}
-
 /// Receives what happens in a node. The methods are called on the threads that do the work, so they must not
 /// block.
 pub trait Observer: Send + Sync + 'static {
     /// Something happened in the consensus core.
     fn event(&self, _event: &Event) {}
+    /// True if [`Self::event`] logs the events. The node then logs them only at the debug level.
+    fn logs_events(&self) -> bool {
+        false
+    }
     /// The present name of a node, for log lines. Without one, [`Config::names`] and the log of the members count.
     fn name_of(&self, _node: NodeId) -> Option<String> {
         None
@@ -180,7 +186,7 @@ impl Config {
     pub fn new(node: u64) -> Self {
         Self {
             node: NodeId(node),
-            cluster: ClusterId(1),
+            cluster: cluster_id::DEFAULT,
             peers: BTreeMap::new(),
             names: BTreeMap::new(),
             witnesses: BTreeSet::new(),
@@ -202,8 +208,9 @@ impl Config {
             max_unsent_bytes: 64 << 20,
             max_peer_connections_per_address: 128,
             max_pending_peer_connections: 128,
-            segment_bytes: 64 << 20,
+            segment_bytes: crate::tuning::LOG_FILE_BYTES,
             observer: None,
+            host: Host::Library,
         }
     }
 
@@ -228,6 +235,14 @@ impl Config {
     #[must_use]
     pub fn cluster(mut self, cluster: u64) -> Self {
         self.cluster = ClusterId(cluster);
+        self
+    }
+
+    /// Sets the cluster's id to one that is derived from a name, such as "seats-production". All members need the
+    /// same name, from the cluster's first start on.
+    #[must_use]
+    pub fn cluster_name(mut self, name: &str) -> Self {
+        self.cluster = cluster_id::of_name(name);
         self
     }
 
@@ -410,9 +425,10 @@ impl fmt::Debug for Config {
 }
 
 /// The only group that a replica runs. Frames and records have room for more.
+#[doc(hidden)]
 pub const FIRST_GROUP: GroupId = GroupId(1);
 /// The longest timeout, 136 years. It can be added to any moment of a clock without overflow.
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 const MIN_TICK: Duration = Duration::from_millis(1);
 /// More than a frame holds beside its command, in bytes.
 const FRAME_OVERHEAD_BYTES: u64 = 4096;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_raft::{ConfigError, ConfigurationError, NodeId, Rejection};
 
 use crate::apply::ApplyFailure;
-use crate::machine::EncodeError;
+use crate::machine::{EncodeError, TooNew};
 use crate::sessions::Refusal;
 use crate::storage::{Damage, StorageError};
 use crate::tls::TlsError;
@@ -24,6 +24,9 @@ pub enum Stopped {
     /// It was removed from the cluster for good. Starting it again is of no use.
     #[error("the node stopped: {0}")]
     Removed(Arc<str>),
+    /// It has not stopped: the query of a [`Replica::read_local`](crate::Replica::read_local) has panicked.
+    #[error("`query` panicked; the node goes on")]
+    QueryPanicked,
 }
 
 impl Stopped {
@@ -41,6 +44,9 @@ pub enum ProposeError {
     /// The command could not be encoded, and was not proposed.
     #[error(transparent)]
     Encode(#[from] EncodeError),
+    /// The command was not applied, because not all members know it yet.
+    #[error(transparent)]
+    TooNew(#[from] TooNew),
     /// The command was not applied and never will be: the deadline passed, or repeating it is of no use.
     #[error("the command was not applied: {0}")]
     Rejected(Rejection),
@@ -77,6 +83,9 @@ pub enum SessionError {
     /// The command could not be encoded, and was not proposed.
     #[error(transparent)]
     Encode(#[from] EncodeError),
+    /// The command was not applied, because not all members know it yet.
+    #[error(transparent)]
+    TooNew(#[from] TooNew),
     /// The command was not applied and never will be: the deadline passed, or repeating it is of no use.
     #[error("the command was not applied: {0}")]
     Rejected(Rejection),
@@ -108,6 +117,9 @@ pub enum ReadError {
     /// The deadline passed.
     #[error("the query was not answered in time")]
     TimedOut,
+    /// The machine's `query` has panicked. The node goes on, and another one would panic too.
+    #[error("`query` panicked")]
+    Panicked,
     /// The node stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),

@@ -46,72 +46,121 @@
 //!
 //! # Where to look
 //!
-//! - [`Replica`]: proposals, reads, changes of members, shutdown.
+//! - [`Replica`]: proposals, reads, changes of members, a task for the leader, shutdown.
 //! - [`Config`]: members, data directory, timeouts, limits, TLS between peers.
-//! - [`LargeStateMachine`]: a state whose values stay on disk, in [`segments`].
-//! - [`Machine`]: the trait for states that are too large to be encoded at once.
+//! - [`Context`]: the time, timers and published [`Changes`] in `apply`.
+//! - [`sessions`] and [`client`]: commands that are applied once, from a member or from another program.
+//! - [`backup`]: saving the state to a file, and making a new cluster of it.
+//! - [`health`]: whether writes go on, and which member has which trouble.
 //! - [`LocalNetwork`]: a cluster in one process without sockets or files, for tests.
+//! - [`LargeStateMachine`]: a state whose values stay on disk.
+//! - [`machine`]: the raw trait, for states that are too large to be encoded at once.
 //!
-//! # Inside
-//!
-//! ```text
-//!   propose, read        transport
-//!         \                 /  \  peers
-//!          v               v    ^
-//!        one loop: Driver over quorate_raft::Node        (the only owner of the core)
-//!          |        |            |
-//!          v        v            v
-//!      log thread  log reader   apply thread -> snapshot writer
-//!      (Storage)                (Applier over your machine)
-//! ```
-//!
-//! [`driver`], [`apply`], [`storage`] and [`codec`] are those of the crate `quorate_node`: one member without threads,
-//! clocks and sockets, which a simulator runs as it is. They are public for such programs only, and may change in any
-//! release.
-//!
-//! To read the code, begin with `quorate_node`. Here, `threads` puts threads around it, `transport` connects members
-//! over TCP, and [`replica`] is the handle for callers. [`clock`] reads the clocks for leases.
+//! A node logs through the crate `tracing`, and reports to the recorder of the crate `metrics`. Install both before you
+//! start it.
+
+//   propose, read        transport
+//         \                 /  \  peers
+//          v               v    ^
+//        one loop: Driver over quorate_raft::Node        (the only owner of the core)
+//          |        |            |
+//          v        v            v
+//      log thread  log reader   apply thread -> snapshot writer
+//      (Storage)                (Applier over your machine)
+//
+// To read the code, begin with `quorate_node`: one member without threads, clocks and sockets, which a simulator runs as
+// it is. Here, `threads` puts threads around it, `transport` connects members over TCP, and `replica` is the handle for
+// callers.
+//
+// The front page of the documentation shows what most programs need. Rarer items are shown in a module, and hidden
+// here. `driver`, `apply`, `storage`, `codec` and `tuning` are those of `quorate_node`. They are public for simulators
+// only, and may change in any release.
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
+pub mod client;
+#[doc(hidden)]
 pub mod clock;
 pub mod config;
 pub mod error;
+pub mod health;
+#[doc(hidden)]
 pub mod local;
 pub mod machine;
+pub mod members;
+pub mod raft;
+#[doc(hidden)]
 pub mod replica;
 pub mod sessions;
+#[doc(hidden)]
 pub mod storage;
 
-mod members;
+mod changes;
+mod cluster_id;
+mod compat;
+mod host;
+mod leading;
+mod metrics;
 mod queue;
-mod renamed;
+mod supervision;
 mod threads;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 mod transport;
 
-pub use config::{Config, Observer, SnapshotDirection, Start};
-pub use error::{
-    OpenError, ProposeError, ReadError, ReconfigureError, SessionError, StartError, Stopped, TransferError,
-};
+#[doc(inline)]
+pub use backup::describe_entry;
+pub use changes::{Changes, ChangesError};
+#[doc(inline)]
+pub use client::{Client, ClientConfig, ClientOf, ClientPort};
+#[doc(inline)]
+pub use config::Config;
+#[doc(inline)]
+pub use error::{ProposeError, ReadError, SessionError, StartError, Stopped};
+pub use leading::FencingToken;
+#[doc(inline)]
 pub use local::LocalNetwork;
-pub use machine::{Machine, Repeatable, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
-pub use members::Reconfiguring;
-pub use quorate_node::large::{Large, LargeStateMachine, Stored, Values};
-pub use quorate_node::{
-    Driver, DriverInput, Failure, MemberContext, Ports, SnapshotPolicy, apply, codec, driver,
-};
-pub use quorate_raft::{
-    ChangeStage, Configuration, ConfigurationError, Delivery, DriftBound, Entry, EntryId, Event,
-    IncompleteLeader, Index, Limits, MemberInfo, MemberKind, NodeId, Payload, PeerMode, Precondition,
-    Priority, Reconfiguration, Rejection, RoleKind, Status, Target, Term,
-};
-pub use quorate_segments as segments;
-#[allow(deprecated)]
-pub use renamed::*;
-pub use replica::{Consistency, Replica, bootstrap, bootstrap_with_segments};
-pub use sessions::{Session, SessionLimits, Sessions};
+#[doc(inline)]
+pub use machine::{Context, Publishes, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
+pub use quorate_node::large::{LargeStateMachine, Stored, Values};
+pub use quorate_raft::NodeId;
+#[doc(inline)]
+pub use replica::{Consistency, Replica};
+#[doc(inline)]
+pub use sessions::{Session, SessionLimits};
 #[cfg(feature = "tls")]
-pub use tls::{AllowedPeers, KeyPairFiles, PeerTls, TlsError, TlsPolicy, TlsProtocol, inquire_securely};
-pub use transport::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
+pub use tls::{ClientTls, KeyPairFiles, PeerTls, PortTls};
+
+// Shown in their modules.
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub use config::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
+#[doc(hidden)]
+pub use {
+    backup::{Backup, BackupError},
+    client::ClientError,
+    config::{DriftBound, Limits, Observer, SnapshotDirection, SnapshotPolicy, Start},
+    error::{OpenError, ReconfigureError, TransferError},
+    machine::{Large, Machine, Repeatable, TooNew, bootstrap, bootstrap_with_segments, segments},
+    members::{
+        ChangeStage, Configuration, ConfigurationError, MemberContext, MemberInfo, MemberKind, Precondition,
+        Priority, Reconfiguration, Reconfiguring, Target,
+    },
+    raft::{Delivery, EntryId, Event, IncompleteLeader, Index, PeerMode, Rejection, RoleKind, Status, Term},
+    sessions::Sessions,
+};
+
+// For Quorate's server, for simulators, and for programs of earlier releases.
+#[cfg(feature = "tls")]
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use {compat::TlsTerms, tls::inquire_securely};
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use {
+    compat::{SnapshotWay, found},
+    quorate_node::{Driver, DriverInput, Failure, Ports, apply, codec, driver, tuning},
+    quorate_raft::{Entry, Payload},
+    transport::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize},
+};

@@ -3,30 +3,63 @@
 //! For tests of programs that embed a replica, and for measuring the cost of the library itself. Everything else
 //! is as in production: the loop, the core, the apply thread, snapshots.
 //!
-//! - A message is handed over as a value. It is lost if the receiving replica does not run, or if its inbox is
-//!   full.
-//! - The log is in memory: it is durable at once, and lost with its replica.
+//! - A message is handed over as a value. It is lost if the receiving replica does not run, if its inbox is full,
+//!   or if the link is cut.
+//! - The log and the snapshots are in memory. The network keeps them for the next start of their replica.
 //! - A snapshot is copied from replica to replica on a thread of the sender.
 
-use std::collections::{BTreeMap, VecDeque};
+mod log;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
-use quorate_raft::{
-    Delivery, Entry, EntryId, Envelope, LogReadError, MemberKind, NodeId, ReadLog, SendSnapshot,
-    SnapshotSent, Write, WriteSeq,
-};
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, RwLock};
+use quorate_node::transfer::{self, Answer, Goal, Receiver, Search, Sender, Stream, TransferError};
+use quorate_raft::{Delivery, Envelope, MemberKind, NodeId, SendSnapshot};
+use quorate_wal::{Disk, MemDisk};
 
+pub(crate) use self::log::MemoryLog;
 use crate::codec::frame::FETCH_BYTES;
-use crate::storage::{Incoming, Outgoing, Snapshots, StorageError};
+use crate::error::StartError;
+use crate::storage::Snapshots;
 use crate::threads::Fetcher;
 use crate::transport::Deliver;
 
-/// A network that connects the replicas of one process. Clones are the same network.
+/// A network that connects the replicas of one process, and keeps their data in memory. Clones are the same network.
+///
+/// [`cut`](Self::cut) and [`isolate`](Self::isolate) break links until [`heal`](Self::heal) is called. To restart a
+/// node, end it and call [`Replica::start_local`](crate::Replica::start_local) with its id again: it finds its log and
+/// its snapshots. [`Replica::shutdown`](crate::Replica::shutdown) ends a node in good order. Dropping its last handle
+/// ends it without handing over the leadership.
 #[derive(Clone, Default)]
 pub struct LocalNetwork {
-    stations: Arc<RwLock<BTreeMap<NodeId, LocalEndpoint>>>,
+    links: Arc<RwLock<Links>>,
+    data: Arc<Mutex<BTreeMap<NodeId, NodeData>>>,
+    /// Notified when a replica has ended.
+    ended: Arc<Condvar>,
+}
+
+#[derive(Default)]
+struct Links {
+    stations: BTreeMap<NodeId, LocalEndpoint>,
+    /// The links that are cut, in both directions, each with the last report of health that has crossed it.
+    cuts: BTreeMap<(NodeId, NodeId), Option<Report>>,
+    /// The nodes that are cut off from all others, including those that start later.
+    isolated: Vec<NodeId>,
+}
+
+/// A report of health, and the time at which it was made.
+type Report = (Bytes, Instant);
+
+/// The data of a node, which outlives it.
+#[derive(Default)]
+struct NodeData {
+    disk: MemDisk,
+    log: MemoryLog,
+    is_in_use: bool,
 }
 
 /// The receiving end of a replica.
@@ -34,10 +67,14 @@ pub struct LocalNetwork {
 struct LocalEndpoint {
     deliver: Arc<dyn Deliver>,
     snapshots: Snapshots,
+    receiver: Arc<Mutex<Receiver>>,
+    /// Its latest report of health.
+    report: Arc<Mutex<Option<Report>>>,
 }
 
 /// The sending end of a replica, for its loop.
 pub(crate) struct LocalOutbox {
+    node: NodeId,
     network: LocalNetwork,
     errands: mpsc::Sender<Errand>,
 }
@@ -69,6 +106,52 @@ impl LocalNetwork {
         Self::default()
     }
 
+    /// Cuts the link between two nodes, in both directions.
+    pub fn cut(&self, one: u64, other: u64) {
+        self.links.write().cut(NodeId(one), NodeId(other));
+    }
+
+    /// Cuts a node off from all others.
+    pub fn isolate(&self, node: u64) {
+        let (node, mut links) = (NodeId(node), self.links.write());
+        for other in Vec::from_iter(links.stations.keys().copied()) {
+            links.cut(node, other);
+        }
+        links.isolated.push(node);
+    }
+
+    /// Mends all links.
+    pub fn heal(&self) {
+        let mut links = self.links.write();
+        links.cuts.clear();
+        links.isolated.clear();
+    }
+
+    /// The disk for a start of `node`. Waits for an earlier replica of that id that is just ending.
+    pub(crate) fn disk_of(&self, node: NodeId) -> Result<Arc<dyn Disk>, StartError> {
+        let mut all = self.data.lock();
+        let is_in_use = |all: &mut BTreeMap<NodeId, NodeData>| all.entry(node).or_default().is_in_use;
+        self.ended.wait_while_for(&mut all, is_in_use, LONGEST_END);
+        let data = all.entry(node).or_default();
+        if data.is_in_use {
+            return Err(StartError::Config {
+                setting: "node",
+                problem: format!(
+                    "{node} still runs on this network: call its `shutdown`, or drop all its handles"
+                ),
+            });
+        }
+        // A copy, because threads of the earlier replica may still be writing a snapshot.
+        data.disk = data.disk.fork();
+        data.disk.kill_process();
+        Ok(Arc::new(data.disk.clone()))
+    }
+
+    /// The log of `node`.
+    pub(crate) fn log_of(&self, node: NodeId) -> MemoryLog {
+        self.data.lock().entry(node).or_default().log.clone()
+    }
+
     /// Connects `node`: from now on messages reach it.
     pub(crate) fn join(
         &self,
@@ -76,8 +159,14 @@ impl LocalNetwork {
         deliver: Arc<dyn Deliver>,
         snapshots: Snapshots,
     ) -> (LocalOutbox, LocalCourier, LocalStopper) {
-        let own = LocalEndpoint { deliver, snapshots };
-        self.stations.write().insert(node, own.clone());
+        let own = LocalEndpoint {
+            deliver,
+            receiver: Arc::new(Mutex::new(Receiver::new(node, snapshots.clone()))),
+            snapshots,
+            report: Arc::default(),
+        };
+        self.data.lock().entry(node).or_default().is_in_use = true;
+        self.links.write().stations.insert(node, own.clone());
         let (sender, errands) = mpsc::channel();
         let stopper = LocalStopper {
             node,
@@ -85,6 +174,7 @@ impl LocalNetwork {
             errands: sender.clone(),
         };
         let outbox = LocalOutbox {
+            node,
             network: self.clone(),
             errands: sender,
         };
@@ -97,17 +187,52 @@ impl LocalNetwork {
         (outbox, courier, stopper)
     }
 
-    fn station(&self, node: NodeId) -> Option<LocalEndpoint> {
-        // Cloned, so that no replica waits for the lock while a snapshot is copied.
-        self.stations.read().get(&node).cloned()
+    /// Sets the report of health that the other replicas read.
+    pub(crate) fn publish_report(&self, node: NodeId, report: Bytes) {
+        if let Some(station) = self.links.read().stations.get(&node) {
+            *station.report.lock() = Some((report, Instant::now()));
+        }
+    }
+
+    /// The latest report of `peer` that has reached `node`.
+    pub(crate) fn report_for(&self, node: NodeId, peer: NodeId) -> Option<Report> {
+        let links = self.links.read();
+        match links.station(node, peer) {
+            Some(station) => station.report.lock().clone(),
+            None => links.cuts.get(&(peer, node))?.clone(),
+        }
+    }
+}
+
+impl Links {
+    /// The receiving end of `to`, if it runs and `from` reaches it.
+    fn station(&self, from: NodeId, to: NodeId) -> Option<&LocalEndpoint> {
+        let is_cut = self.cuts.contains_key(&(from, to))
+            || self.isolated.contains(&from)
+            || self.isolated.contains(&to);
+        self.stations.get(&to).filter(|_| from == to || !is_cut)
+    }
+
+    fn cut(&mut self, one: NodeId, other: NodeId) {
+        for (from, to) in [(one, other), (other, one)] {
+            let report = self
+                .stations
+                .get(&from)
+                .and_then(|station| station.report.lock().clone());
+            self.cuts.entry((from, to)).or_insert(report);
+        }
     }
 }
 
 impl LocalOutbox {
-    /// Delivers a message if the receiving replica runs.
+    /// The log of this replica.
+    pub(crate) fn log(&self) -> MemoryLog {
+        self.network.log_of(self.node)
+    }
+
+    /// Delivers a message if the receiving replica runs, and can be reached.
     pub(crate) fn send(&self, envelope: Envelope) {
-        let stations = self.network.stations.read();
-        if let Some(station) = stations.get(&envelope.to) {
+        if let Some(station) = self.network.links.read().station(self.node, envelope.to) {
             station.deliver.receive(&mut vec![envelope]);
         }
     }
@@ -121,91 +246,68 @@ impl LocalOutbox {
 impl LocalCourier {
     /// The means to get copies of damaged records from the other replicas.
     pub(crate) fn fetcher(&self) -> Fetcher {
-        let network = self.network.clone();
+        let (node, network) = (self.node, self.network.clone());
         Box::new(move |wanted| {
-            let stations: Vec<_> = network.stations.read().values().cloned().collect();
-            for station in stations {
-                if wanted.add(&station.snapshots.copies(&wanted.missing(), FETCH_BYTES)) {
-                    return;
+            let stations: BTreeMap<NodeId, LocalEndpoint> = {
+                let links = network.links.read();
+                let reached = |peer: &NodeId| Some((*peer, links.station(node, *peer)?.clone()));
+                links.stations.keys().filter_map(reached).collect()
+            };
+            // A witness answers that it has no copies.
+            let peers = Vec::from_iter(stations.keys().map(|peer| (*peer, MemberKind::Full)));
+            Search::new(Goal::Copies).run_at_once(&peers, |peer| {
+                match wanted.add(&stations[&peer].snapshots.copies(&wanted.missing(), FETCH_BYTES)) {
+                    true => Answer::Sent,
+                    false => Answer::Lacks,
                 }
-            }
+            });
         })
     }
 
     /// Copies snapshots until it is stopped.
     pub(crate) fn run(self) {
         while let Ok(Errand::Bring(request)) = self.errands.recv() {
-            let (to, term) = (request.announcement.to, request.announcement.term);
-            let id = request.meta.id;
-            let outcome = match self.bring(request) {
-                Ok(outcome) => outcome,
-                Err(error) => {
-                    tracing::warn!(from = %self.node, %to, %id, %error, "a snapshot was not delivered");
-                    Delivery::Failed
-                }
-            };
-            self.own.deliver.snapshot_sent(SnapshotSent {
-                to,
-                id,
-                term,
-                outcome,
+            let outcome = self.bring(&request).unwrap_or_else(|error| {
+                let (to, id) = (request.announcement.to, request.meta.id);
+                tracing::warn!(from = %self.node, %to, %id, %error, "a snapshot was not delivered");
+                Delivery::Failed
             });
+            self.own.deliver.snapshot_sent(request.ended(outcome));
         }
     }
 
-    fn bring(&self, request: SendSnapshot) -> Result<Delivery, StorageError> {
-        let Some(peer) = self.network.station(request.announcement.to) else {
+    fn bring(&self, request: &SendSnapshot) -> Result<Delivery, TransferError> {
+        // Cloned, so that no replica waits for the lock while a snapshot is copied.
+        let peer = self
+            .network
+            .links
+            .read()
+            .station(self.node, request.announcement.to)
+            .cloned();
+        let Some(peer) = peer else {
             return Ok(Delivery::Failed);
         };
-        let id = request.meta.id;
-        if !peer.snapshots.ids()?.contains(&id) {
-            // As when a snapshot comes over TCP: received ones that were never used are removed first.
-            peer.snapshots.prune()?;
-            let outgoing = self.own.snapshots.send(id)?;
-            match request.kind {
-                MemberKind::Witness => peer.snapshots.create(&request.meta)?.finish()?,
-                MemberKind::Full if outgoing.is_listed() => copy_listed(
-                    id,
-                    &outgoing,
-                    peer.snapshots.receive(&request.meta, outgoing.chunks())?,
-                )?,
-                MemberKind::Full => {
-                    let mut writer = peer.snapshots.create(&request.meta)?;
-                    for number in 0..outgoing.chunks() {
-                        writer
-                            .write_chunk(&outgoing.chunk(number).map_err(|source| unreadable(id, source))?)?;
-                    }
-                    writer.finish()?;
-                }
-            }
-        }
-        peer.deliver.receive(&mut vec![request.announcement]);
+        let mut sender = Sender::open(&self.own.snapshots, request, 0)?;
+        let stream = Stream {
+            // The receiver is locked for the whole transfer, so it never sees two streams at once.
+            number: 0,
+            peer: self.node,
+            requested: None,
+        };
+        let mut receiver = peer.receiver.lock();
+        let announcement = transfer::carry(&mut sender, &mut receiver, stream, FETCH_BYTES)
+            // Nothing resumes this transfer. A draft that cannot be removed goes at the next start.
+            .inspect_err(|_| _ = receiver.abandon())?;
+        peer.deliver.receive(&mut vec![announcement]);
         Ok(Delivery::Delivered)
-    }
-}
-
-fn copy_listed(id: EntryId, outgoing: &Outgoing, mut incoming: Incoming) -> Result<(), StorageError> {
-    while let Some(fetch) = incoming.wanted() {
-        let parts = outgoing
-            .answer(&fetch, FETCH_BYTES)
-            .map_err(|source| unreadable(id, source));
-        if let Err(error) = parts.and_then(|parts| incoming.take(&fetch, &parts)) {
-            return incoming.abandon().and(Err(error));
-        }
-    }
-    incoming.finish()
-}
-
-fn unreadable(id: EntryId, source: std::io::Error) -> StorageError {
-    StorageError::Io {
-        path: format!("snapshot {id}"),
-        source,
     }
 }
 
 impl Drop for LocalStopper {
     fn drop(&mut self) {
-        self.network.stations.write().remove(&self.node);
+        self.network.links.write().stations.remove(&self.node);
+        self.network.data.lock().entry(self.node).or_default().is_in_use = false;
+        self.network.ended.notify_all();
         // The courier may have ended already.
         let _ = self.errands.send(Errand::End);
     }
@@ -213,125 +315,9 @@ impl Drop for LocalStopper {
 
 impl fmt::Debug for LocalNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.stations.read().keys()).finish()
+        f.debug_set().entries(self.links.read().stations.keys()).finish()
     }
 }
 
-/// A log that is lost with its process. Indexes follow each other without a gap.
-#[derive(Debug, Default)]
-pub(crate) struct MemoryLog {
-    entries: VecDeque<Entry>,
-}
-
-impl MemoryLog {
-    /// Carries out a write; it is durable at once.
-    pub(crate) fn write(&mut self, write: Write) -> WriteSeq {
-        if write.reset.is_some() {
-            self.entries.clear();
-        }
-        if let Some(first) = write.entries.first() {
-            while self
-                .entries
-                .back()
-                .is_some_and(|last| last.id.index >= first.id.index)
-            {
-                self.entries.pop_back();
-            }
-        }
-        self.entries.extend(write.entries);
-        write.seq
-    }
-
-    /// Forgets entries up to `upto`.
-    pub(crate) fn compact(&mut self, upto: EntryId) {
-        while self
-            .entries
-            .front()
-            .is_some_and(|first| first.id.index <= upto.index)
-        {
-            self.entries.pop_front();
-        }
-    }
-
-    /// Returns the requested entries within the bound in bytes, but at least one.
-    pub(crate) fn read(&self, request: &ReadLog) -> Result<Vec<Entry>, LogReadError> {
-        let first = self.entries.front().ok_or(LogReadError::Gone)?.id.index;
-        let skip = request.from.0.checked_sub(first.0).ok_or(LogReadError::Gone)?;
-        let skip = usize::try_from(skip).map_err(|_| LogReadError::Gone)?;
-        let mut bytes = 0;
-        let within = |entry: &&Entry| {
-            let first = bytes == 0;
-            bytes += entry.weight();
-            entry.id.index <= request.to && (first || bytes <= request.max_bytes)
-        };
-        let rest = self.entries.range(skip.min(self.entries.len())..);
-        let found: Vec<Entry> = rest.take_while(within).cloned().collect();
-        match found.is_empty() {
-            true => Err(LogReadError::Gone),
-            false => Ok(found),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_raft::{Index, Payload, Purpose, Term};
-
-    use super::*;
-
-    fn write(seq: u64, entries: &[(u64, u64)]) -> Write {
-        let entry = |(index, term): &(u64, u64)| Entry {
-            id: EntryId::new(Index(*index), Term(*term)),
-            payload: Payload::Noop,
-        };
-        Write {
-            seq: WriteSeq(seq),
-            reset: None,
-            hard_state: None,
-            entries: entries.iter().map(entry).collect(),
-        }
-    }
-
-    fn read(log: &MemoryLog, from: u64, max_bytes: u64) -> Result<Vec<(u64, u64)>, LogReadError> {
-        let request = ReadLog {
-            purpose: Purpose::Apply,
-            from: Index(from),
-            to: Index(9),
-            max_bytes,
-        };
-        let ids = |entries: Vec<Entry>| {
-            entries
-                .iter()
-                .map(|entry| (entry.id.index.0, entry.id.term.0))
-                .collect()
-        };
-        log.read(&request).map(ids)
-    }
-
-    #[test]
-    fn a_write_replaces_what_is_at_its_place_and_after() {
-        let mut log = MemoryLog::default();
-        log.write(write(1, &[(1, 1), (2, 1), (3, 1)]));
-        assert_eq!(log.write(write(2, &[(2, 2)])), WriteSeq(2));
-        assert_eq!(read(&log, 1, 1000), Ok(vec![(1, 1), (2, 2)]));
-    }
-
-    #[test]
-    fn a_read_keeps_its_bound_but_brings_one_entry() {
-        let mut log = MemoryLog::default();
-        log.write(write(1, &[(1, 1), (2, 1), (3, 1)]));
-        assert_eq!(read(&log, 2, 1), Ok(vec![(2, 1)]));
-        assert_eq!(read(&log, 1, 32), Ok(vec![(1, 1), (2, 1)]));
-    }
-
-    #[test]
-    fn what_was_compacted_or_never_written_is_gone() {
-        let mut log = MemoryLog::default();
-        assert_eq!(read(&log, 1, 1000), Err(LogReadError::Gone));
-        log.write(write(1, &[(1, 1), (2, 1)]));
-        log.compact(EntryId::new(Index(1), Term(1)));
-        assert_eq!(read(&log, 1, 1000), Err(LogReadError::Gone));
-        assert_eq!(read(&log, 2, 1000), Ok(vec![(2, 1)]));
-        assert_eq!(read(&log, 3, 1000), Err(LogReadError::Gone));
-    }
-}
+/// The time for which a start waits for the end of an earlier replica with the same id.
+const LONGEST_END: Duration = Duration::from_secs(10);

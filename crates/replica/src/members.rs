@@ -10,9 +10,12 @@
 
 use std::sync::Arc;
 
-use quorate_raft::{
-    Configuration, ConfigurationError, MemberInfo, NodeId, Precondition, Rejection, Status, Target,
+pub use quorate_node::MemberContext;
+pub use quorate_raft::{
+    ChangeStage, Configuration, ConfigurationError, MemberInfo, MemberKind, Precondition, Priority,
+    Reconfiguration, Target,
 };
+use quorate_raft::{NodeId, Rejection, Status};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 

@@ -17,6 +17,10 @@ use crate::transport::roster::Roster;
 pub enum NoTls {}
 
 pub(crate) type PeerTls = NoTls;
+pub(crate) type PortTls = NoTls;
+pub(crate) type ClientTls = NoTls;
+pub(crate) type PortSecurity = NoTls;
+pub(crate) type ClientSecurity = NoTls;
 pub(crate) type TlsError = NoTls;
 pub(crate) type Security = NoTls;
 pub(crate) type HandshakeError = NoTls;
@@ -24,8 +28,21 @@ pub(crate) type PeerCertificate = NoTls;
 pub(crate) type CertificateWatch = NoTls;
 pub(crate) type Stream = TcpStream;
 
-/// The methods of `Security`.
+/// The socket of a stream.
+pub(crate) fn socket_of(stream: &Stream) -> &TcpStream {
+    stream
+}
+
+/// The methods of `Security`, `PortSecurity` and `ClientSecurity`.
 impl NoTls {
+    pub(crate) fn of_port(tls: &Self) -> Result<Self, Self> {
+        match *tls {}
+    }
+
+    pub(crate) fn of_client(tls: &Self) -> Result<Self, Self> {
+        match *tls {}
+    }
+
     pub(crate) fn open(tls: &Self) -> Result<Self, Self> {
         match *tls {}
     }
@@ -56,6 +73,10 @@ impl NoTls {
     }
 
     pub(crate) fn admit_as(&self, _: NodeId, _: Option<&Self>, _: &Roster) -> Result<(), Refusal> {
+        match *self {}
+    }
+
+    pub(crate) fn validities(&self) -> Vec<(&'static str, std::ops::RangeInclusive<i64>)> {
         match *self {}
     }
 

@@ -18,6 +18,10 @@ pub(crate) struct Queue<T> {
 struct State<T> {
     items: Vec<T>,
     closed: bool,
+    /// The number of batches that were taken.
+    batches: u64,
+    /// True from the taking of a batch until the taker comes back.
+    is_in_work: bool,
 }
 
 /// The state of the queue after taking items.
@@ -35,6 +39,8 @@ impl<T> Queue<T> {
             state: Mutex::new(State {
                 items: Vec::new(),
                 closed: false,
+                batches: 0,
+                is_in_work: false,
             }),
             filled: Condvar::new(),
         }
@@ -67,6 +73,7 @@ impl<T> Queue<T> {
     pub(crate) fn take(&self, batch: &mut Vec<T>, deadline: Option<Instant>) -> Taken {
         debug_assert!(batch.is_empty(), "a batch is worked off before the next is taken");
         let mut state = self.state.lock();
+        state.is_in_work = false;
         while state.items.is_empty() && !state.closed {
             match deadline {
                 None => self.filled.wait(&mut state),
@@ -78,10 +85,18 @@ impl<T> Queue<T> {
             }
         }
         std::mem::swap(&mut state.items, batch);
+        state.batches += 1;
+        state.is_in_work = true;
         match state.closed && batch.is_empty() {
             true => Taken::Closed,
             false => Taken::Open,
         }
+    }
+
+    /// The number of the batch on which the taker works. `None` while it waits for items.
+    pub(crate) fn batch_in_work(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.is_in_work.then_some(state.batches)
     }
 
     /// Refuses new items.

@@ -24,14 +24,17 @@ use crate::codec::Incarnation;
 use crate::config::Config;
 use crate::driver::{DriverInput, Failure};
 use crate::error::{ProposeError, ReadError, StartError, Stopped, TransferError};
+use crate::health::{Cause, Effect, Finding, Verdict};
 use crate::local::LocalNetwork;
 use crate::machine::Machine;
 use crate::segments;
 use crate::storage::{self, DiskRoom, StateChunks, StorageError};
-use crate::threads::{self, ApplyWork, Asker, Backend, Operator, Running};
+use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Operator, Running};
 
-/// Prepares the data directory of a node whose cluster begins with a given state, such as one from a backup. All
+/// Prepares the data directory of a node whose cluster begins with a given state. All
 /// first members must be prepared with the same state and the same peers, and are then started as usual.
+///
+/// [`Config::bootstrap`] and [`Config::restore`] do this for a state in memory and for a backup.
 ///
 /// `state` yields the chunks of a snapshot, as [`Machine::snapshot_chunk`] makes them, of up to 256 KiB each.
 /// `files` are written into the directory beside it, by name. If the preparation is cut short, no node starts in
@@ -115,10 +118,10 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Starts a node that keeps everything in memory and reaches its peers through `network`. It needs neither a
-    /// directory nor addresses, and loses its data when it ends, so its id must not be used again.
+    /// directory nor addresses. The network keeps its data, so a later start with the same id is a restart.
     ///
     /// # Errors
-    /// If a setting is wrong.
+    /// If a setting is wrong, or a node of this id still runs on the network.
     pub fn start_local(config: Config, machine: M, network: &LocalNetwork) -> Result<Self, StartError> {
         config.check_limits()?;
         Self::start_at(config, machine, Backend::Memory(network.clone()))
@@ -152,27 +155,63 @@ impl<M: Machine> Replica<M> {
         deadline: Instant,
     ) -> Result<M::Response, ProposeError> {
         let command = M::encode(command)?;
+        // The server has no such metrics, and need not read the clock.
+        let measured = self
+            .shared
+            .metrics
+            .as_ref()
+            .map(|metrics| (metrics, Instant::now()));
+        let outcome = self.propose_encoded(command, deadline).await;
+        if let Some((metrics, begun)) = measured {
+            metrics.proposed(begun, &outcome);
+        }
+        outcome
+    }
+
+    async fn propose_encoded(&self, command: Bytes, deadline: Instant) -> Result<M::Response, ProposeError> {
         // Most commands succeed at once, and need no receiver of the status.
         let mut retry = None;
         loop {
-            let receiver = self.shared.inbox.propose(command.clone());
-            let failure = match tokio::time::timeout_at(deadline, receiver).await {
-                // The command is on its way and cannot be called back.
-                Err(_elapsed) => return Err(ProposeError::Unknown),
-                Ok(Ok(Ok(response))) => return Ok(response),
-                Ok(Ok(Err(failure))) => failure,
-                Ok(Err(_dropped)) => Failure::Stopped,
-            };
-            match failure {
-                Failure::Stopped => return Err(self.stopped().await.into()),
-                Failure::Unknown => return Err(ProposeError::Unknown),
-                Failure::Rejected(rejection) => {
-                    let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
-                    if !is_retryable(rejection) || !retry.wait().await {
-                        return Err(ProposeError::Rejected(rejection));
-                    }
+            let outcome = tokio::time::timeout_at(deadline, self.begin_proposal(command.clone())).await;
+            let (error, may_pass) = match outcome.ok() {
+                Some(Ok(response)) => return Ok(response),
+                // The command may be on its way, and cannot be called back.
+                None | Some(Err(NoResponse::Failed(Failure::Unknown))) => return Err(ProposeError::Unknown),
+                Some(Err(NoResponse::Failed(Failure::Stopped))) => return Err(self.stopped().await.into()),
+                Some(Err(NoResponse::Failed(Failure::Rejected(rejection)))) => {
+                    (ProposeError::Rejected(rejection), is_retryable(rejection))
                 }
+                Some(Err(NoResponse::TooNew(reason))) => {
+                    let may_pass = reason.may_pass_soon();
+                    (reason.into(), may_pass)
+                }
+            };
+            let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
+            if !may_pass || !retry.wait().await {
+                return Err(error);
             }
+        }
+    }
+
+    /// Stamps an encoded command and proposes it once. The future waits for its outcome, and does not keep the node
+    /// running.
+    pub(crate) fn begin_proposal(
+        &self,
+        command: Bytes,
+    ) -> impl Future<Output = Result<M::Response, NoResponse>> + Send + use<M> {
+        let receiver = self
+            .stamp(command)
+            .map(|command| self.shared.inbox.propose(command));
+        let health = Arc::clone(&self.shared.health);
+        async move {
+            let outcome = receiver.map_err(NoResponse::TooNew)?.await;
+            let outcome = outcome.unwrap_or(Err(NoResponse::Failed(Failure::Stopped)));
+            match &outcome {
+                Ok(_) => health.note_success(),
+                Err(NoResponse::Failed(Failure::Unknown)) => health.note_lost_proposal(),
+                Err(_) => {}
+            }
+            outcome
         }
     }
 
@@ -197,7 +236,7 @@ impl<M: Machine> Replica<M> {
     /// Answers a query from a state that is as fresh as `consistency` says.
     ///
     /// # Errors
-    /// As [`Self::read`]. A local query fails only if the node stopped.
+    /// As [`Self::read`]. A local query fails only if the node stopped, or the query panicked.
     pub async fn query(&self, query: M::Query, consistency: Consistency) -> Result<M::Answer, ReadError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         self.query_until(query, consistency, deadline).await
@@ -216,7 +255,15 @@ impl<M: Machine> Replica<M> {
         let consistency = match consistency {
             Consistency::Linearizable => quorate_raft::Consistency::Linearizable,
             Consistency::Lease => quorate_raft::Consistency::Lease,
-            Consistency::Local => return Ok(self.read_local(query).await?),
+            Consistency::Local => {
+                return self
+                    .read_local(query)
+                    .await
+                    .map_err(|error| match error == Stopped::QueryPanicked {
+                        true => ReadError::Panicked,
+                        false => error.into(),
+                    });
+            }
         };
         self.ask(query, consistency, deadline).await
     }
@@ -230,23 +277,24 @@ impl<M: Machine> Replica<M> {
         let mut retry = None;
         loop {
             let (responder, receiver) = Asker::new();
-            let reader = Reading { query, responder };
+            let reader = threads::Read::Query(Reading { query, responder });
             self.shared
                 .inbox
                 .submit(DriverInput::Read { reader, consistency });
-            let refused = match tokio::time::timeout_at(deadline, receiver).await {
+            let (returned, failure) = match tokio::time::timeout_at(deadline, receiver).await {
                 Err(_elapsed) => return Err(ReadError::TimedOut),
                 Ok(Err(_dropped)) => return Err(self.stopped().await.into()),
                 Ok(Ok(Ok(answer))) => return Ok(answer),
-                Ok(Ok(Err(refused))) => refused,
+                Ok(Ok(Err(NoAnswer::Panicked))) => return Err(ReadError::Panicked),
+                Ok(Ok(Err(NoAnswer::Refused { query, failure }))) => (query, failure),
             };
-            let error = match refused.failure {
+            let error = match failure {
                 Failure::Stopped => return Err(self.stopped().await.into()),
                 Failure::Rejected(rejection) => ReadError::Rejected(rejection),
                 Failure::Unknown => ReadError::TimedOut,
             };
             // A query changes nothing, so it may be repeated whatever became of it.
-            let may_pass = match refused.failure {
+            let may_pass = match failure {
                 Failure::Rejected(rejection) => is_retryable(rejection),
                 Failure::Unknown | Failure::Stopped => true,
             };
@@ -254,14 +302,15 @@ impl<M: Machine> Replica<M> {
             if !may_pass || !retry.wait().await {
                 return Err(error);
             }
-            query = refused.query;
+            query = returned;
         }
     }
 
-    /// Answers a query from this node's state, however old that is.
+    /// Answers a query from this node's state, however old that is. After a start it waits until the node has applied
+    /// its log again.
     ///
     /// # Errors
-    /// If the node stopped.
+    /// If the node stopped, or the query panicked.
     pub async fn read_local(&self, query: M::Query) -> Result<M::Answer, Stopped> {
         let (responder, receiver) = Asker::new();
         let reading = Reading { query, responder };
@@ -270,7 +319,8 @@ impl<M: Machine> Replica<M> {
         }
         match receiver.await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) | Err(_) => Err(self.stopped().await),
+            Ok(Err(NoAnswer::Panicked)) => Err(Stopped::QueryPanicked),
+            Ok(Err(NoAnswer::Refused { .. })) | Err(_) => Err(self.stopped().await),
         }
     }
 
@@ -292,6 +342,27 @@ impl<M: Machine> Replica<M> {
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.shared.status.clone()
+    }
+
+    /// The health of the cluster as this node sees it, at most a quarter of a second old. The call waits for nothing,
+    /// so it also answers while a disk or the state machine hangs.
+    #[must_use]
+    pub fn health(&self) -> Arc<Verdict> {
+        let Some(reason) = self.failure() else {
+            return self.shared.health.verdict(std::time::Instant::now());
+        };
+        let (node, detail) = (self.node(), format!("is down: {reason}"));
+        Arc::new(Verdict::of(
+            node,
+            Finding::new(node, Cause::Down, Effect::NotStoring, detail),
+        ))
+    }
+
+    /// Adds troubles that only the application knows to the verdict, in place of those that were last set for
+    /// `topic`. The other members are told of those whose member is this node, except for
+    /// [`Effect::WritesStop`], which each member must set itself.
+    pub fn set_findings(&self, topic: &'static str, findings: Vec<Finding>) {
+        self.shared.health.set(topic, findings);
     }
 
     /// Makes another node the leader. Works on the leader only: others fail with [`Rejection::NotLeader`], which
@@ -337,18 +408,18 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// The old name of [`Self::step_down`].
-    #[deprecated(since = "0.2.0", note = "renamed to `step_down`")]
-    pub async fn hand_over(&self) {
-        self.step_down().await;
-    }
-
     /// If this node leads, transfers leadership to the most suitable other member. Waits no longer than an
     /// election timeout.
     ///
     /// Requests wait meanwhile, here and on the other members, and are served by the new leader.
     pub async fn step_down(&self) {
-        if self.shared.status.borrow().role != RoleKind::Leader {
+        let status = Arc::clone(&self.shared.status.borrow());
+        let is_alone = status
+            .configuration
+            .voters()
+            .iter()
+            .all(|voter| *voter == status.id);
+        if status.role != RoleKind::Leader || is_alone {
             return;
         }
         let (sender, receiver) = oneshot::channel();
@@ -369,9 +440,11 @@ impl<M: Machine> Replica<M> {
 
     /// Stops the node and waits for its end: it transfers leadership if it leads, writes what was handed to the
     /// log, ends its threads and unlocks the directory. Returns the reason for which the node stopped.
+    ///
+    /// A [`StateMachine`](crate::StateMachine) is saved in a snapshot, so that the next program replays no command.
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
-        self.shared.stop();
+        self.shared.stop_in_good_order();
         self.closed().await
     }
 
@@ -404,6 +477,13 @@ impl<M: Machine> Replica<M> {
     /// If the disk cannot be asked.
     pub fn disk_room(&self) -> Result<DiskRoom, StorageError> {
         self.shared.disk_room()
+    }
+
+    /// The load by which the background work of the segments is paced, for other work that should yield to the
+    /// callers too. `None` if the machine has no segments.
+    #[must_use]
+    pub fn load(&self) -> Option<crate::segments::Load> {
+        self.shared.load()
     }
 
     /// The address on which the node listens for peers, or `None` for a node of a [`LocalNetwork`].

@@ -1,18 +1,14 @@
 //! Client sessions with real nodes: a counter applies each command once, whichever node is killed.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-mod common;
-
-use common::{PATIENCE, eventually};
+use crate::common::{PATIENCE, Scratch, eventually};
 use quorate::sessions::{Command, Refusal, Reply, Seq, TimeToLive};
 use quorate::{
-    Config, NodeId, OpenError, Replica, RoleKind, SessionError, SessionLimits, Sessions, StateMachine, Typed,
+    Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, StateMachine, Typed,
 };
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -40,7 +36,7 @@ type Node = Replica<Sessions<Typed<Counter>>>;
 
 struct Cluster {
     listeners: BTreeMap<u64, Arc<TcpListener>>,
-    directory: tempfile::TempDir,
+    directory: Scratch,
     limits: SessionLimits,
     nodes: BTreeMap<u64, Node>,
 }
@@ -50,7 +46,7 @@ impl Cluster {
         let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
         let mut cluster = Self {
             listeners: (1..=size).map(listener).collect(),
-            directory: tempfile::tempdir().unwrap(),
+            directory: Scratch::new(),
             limits,
             nodes: BTreeMap::new(),
         };
@@ -245,7 +241,7 @@ async fn a_session_without_a_sign_of_life_expires_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_session_refuses_its_client() {
+async fn a_handle_whose_session_has_ended_goes_on_with_one_new_session() {
     let cluster = Cluster::start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
     let session = node.open_session().await.unwrap();
@@ -257,11 +253,15 @@ async fn a_closed_session_refuses_its_client() {
         .unwrap(),
         Reply::Done
     );
-    let refused = session.propose(1).await;
-    assert_eq!(
-        refused,
-        Err(SessionError::Refused(Refusal::UnknownSession(session.id())))
-    );
+    let old = session.id();
+    let (first, second) = tokio::join!(session.propose(1), session.propose(1));
+    // On a busy machine an attempt can time out, and then the end of its session leaves it open.
+    for outcome in [&first, &second] {
+        assert!(matches!(outcome, Ok(_) | Err(SessionError::Ended)), "{outcome:?}");
+    }
+    let applied = u64::from(first.is_ok()) + u64::from(second.is_ok());
+    assert_eq!(session.propose(1).await, Ok(applied + 1));
+    assert_ne!(session.id(), old);
     let stopped = node.shutdown().await;
     assert_eq!(session.propose(1).await, Err(SessionError::Stopped(stopped)));
     assert_eq!(
@@ -274,13 +274,14 @@ async fn a_closed_session_refuses_its_client() {
 async fn an_idle_log_does_not_grow() {
     let cluster = Cluster::start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
-    eventually("it leads", || async {
-        (node.status().await.unwrap().role == RoleKind::Leader).then_some(())
+    node.wait_for_version(1).await.unwrap();
+    // The version is followed by one comparison of the members.
+    let before = eventually("the log stands still", || async {
+        let before = node.status().await.unwrap().last;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        (node.status().await.unwrap().last == before).then_some(before)
     })
     .await;
-    let before = node.status().await.unwrap().last;
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(node.status().await.unwrap().last, before);
     let _session = node.open_session().await.unwrap();
     eventually("time passes", || async {
         (node.status().await.unwrap().last.index.0 >= before.index.0 + 3).then_some(())

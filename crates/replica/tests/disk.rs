@@ -1,15 +1,11 @@
 //! A disk that fails: the node stops before it acknowledges anything more.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::{Cluster, Journal};
+use crate::common::{Cluster, Journal};
 use quorate::{ProposeError, Replica, Stopped, Typed};
 use quorate_wal::{Disk, DiskFile, OpenMode, OsDisk};
 

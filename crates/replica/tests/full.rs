@@ -1,13 +1,9 @@
 //! A full disk: the node waits for room, and goes on.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Cluster, Journal, Node};
+use crate::common::{Cluster, Journal, Node};
 use quorate::{Replica, Typed};
 use quorate_wal::MemDisk;
 use tokio::time::timeout;

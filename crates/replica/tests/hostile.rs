@@ -1,17 +1,13 @@
 //! Invalid and hostile input on the port for peers. The worst consequence is a closed connection, with one
 //! exception: what only a node that lost data can cause, such as a second leader in a term, stops the node.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use crate::common::{Cluster, LOG, PATIENCE, eventually, logged};
 use bytes::BytesMut;
-use common::{Cluster, LOG, PATIENCE, eventually, logged};
 use quorate::NodeId;
 use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES, SnapshotOffer};
 use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
@@ -191,7 +187,7 @@ async fn a_node_whose_knowledge_of_its_peers_is_damaged_does_not_start() {
     cluster.stop_node(1).await;
     let file = cluster.data_dir(1).join("PEERS");
     std::fs::write(&file, "quorate peers\nformat 1\ncrc32c 00000000\n").unwrap();
-    let error = cluster.config(1).start::<common::Journal>().err().unwrap();
+    let error = cluster.config(1).start::<crate::common::Journal>().err().unwrap();
     assert!(error.to_string().contains("PEERS is not usable"), "{error}");
 }
 
@@ -416,10 +412,14 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
     say(&mut stream, &Frame::Message(counted_on));
     let stopped = cluster.node(follower).closed().await.to_string();
     assert!(stopped.contains("has lost entries: its log ends at"), "{stopped}");
-    assert!(stopped.contains("quorate member replace"), "{stopped}");
+    assert!(stopped.contains("`Replica::replace`"), "{stopped}");
 
     cluster.stop_node(follower).await;
-    let again = cluster.config(follower).start::<common::Journal>().err().unwrap();
+    let again = cluster
+        .config(follower)
+        .start::<crate::common::Journal>()
+        .err()
+        .unwrap();
     assert!(again.to_string().contains("has lost entries"), "{again}");
     cluster.write(leader, 2).await;
 }
@@ -492,7 +492,7 @@ async fn an_address_has_so_many_connections_in_all() {
     logged(&[
         "a connection was closed at once",
         "127.0.0.2",
-        "5 connections already (max-peer",
+        "5 connections already (`Config::max_peer",
     ])
     .await;
     cluster.write(3, 2).await;
@@ -550,6 +550,6 @@ async fn a_client_is_told_that_the_port_is_another() {
         let _ = stream.read_to_end(&mut answer);
         let answer = String::from_utf8_lossy(&answer);
         assert!(answer.starts_with("HTTP/1.1 421 "), "{begun:?}: {answer}");
-        assert!(answer.contains("--listen-client-urls"), "{answer}");
+        assert!(answer.contains("served at another port"), "{answer}");
     }
 }

@@ -1,13 +1,9 @@
 //! Replicas without sockets and files: the same promises, as long as the process lives.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Journal, Node};
+use crate::common::{Journal, Node};
 use quorate::{
     Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
 };
@@ -104,6 +100,74 @@ async fn with_leases_every_node_answers_at_every_consistency() {
     }
 }
 
+async fn follows_another_than(node: &Node, gone: NodeId) {
+    let lives = |status: &Arc<Status>| status.leader.is_some_and(|leader| leader != gone);
+    node.watch_status().wait_for(lives).await.unwrap();
+}
+
+/// Proposes until the value is in the journal, once.
+async fn write(node: &Node, value: u64) {
+    while node.propose(value).await.is_err() {
+        // A command that follows shows what has become of the first.
+        while node.propose(FENCE).await.is_err() {
+            assert_eq!(node.failure(), None);
+        }
+        if journal(node).await.contains(&value) {
+            return;
+        }
+    }
+}
+
+async fn journal(node: &Node) -> Vec<u64> {
+    loop {
+        assert_eq!(node.failure(), None);
+        if let Ok(values) = node.read(()).await {
+            return values.into_iter().filter(|value| *value != FENCE).collect();
+        }
+    }
+}
+
+const FENCE: u64 = u64::MAX;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_learns_nothing_until_the_network_heals() {
+    let network = LocalNetwork::new();
+    let nodes = [1, 2, 3].map(|node| start(node, &network));
+    write(&nodes[0], 1).await;
+    let cuts: [&dyn Fn(); 2] = [&|| network.isolate(1), &|| {
+        (2..=3).for_each(|other| network.cut(other, 1))
+    }];
+    for (cut, value) in cuts.into_iter().zip(2..) {
+        cut();
+        follows_another_than(&nodes[1], NodeId(1)).await;
+        write(&nodes[1], value).await;
+        let local = nodes[0].query((), Consistency::Local).await.unwrap();
+        assert!(!local.contains(&value), "{local:?}");
+        network.heal();
+        assert_eq!(journal(&nodes[0]).await, Vec::from_iter(1..=value));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_all_end_start_again_with_their_data() {
+    let network = LocalNetwork::new();
+    let mut written = 0;
+    // Before the first snapshot and after it, with and without a stop in good order.
+    for (round, count) in [3, 3, 70, 3, 0].into_iter().enumerate() {
+        let nodes = [1, 2, 3].map(|node| start(node, &network));
+        for _ in 0..count {
+            write(&nodes[0], written).await;
+            written += 1;
+        }
+        for node in &nodes {
+            assert_eq!(journal(node).await, Vec::from_iter(0..written));
+        }
+        for node in nodes.iter().filter(|_| round == 3) {
+            node.shutdown().await;
+        }
+    }
+}
+
 /// It panics at what is odd, as a user's machine may by mistake.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct EvenOnly(u64);
@@ -133,7 +197,7 @@ async fn a_machine_that_panics_is_told_where_and_what_to_do() {
     node.propose(2).await.unwrap();
     node.propose(3).await.unwrap_err();
     let why = node.closed().await.to_string();
-    for part in ["at entry 3", "correct `apply` and start again"] {
+    for part in ["panicked at entry ", "correct `apply` and start again"] {
         assert!(why.contains(part), "{part:?} is missing in: {why}");
     }
 }

@@ -1,14 +1,10 @@
 //! Members that come and go, over real TCP and real files.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use common::{Cluster, Journal, eventually};
+use crate::common::{Cluster, Journal, eventually};
 use quorate::{
     ChangeStage, Config, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError, ReadError,
     ReconfigureError, Rejection, inquire,
@@ -203,17 +199,13 @@ async fn a_restart_needs_no_addresses_but_those_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_member_learns_of_it_and_a_removed_leader_hands_over() {
+async fn a_removed_leader_hands_over_and_stops() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
     cluster.node(leader).propose(1).await.unwrap();
     cluster.node(leader).remove(NodeId(leader)).await.unwrap();
-    eventually("the removed member knows", || async {
-        let status = cluster.node(leader).status().await.unwrap();
-        let knows = !status.configuration.is_member(NodeId(leader));
-        (knows && status.configuration_index <= status.commit_index).then_some(())
-    })
-    .await;
+    let ended = tokio::time::timeout(crate::common::PATIENCE, cluster.node(leader).closed()).await;
+    assert!(ended.expect("it runs on, although it was removed").is_removal());
     let other = leader % 3 + 1;
     cluster.write(other, 2).await;
     let refused = cluster.node(other).remove(NodeId(leader)).await;

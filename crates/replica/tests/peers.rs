@@ -1,17 +1,13 @@
 //! The reports to an observer about the connections to peers: round trips, lost messages and snapshots.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::common::{Cluster, Journal, Node, PATIENCE, Scratch, eventually};
 use bytes::BytesMut;
-use common::{Cluster, Journal, Node, PATIENCE, eventually};
 use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES, OLDEST_VERSION, VERSION};
 use quorate::codec::{Frame, Hello, Incarnation, StreamKind, Welcome};
 use quorate::{Config, Delivery, NodeId, Observer, SnapshotDirection};
@@ -85,7 +81,7 @@ struct Pair {
     seen: Arc<Recorder>,
     own: TcpListener,
     address: String,
-    _directory: tempfile::TempDir,
+    _directory: Scratch,
 }
 
 const OTHER: NodeId = NodeId(2);
@@ -96,7 +92,7 @@ impl Pair {
         let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
         let (listener, own) = (listen(), listen());
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
-        let directory = tempfile::tempdir().unwrap();
+        let directory = Scratch::new();
         let seen = Arc::new(Recorder::default());
         let (first, second) = (address(&listener), address(&own));
         let mut config = Config::new(1)

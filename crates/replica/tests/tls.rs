@@ -15,6 +15,7 @@ use bytes::BytesMut;
 use common::{Cluster, LOG, PATIENCE, eventually, logged};
 use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
 use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
+use quorate::health::Cause;
 use quorate::{
     AllowedPeers, Config, InquiryError, KeyPairFiles, NodeId, PeerTls, StartError, TlsPolicy, TlsProtocol,
     inquire, inquire_securely,
@@ -334,13 +335,21 @@ async fn a_member_whose_certificate_was_revoked_is_refused_at_either_end() {
     logged(&["not connected", "it was revoked"]).await;
 }
 
-async fn stays_without(cluster: &Cluster, node: u64, value: u64) {
+/// Writes a value once both others have shut node 3 out, which each does when it reads its files again.
+async fn write_without_the_third(cluster: &Cluster, value: u64) {
+    eventually("node 3 hears neither of the others", || async {
+        let health = cluster.node(3).health();
+        let is_silent = |node| {
+            let mut findings = health.findings.iter();
+            findings.any(|finding| (finding.member, finding.cause) == (Some(NodeId(node)), Cause::Silent))
+        };
+        (is_silent(1) && is_silent(2)).then_some(())
+    })
+    .await;
+    cluster.write(1, value).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let values = cluster.node(node).read_local(()).await.unwrap();
-    assert!(
-        !values.contains(&value),
-        "node {node} still hears of what is written"
-    );
+    let values = cluster.node(3).read_local(()).await.unwrap();
+    assert!(!values.contains(&value), "node 3 still hears of what is written");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -375,8 +384,7 @@ async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() 
     ])
     .await;
     logged(&["not connected", &third, "no longer trusted", "it was revoked"]).await;
-    cluster.write(1, 3).await;
-    stays_without(&cluster, 3, 3).await;
+    write_without_the_third(&cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -422,8 +430,7 @@ async fn connections_end_when_the_authority_of_their_certificate_is_trusted_no_m
         .await;
     }
     // The two find each other again; the third is out until it has a certificate by the new authority.
-    cluster.write(1, 3).await;
-    stays_without(&cluster, 3, 3).await;
+    write_without_the_third(&cluster, 3).await;
     THEIRS.issue(&directory, "node3", &leaf);
     cluster.all_hold(&[1, 2, 3]).await;
 }

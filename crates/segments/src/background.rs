@@ -1,5 +1,6 @@
 //! The work behind the front: writing records to segments, finishing lists, and everything that keeps the disk in
-//! order. It has no thread and no clock: its owner calls [`Background::step`] as often as it likes.
+//! order. It has no thread and no clock: its owner calls [`Background::write`], [`Background::reclaim`] and
+//! [`Background::scrub`] as often as it likes.
 //!
 //! - The lock on the state is never held during I/O or packing.
 //! - After a failure nothing more is written, and every call on the engine returns that error. The exceptions are a
@@ -9,13 +10,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_wal::io_failure::IoFailure;
+use quorate_wal::disk_error::DiskError;
 use quorate_wal::locks::Mutex;
 
 use crate::dictionary::{Dictionary, Training};
 use crate::directory::Directory;
 use crate::draft::Draft;
-use crate::error::{SegmentsError, is_lack_of_room};
+use crate::error::SegmentsError;
 use crate::list::SegmentList;
 use crate::packing::Packer;
 use crate::plan::DeadPart;
@@ -47,8 +48,6 @@ pub struct Background {
     /// The dictionary for new records.
     pub(crate) dictionary: Arc<Dictionary>,
     pub(crate) training: Training,
-    /// The bytes of the disk that rewriting leaves free.
-    pub(crate) keep_free: Option<u64>,
     /// The next position to check.
     pub(crate) scrub_from: Position,
 }
@@ -88,57 +87,69 @@ impl Background {
             nothing_at: None,
             training: Training::new(options.dictionary_bytes, &dictionary),
             dictionary,
-            keep_free: None,
             scrub_from: Position::START,
         }
     }
 
-    /// Does a piece of work: about `budget` bytes of records. Returns true if more is to be done at once, and false if
-    /// the next call can wait a while.
+    /// Writes waiting records of about `budget` bytes. Returns false if there was nothing to do.
     ///
-    /// While nothing else is to be done, each call checks some stored records. So the pace of idle calls is the pace
-    /// at which damage is found.
-    ///
-    /// Now and then a step trains a dictionary, which takes longer than others.
-    pub fn step(&mut self, budget: usize) -> Result<bool, SegmentsError> {
-        self.guarded(|background| background.work(budget.min(MAX_BUDGET)))
-    }
-
-    /// The part of a step that writes waiting records. Returns false if there was nothing to do.
+    /// Now and then a call trains a dictionary, which takes longer than others.
     pub fn write(&mut self, budget: usize) -> Result<bool, SegmentsError> {
         self.guarded(|background| background.write_tail(budget.min(MAX_BUDGET)))
     }
 
-    /// The part of a step that frees room: it removes one needless file, or rewrites. Rewriting leaves `keep_free` bytes
-    /// of the disk. Returns false if there was nothing to do.
+    /// Frees space: removes one needless file, or rewrites about `budget` bytes. Rewriting leaves `keep_free` bytes of the
+    /// disk. Returns false if there was nothing to do.
     pub fn reclaim(&mut self, budget: usize, load: Load, keep_free: u64) -> Result<bool, SegmentsError> {
-        self.keep_free = Some(keep_free);
         let part = match load {
             Load::Busy => DeadPart::WHEN_BUSY,
             Load::Idle => DeadPart::WHEN_IDLE,
         };
+        self.reclaim_part(budget, load, keep_free, part)
+    }
+
+    /// As [`Background::reclaim`], on a disk that is short of room: less garbage is worth the work, and any at all
+    /// while nothing else is to be done.
+    pub fn reclaim_all(&mut self, budget: usize, load: Load, keep_free: u64) -> Result<bool, SegmentsError> {
+        let part = match load {
+            Load::Busy => DeadPart::WHEN_IDLE,
+            Load::Idle => DeadPart::ANY,
+        };
+        self.reclaim_part(budget, load, keep_free, part)
+    }
+
+    fn reclaim_part(
+        &mut self,
+        budget: usize,
+        load: Load,
+        keep_free: u64,
+        part: DeadPart,
+    ) -> Result<bool, SegmentsError> {
         self.guarded(|background| {
             if background.directory.sweep(1)? {
                 return Ok(true);
             }
-            if background.is_draft_worth_rewriting(load) {
+            if background.is_draft_worth_rewriting(load, part) {
                 background.finish_segment()?;
             }
-            background.rewrite(budget.min(MAX_BUDGET), part)
+            background.rewrite(budget.min(MAX_BUDGET), part, keep_free)
         })
     }
 
-    /// The part of a step that checks stored records.
+    /// Checks stored records of about `budget` bytes. The pace of these calls is the pace at which damage is found.
     pub fn scrub(&mut self, budget: usize) -> Result<(), SegmentsError> {
         self.guarded(|background| background.check_next(budget.min(MAX_BUDGET)))
     }
 
     /// True if the unfinished segment has repairs or much garbage. Only finished ones are rewritten.
-    fn is_draft_worth_rewriting(&self, load: Load) -> bool {
+    fn is_draft_worth_rewriting(&self, load: Load, part: DeadPart) -> bool {
         let state = self.state.lock();
         let draft = state.segments.last().filter(|segment| segment.seal.is_none());
         draft.is_some_and(|draft| {
-            let is_thin = draft.dead_bytes >= draft.live_bytes().max(self.options.segment_bytes / 32);
+            let is_thin = match part {
+                DeadPart::ANY => draft.dead_bytes > 0,
+                _ => draft.dead_bytes >= draft.live_bytes().max(self.options.segment_bytes / 32),
+            };
             load == Load::Idle && is_thin || state.has_repairs(draft)
         })
     }
@@ -156,30 +167,7 @@ impl Background {
         Ok(())
     }
 
-    fn work(&mut self, budget: usize) -> Result<bool, IoFailure> {
-        // Removed files may give the rest of the step the room that it needs.
-        self.directory.sweep(usize::MAX)?;
-        let written = match self.write_tail(budget) {
-            Err(failure) if is_lack_of_room(&failure) => {
-                // Rewriting may make room.
-                self.rewrite(budget, DeadPart::WHEN_IDLE)?;
-                return Err(failure);
-            }
-            written => written?,
-        };
-        let rewritten = if written {
-            // Packed records are some eight times smaller, and half of what is read was removed. So this keeps pace.
-            self.rewrite(budget / 4, DeadPart::WHEN_BUSY)?
-        } else {
-            self.rewrite(budget, DeadPart::WHEN_IDLE)?
-        };
-        if !written && !rewritten {
-            self.check_next(budget)?;
-        }
-        Ok(written || rewritten)
-    }
-
-    fn finish_list(&mut self) -> Result<SegmentList, IoFailure> {
+    fn finish_list(&mut self) -> Result<SegmentList, DiskError> {
         {
             let mut state = self.state.lock();
             // A list that `Segments::cut` began, or that a full disk has interrupted, is finished instead of
@@ -198,6 +186,11 @@ impl Background {
             .cut
             .take()
             .expect("a list is not given up while it is being finished");
+        assert!(
+            cut.complete,
+            "the list through {} is finished before its last segment is",
+            cut.through
+        );
         let list = SegmentList {
             number: self.next_list,
             through: cut.through,
@@ -209,13 +202,13 @@ impl Background {
     }
 
     /// Calls `work` unless the engine has stopped, and stops it if that fails for good.
-    fn guarded<T>(
+    pub(crate) fn guarded<T>(
         &mut self,
-        work: impl FnOnce(&mut Self) -> Result<T, IoFailure>,
+        work: impl FnOnce(&mut Self) -> Result<T, DiskError>,
     ) -> Result<T, SegmentsError> {
         self.state.lock().check()?;
         work(self).map_err(|failure| {
-            let for_good = !is_lack_of_room(&failure);
+            let for_good = !failure.is_lack_of_space();
             let error = SegmentsError::from(failure);
             if for_good {
                 self.state.lock().stopped = Some(error.to_string());

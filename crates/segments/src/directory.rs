@@ -10,12 +10,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use quorate_wal::io_failure::{IoContext, IoFailure};
+use quorate_wal::disk_error::{DiskContext, DiskError, Operation};
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, OpenMode};
 
 use crate::dictionary::Dictionary;
-use crate::error::SYNC;
 use crate::place::SegmentFile;
 use crate::repair::Repairer;
 use crate::state::{Seal, Segment};
@@ -26,6 +25,8 @@ pub(crate) struct Directory {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(crate) repairer: Arc<Repairer>,
+    /// True if whatever is left of the files is used.
+    pub(crate) is_last_copy: bool,
     /// The segments of transfers that did not end.
     pub(crate) received: Mutex<Vec<Segment>>,
     files: Mutex<Files>,
@@ -56,6 +57,7 @@ impl Directory {
             disk,
             path: path.to_owned(),
             repairer: Arc::new(repairer),
+            is_last_copy: false,
             received: Mutex::default(),
             files: Mutex::default(),
             dictionaries: Mutex::default(),
@@ -67,15 +69,18 @@ impl Directory {
     }
 
     /// Creates the directory if necessary, durably, and notes the files in it.
-    pub(crate) fn prepare(&self) -> Result<(), IoFailure> {
+    pub(crate) fn prepare(&self) -> Result<(), DiskError> {
         self.disk
             .create_dir(&self.path)
-            .while_trying("create", &self.path)?;
+            .while_trying(Operation::Create, &self.path)?;
         // The parents may be new too, and the name of each is durable only with the directory above it.
         for parent in self.path.ancestors().skip(1) {
-            self.disk.sync_dir(parent).while_trying(SYNC, parent)?;
+            self.disk.sync_dir(parent).while_trying(Operation::Sync, parent)?;
         }
-        let names = self.disk.list(&self.path).while_trying("list", &self.path)?;
+        let names = self
+            .disk
+            .list(&self.path)
+            .while_trying(Operation::List, &self.path)?;
         for number in names.iter().filter_map(|name| parse(name)) {
             let file = self.disk.open(&self.path_of(number), OpenMode::Read);
             // The length only counts the room. A file that is needed reports its error when it is opened.
@@ -90,7 +95,7 @@ impl Directory {
     }
 
     /// Creates the file of a new segment.
-    pub(crate) fn create_file(&self, dictionary: Arc<Dictionary>) -> Result<SegmentFile, IoFailure> {
+    pub(crate) fn create_file(&self, dictionary: Arc<Dictionary>) -> Result<SegmentFile, DiskError> {
         let (number, claim) = {
             let mut files = self.files.lock();
             let number = files.highest + 1;
@@ -100,13 +105,14 @@ impl Directory {
         let file = self
             .disk
             .open(&path, OpenMode::CreateNew)
-            .while_trying("create", &path)?;
+            .while_trying(Operation::Create, &path)?;
         Ok(SegmentFile {
             number,
             path,
             file: Some(file),
             dictionary,
             repairer: Arc::clone(&self.repairer),
+            is_last_copy: false,
             claim,
         })
     }
@@ -141,7 +147,7 @@ impl Directory {
     }
 
     /// Removes up to `most` files without a claim. Returns true if there were any.
-    pub(crate) fn sweep(&self, most: usize) -> Result<bool, IoFailure> {
+    pub(crate) fn sweep(&self, most: usize) -> Result<bool, DiskError> {
         let needless: Vec<u64> = {
             let files = self.files.lock();
             let needless = files
@@ -158,19 +164,21 @@ impl Directory {
     }
 
     /// Removes a file's name, unless it is gone already.
-    pub(crate) fn remove(&self, number: u64) -> Result<(), IoFailure> {
+    pub(crate) fn remove(&self, number: u64) -> Result<(), DiskError> {
         let path = self.path_of(number);
         match self.disk.remove(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed.while_trying("remove", &path)?,
+            removed => removed.while_trying(Operation::Remove, &path)?,
         }
         self.files.lock().known.remove(&number);
         Ok(())
     }
 
     /// Makes the names of all files durable.
-    pub(crate) fn sync(&self) -> Result<(), IoFailure> {
-        self.disk.sync_dir(&self.path).while_trying(SYNC, &self.path)
+    pub(crate) fn sync(&self) -> Result<(), DiskError> {
+        self.disk
+            .sync_dir(&self.path)
+            .while_trying(Operation::Sync, &self.path)
     }
 
     /// The dictionary with this content. Returns `None` if the bytes are not one.

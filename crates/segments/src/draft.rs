@@ -6,12 +6,11 @@
 
 use std::sync::Arc;
 
-use quorate_wal::DiskFile;
-use quorate_wal::io_failure::{IoContext, IoFailure};
+use quorate_wal::disk_error::{DiskContext, DiskError, Operation};
+use quorate_wal::{DiskFile, is_full};
 
 use crate::dictionary::Dictionary;
 use crate::directory::Directory;
-use crate::error::SYNC;
 use crate::layout::{HEADER, Packing, SegmentHeader, TRAILER, Trailer, encode_record, stored_crc};
 use crate::packing::Packer;
 use crate::place::SegmentFile;
@@ -73,7 +72,7 @@ impl Draft {
         dictionary: Arc<Dictionary>,
         options: Options,
         expected: u64,
-    ) -> Result<Draft, IoFailure> {
+    ) -> Result<Draft, DiskError> {
         let file = Arc::new(directory.create_file(dictionary)?);
         let header = SegmentHeader { number: file.number };
         let (bytes, header_crc) = header.encode();
@@ -95,7 +94,7 @@ impl Draft {
     }
 
     /// Writes records behind the others. After a lack of room, the same batch can be written again.
-    pub(crate) fn append(&mut self, batch: &Batch) -> Result<(), IoFailure> {
+    pub(crate) fn append(&mut self, batch: &Batch) -> Result<(), DiskError> {
         self.reserve(batch.bytes.len() as u64, batch.records.len())?;
         self.write(self.table.end(), &batch.bytes)?;
         let mut at = 0;
@@ -115,26 +114,17 @@ impl Draft {
     }
 
     /// Writes the table and the trailer, and makes the file durable. Its name is not.
-    pub(crate) fn seal(&mut self) -> Result<Seal, IoFailure> {
+    pub(crate) fn seal(&mut self) -> Result<Seal, DiskError> {
         let table = self.table.as_bytes();
         let dictionary = &self.file.dictionary;
-        let trailer = Trailer {
-            records: u32::try_from(self.table.len()).expect("a segment has less than 2^32 bytes"),
-            digest: self.digest,
-            table_offset: self.table.end(),
-            table_length: u32::try_from(table.len()).expect("a segment has less than 2^32 bytes"),
-            table_crc: crc32c::crc32c(table),
-            dictionary_length: u32::try_from(dictionary.content.len()).expect("at most MAX_DICTIONARY"),
-            dictionary_crc: dictionary.crc,
-        };
-        let (trailer, crc) = trailer.encode(self.header_crc);
+        let (trailer, crc) = Trailer::of(&self.table, self.digest, dictionary).encode(self.header_crc);
         let end = [table, &dictionary.content, &trailer].concat();
         self.write(self.table.end(), &end)?;
         let length = self.table.end() + end.len() as u64;
         // The trailer is looked for at the end of the file, so the reserved rest has to go.
         self.handle()
             .set_len(length)
-            .while_trying("shorten", &self.file.path)?;
+            .while_trying(Operation::Shorten, &self.file.path)?;
         self.sync()?;
         Ok(Seal { length, crc })
     }
@@ -151,28 +141,32 @@ impl Draft {
         segment
     }
 
-    fn reserve(&mut self, bytes: u64, records: usize) -> Result<(), IoFailure> {
+    fn reserve(&mut self, bytes: u64, records: usize) -> Result<(), DiskError> {
         let table = self.table.as_bytes().len() + records * MAX_TABLE_ENTRY;
         let needed = self.table.end() + bytes + (table + self.file.dictionary.content.len() + TRAILER) as u64;
         if needed > self.reserved {
-            let length = needed.next_multiple_of(self.growth);
-            self.handle()
-                .allocate(length)
-                .while_trying("reserve room for", &self.file.path)?;
-            self.reserved = length;
+            let allocate = |length| self.handle().allocate(length).map(|()| length);
+            // On a full disk, these records may be all that a snapshot needs to free much more.
+            let reserved = match allocate(needed.next_multiple_of(self.growth)) {
+                Err(error) if is_full(&error) => allocate(needed),
+                reserved => reserved,
+            };
+            self.reserved = reserved.while_trying(Operation::Reserve, &self.file.path)?;
         }
         Ok(())
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), IoFailure> {
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.handle()
             .write_at(offset, bytes)
-            .while_trying("write", &self.file.path)
+            .while_trying(Operation::Write, &self.file.path)
     }
 
-    fn sync(&mut self) -> Result<(), IoFailure> {
+    fn sync(&mut self) -> Result<(), DiskError> {
         self.unsynced = 0;
-        self.handle().sync_data().while_trying(SYNC, &self.file.path)
+        self.handle()
+            .sync_data()
+            .while_trying(Operation::Sync, &self.file.path)
     }
 
     fn handle(&self) -> &dyn DiskFile {

@@ -3,8 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use quorate_wal::io_failure::IoFailure;
-use quorate_wal::is_full;
+use quorate_wal::disk_error::DiskError;
 
 use crate::position::Position;
 
@@ -91,7 +90,7 @@ pub enum ReadError {
         source: io::Error,
     },
     /// The record is packed, and this build cannot unpack: it was made without the feature `zstd`.
-    #[error("{} has records that are packed by zstd, which this build does not support", file.display())]
+    #[error("{} has records that are compressed with zstd, which this build does not support", file.display())]
     NotSupported {
         /// The file.
         file: PathBuf,
@@ -168,34 +167,28 @@ pub enum ListError {
     },
 }
 
-/// True if the same can be tried again once there is room. After a failed sync nothing can: a repeated one may succeed
-/// although the data is lost.
-pub(crate) fn is_lack_of_room(failure: &IoFailure) -> bool {
-    is_full(&failure.source) && failure.action != SYNC
-}
-
-/// The action of all syncs.
-pub(crate) const SYNC: &str = "sync";
-
-impl From<IoFailure> for ReadError {
-    fn from(failure: IoFailure) -> ReadError {
-        let IoFailure { file, source, .. } = failure;
+impl From<DiskError> for ReadError {
+    fn from(failure: DiskError) -> ReadError {
+        let DiskError { file, source, .. } = failure;
         ReadError::Io { file, source }
     }
 }
 
-impl From<IoFailure> for OpenError {
-    fn from(failure: IoFailure) -> OpenError {
-        let IoFailure { action, file, source } = failure;
+impl From<DiskError> for OpenError {
+    fn from(failure: DiskError) -> OpenError {
+        let (is_damage, (action, file, source)) = (failure.is_damage(), failure.into_parts());
+        if is_damage {
+            let (offset, what) = (0, "the disk cannot read it");
+            return OpenError::Damaged { file, offset, what };
+        }
         OpenError::Io { action, file, source }
     }
 }
 
-impl From<IoFailure> for SegmentsError {
-    fn from(failure: IoFailure) -> SegmentsError {
-        let lack_of_room = is_lack_of_room(&failure);
-        let IoFailure { action, file, source } = failure;
-        if lack_of_room {
+impl From<DiskError> for SegmentsError {
+    fn from(failure: DiskError) -> SegmentsError {
+        let (is_full, (action, file, source)) = (failure.is_lack_of_space(), failure.into_parts());
+        if is_full {
             SegmentsError::DiskFull { action, file, source }
         } else {
             SegmentsError::Io { action, file, source }

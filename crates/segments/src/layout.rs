@@ -10,9 +10,12 @@
 //!
 //! `docs/internals/formats/segments.md` lists the fields byte by byte.
 
+use quorate_wal::flipped::Bit;
 use quorate_wal::numbers::{get_u32, get_u64, put_u32, put_u64};
 
+use crate::dictionary::Dictionary;
 use crate::position::Position;
+use crate::table::Table;
 
 /// The format version that this release writes, and the highest that it reads.
 pub(crate) const VERSION: u32 = 1;
@@ -105,6 +108,18 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
+    pub(crate) fn of(table: &Table, digest: u32, dictionary: &Dictionary) -> Trailer {
+        Trailer {
+            records: u32::try_from(table.len()).expect("a segment has less than 2^32 bytes"),
+            digest,
+            table_offset: table.end(),
+            table_length: u32::try_from(table.as_bytes().len()).expect("a segment has less than 2^32 bytes"),
+            table_crc: crc32c::crc32c(table.as_bytes()),
+            dictionary_length: u32::try_from(dictionary.content.len()).expect("at most MAX_DICTIONARY"),
+            dictionary_crc: dictionary.crc,
+        }
+    }
+
     /// Returns the trailer and its checksum, which covers the header's.
     pub(crate) fn encode(&self, header_crc: u32) -> ([u8; TRAILER], u32) {
         let mut buf = [0; TRAILER];
@@ -224,6 +239,17 @@ pub(crate) fn decode_record(position: Position, record: &[u8]) -> Option<RecordH
     // A disk that mixes up its writes can leave a sound record of another position here. The length is
     // bounded because unpacking takes that much memory.
     (stored_position == position && header.length as usize <= MAX_RECORD).then_some(header)
+}
+
+/// The record with its one flipped bit corrected, if that is all that is wrong with it.
+pub(crate) fn corrected_record(record: &[u8]) -> Option<Vec<u8>> {
+    let (stored, rest) = record.split_at_checked(4)?;
+    let right = crc32c::crc32c(rest).to_le_bytes();
+    let bit = Bit::by_trial(stored, |stored| stored == right)
+        .or_else(|| Some(Bit::of(rest, stored_crc(record))?.after(stored.len())))?;
+    let mut record = record.to_vec();
+    bit.flip(&mut record);
+    Some(record)
 }
 
 /// The checksum that a record claims to have.

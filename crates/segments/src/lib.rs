@@ -2,7 +2,7 @@
 //! of a [`Disk`](quorate_wal::Disk).
 //!
 //! A record is a [`Position`] and bytes. Whoever applies commands pushes and removes records through [`Segments`],
-//! which only fills memory. All writing is done by [`Background::step`], which the owner calls on a thread of its own,
+//! which only fills memory. All writing is done by the calls of [`Background`], which the owner makes on a thread of its own,
 //! or, in a simulation, when the seed says so. [`Background::list`] names everything that is durable, for a snapshot.
 //!
 //! Always true:
@@ -19,7 +19,7 @@
 //! - Nothing that a file or a list contains can make this crate panic or allocate without bound.
 //!
 //! Reading order: `segments` (the face), `tail` (the newest records), `state` (what face and background share),
-//! `place` and `records` (reading), `list`, `store`, `open`; then the background: `background`, `write_tail`, `plan` and
+//! `place` and `records` (reading), `list`, `store`, `open`, `rebuild`; then the background: `background`, `write_tail`, `plan` and
 //! `rewrite`, `scrub`, `stretch`; and below them the files: `draft`, `table`, `layout`, `dictionary`, `packing`.
 //! `docs/internals/formats/segments.md` describes the formats.
 //!
@@ -31,12 +31,14 @@
 #![forbid(unsafe_code)]
 
 mod background;
+mod compat;
 mod damage;
 mod dead;
 mod dictionary;
 mod directory;
 mod draft;
 mod error;
+pub mod invariants;
 mod layout;
 mod list;
 mod open;
@@ -45,6 +47,7 @@ mod place;
 mod plan;
 mod position;
 mod positions;
+mod rebuild;
 mod received;
 mod records;
 mod repair;

@@ -1,10 +1,10 @@
-//! Opening the segments of a list. Records are not read, only tables and dictionaries. No file is changed.
+//! Opening the segments of a list. Records are read only if a file is damaged. No file is changed.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_wal::io_failure::IoContext;
+use quorate_wal::disk_error::{DiskContext, Operation};
 use quorate_wal::{DiskFile, OpenMode};
 
 use crate::directory::Directory;
@@ -14,10 +14,11 @@ use crate::layout::{
 };
 use crate::list::{ListedSegment, SegmentList};
 use crate::place::SegmentFile;
+use crate::rebuild::{Certainty, rebuild};
 use crate::state::{Seal, Segment};
 use crate::table::Table;
 
-/// The answer to a segment that is missing, cut, altered or foreign.
+/// The answer to a segment that is missing, cut or foreign, or so damaged that it cannot be rebuilt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDamage {
     /// The list is not opened.
@@ -39,7 +40,15 @@ pub(crate) fn open_segments(
     let segments = opened.into_iter().zip(&list.segments).map(|(opened, listed)| {
         // A later segment may have brought a sound copy of a damaged dictionary.
         let opened = match opened {
-            Err(OpenError::Damaged { .. }) => open_listed(directory, listed),
+            Err(OpenError::Damaged { .. }) => open_listed(directory, listed).or_else(|error| {
+                let segment = rebuilt(directory, listed);
+                if segment.is_some() {
+                    directory.repairer.notice(format!(
+                        "{error}; it was rebuilt from its records; check this disk"
+                    ));
+                }
+                segment.ok_or(error)
+            }),
             other => other,
         };
         match opened {
@@ -56,7 +65,16 @@ pub(crate) fn open_segments(
 }
 
 fn open_listed(directory: &Directory, listed: &ListedSegment) -> Result<Segment, OpenError> {
-    let mut segment = open_file(directory, listed.number, listed.seal())?;
+    as_listed(open_file(directory, listed.number, listed.seal())?, listed)
+}
+
+fn rebuilt(directory: &Directory, listed: &ListedSegment) -> Option<Segment> {
+    let (segment, certainty) = rebuild(directory, listed)?;
+    (certainty == Certainty::Proven || directory.is_last_copy).then_some(())?;
+    as_listed(segment, listed).ok()
+}
+
+fn as_listed(mut segment: Segment, listed: &ListedSegment) -> Result<Segment, OpenError> {
     let expected = &listed.positions;
     if (segment.first, segment.table.last(), segment.table.len())
         != (expected.first, expected.last, expected.count)
@@ -86,6 +104,7 @@ fn lost(directory: &Directory, listed: &ListedSegment) -> Segment {
         file: None,
         dictionary: directory.empty_dictionary(),
         repairer: Arc::clone(&directory.repairer),
+        is_last_copy: directory.is_last_copy,
         claim: directory.claim(listed.number),
     };
     let mut segment = Segment::finished(Arc::new(file), Arc::new(table), listed.seal());
@@ -120,13 +139,14 @@ pub(crate) fn read_file(directory: &Directory, number: u64, seal: Seal) -> Resul
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(damaged(0, "the file is missing"));
         }
-        opened => opened.while_trying("open", &path)?,
+        opened => opened.while_trying(Operation::Open, &path)?,
     };
     let (mut table, trailer) = read_table(&*file, &path, number, seal)?;
     table.shrink();
     let offset = trailer.table_offset + u64::from(trailer.table_length);
     let mut content = vec![0; trailer.dictionary_length as usize];
-    file.read_at(offset, &mut content).while_trying("read", &path)?;
+    file.read_at(offset, &mut content)
+        .while_trying(Operation::Read, &path)?;
     let worn = crc32c::crc32c(&content) != trailer.dictionary_crc;
     let dictionary = match worn {
         true => directory.find_dictionary(|known| {
@@ -149,6 +169,7 @@ pub(crate) fn read_file(directory: &Directory, number: u64, seal: Seal) -> Resul
         file: Some(file),
         dictionary,
         repairer: Arc::clone(&directory.repairer),
+        is_last_copy: directory.is_last_copy,
         claim: directory.claim(number),
     };
     Ok(Segment {
@@ -168,13 +189,13 @@ fn read_table(
         offset,
         what,
     };
-    let length = file.len().while_trying("read", path)?;
+    let length = file.len().while_trying(Operation::Read, path)?;
     // A made-up list can ask for a length that has no room for header and trailer.
     if length != seal.length || length < (HEADER + TRAILER) as u64 {
         return Err(damaged(length, "its length is not the one in the list"));
     }
     let mut header = [0; HEADER];
-    file.read_at(0, &mut header).while_trying("read", path)?;
+    file.read_at(0, &mut header).while_trying(Operation::Read, path)?;
     let (header, header_crc) = SegmentHeader::decode(&header).map_err(|error| match error {
         BadHeader::Damaged(what) => damaged(0, what),
         BadHeader::Newer(found) => OpenError::NewerVersion {
@@ -185,7 +206,8 @@ fn read_table(
     })?;
     let end = length - TRAILER as u64;
     let mut trailer = [0; TRAILER];
-    file.read_at(end, &mut trailer).while_trying("read", path)?;
+    file.read_at(end, &mut trailer)
+        .while_trying(Operation::Read, path)?;
     let trailer = Trailer::decode(header_crc, &trailer);
     let (trailer, crc) = trailer.ok_or_else(|| damaged(end, "its trailer is damaged"))?;
     if crc != seal.crc || header.number != number {
@@ -203,7 +225,7 @@ fn read_table(
     }
     let mut packed = vec![0; trailer.table_length as usize];
     file.read_at(trailer.table_offset, &mut packed)
-        .while_trying("read", path)?;
+        .while_trying(Operation::Read, path)?;
     if crc32c::crc32c(&packed) != trailer.table_crc {
         return Err(damaged(
             trailer.table_offset,

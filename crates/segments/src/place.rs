@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_wal::DiskFile;
-use quorate_wal::io_failure::{IoContext, IoFailure};
+use quorate_wal::disk_error::{DiskContext, DiskError, Operation};
 
 use crate::dictionary::Dictionary;
 use crate::directory::Claim;
 use crate::error::{Damage, ReadError};
-use crate::layout::{RECORD_HEADER, decode_record};
+use crate::layout::{RECORD_HEADER, corrected_record, decode_record};
 use crate::packing::UnpackError;
 use crate::position::Position;
 use crate::repair::Repairer;
@@ -27,6 +27,8 @@ pub(crate) struct SegmentFile {
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     pub(crate) dictionary: Arc<Dictionary>,
     pub(crate) repairer: Arc<Repairer>,
+    /// True if a record with one flipped bit is corrected: see [`crate::Segments::salvage`].
+    pub(crate) is_last_copy: bool,
     /// Dropped after `file`, so that the background frees the room, and never a reader who closes the file.
     pub(crate) claim: Arc<Claim>,
 }
@@ -37,12 +39,12 @@ impl SegmentFile {
     }
 
     /// Reads bytes that one or several records take.
-    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, IoFailure> {
+    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
         let mut bytes = vec![0; length];
         let Some(file) = &self.file else { return Ok(bytes) };
         let read = file
             .read_at(offset, &mut bytes)
-            .while_trying("read", &self.path)?;
+            .while_trying(Operation::Read, &self.path)?;
         // A file that was cut is damaged: what is missing stays zero, which is no record.
         bytes[read..].fill(0);
         Ok(bytes)
@@ -51,7 +53,15 @@ impl SegmentFile {
     /// Checks and unpacks a record that was read from `offset`.
     pub(crate) fn unpack(&self, position: Position, offset: u64, record: &[u8]) -> Result<Bytes, ReadError> {
         let damaged = || ReadError::Damaged(self.damage(position, offset));
-        let header = decode_record(position, record).ok_or_else(damaged)?;
+        let mut corrected = None;
+        let header = decode_record(position, record).or_else(|| {
+            self.is_last_copy.then_some(())?;
+            decode_record(position, corrected.insert(corrected_record(record)?))
+        });
+        let (header, record) = (
+            header.ok_or_else(damaged)?,
+            corrected.as_deref().unwrap_or(record),
+        );
         let body = &record[RECORD_HEADER..];
         let unpacked = self
             .dictionary

@@ -6,10 +6,12 @@
 //! - Small neighbours become one segment, so the number of files follows the number of bytes. Each of them is at most
 //!   half of the new one, so a record is copied few times for that.
 //! - A segment with repaired records or a damaged table is rewritten too.
+//! - If the disk has no room for that choice, the segment goes first that frees the most and fits.
 //! - One with unreadable records is left alone.
 
 use std::ops::Range;
 
+use crate::layout::MAX_SEGMENT;
 use crate::packing::CAN_UNPACK;
 use crate::state::{Segment, State};
 
@@ -22,6 +24,20 @@ impl DeadPart {
     pub(crate) const WHEN_BUSY: DeadPart = DeadPart(2);
     /// While nothing else is to be done.
     pub(crate) const WHEN_IDLE: DeadPart = DeadPart(4);
+    /// While room is scarce too. A segment has fewer bytes than this, so one removed record is enough.
+    pub(crate) const ANY: DeadPart = DeadPart(MAX_SEGMENT);
+}
+
+/// The segment that frees the most among those that are worth rewriting and whose copy has at most `room` bytes.
+pub(crate) fn best_within(state: &State, room: u64, part: DeadPart) -> Option<Range<usize>> {
+    let fits = |segment: &Segment| segment.live_bytes() <= room && needs_rewriting(state, segment, part);
+    let fitting = state
+        .segments
+        .iter()
+        .enumerate()
+        .filter(|(_, segment)| fits(segment));
+    let (at, _) = fitting.max_by_key(|(_, segment)| segment.dead_bytes)?;
+    Some(at..at + 1)
 }
 
 /// Returns the next neighbours that are worth rewriting into one segment of about `limit` bytes.

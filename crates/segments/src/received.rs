@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 
 use quorate_wal::OpenMode;
-use quorate_wal::io_failure::{IoContext, IoFailure};
+use quorate_wal::disk_error::{DiskContext, DiskError, Operation};
 use quorate_wal::numbers::{get_u32, get_u64, put_u32, put_u64};
 
 use crate::directory::{Directory, MAX_NUMBER};
@@ -30,7 +30,7 @@ impl Store {
 }
 
 impl Directory {
-    pub(crate) fn add_received(&self, segment: Segment) -> Result<(), IoFailure> {
+    pub(crate) fn add_received(&self, segment: Segment) -> Result<(), DiskError> {
         let mut bytes = Vec::new();
         let mut received = self.received.lock();
         received.push(segment);
@@ -50,10 +50,10 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => self.disk.open(&path, OpenMode::CreateNew),
             opened => opened,
         };
-        let file = file.while_trying("open", &path)?;
+        let file = file.while_trying(Operation::Open, &path)?;
         file.write_at(0, &bytes)
             .and_then(|()| file.set_len(bytes.len() as u64))
-            .while_trying("write", &path)
+            .while_trying(Operation::Write, &path)
     }
 
     pub(crate) fn load_received(&self) {

@@ -2,7 +2,7 @@
 //!
 //! A record at a position is the same on all members. A copy travels with its position and a checksum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -70,6 +70,14 @@ pub(crate) struct Repairer {
     /// The position from which [`Store::repair`] goes on.
     next: Mutex<Position>,
     notices: Mutex<Vec<String>>,
+    /// The number of reads that have got no copy of a damaged record.
+    misses: AtomicU64,
+    /// The records that were asked for in vain, as far as there is room for them.
+    lost: Mutex<BTreeSet<Position>>,
+    /// Those of them that have no line in the log yet. They get one only if they are still damaged by then.
+    untold: Mutex<Vec<Damage>>,
+    /// The records that were received as lost, each with the number of its file, until the engine has that file.
+    expected: Mutex<BTreeMap<Position, u64>>,
 }
 
 impl Repairer {
@@ -104,9 +112,38 @@ impl Repairer {
             return Some(record);
         }
         state.lock().note_damage(damage.position);
-        self.fetch(&*owner, &state, damage)
+        let copy = self
+            .fetch(&*owner, &state, damage)
             .records
-            .remove(&damage.position)?
+            .remove(&damage.position)?;
+        self.misses
+            .fetch_add(u64::from(copy.is_none()), Ordering::Relaxed);
+        copy
+    }
+
+    /// Remembers records that were written to the file `number` as lost, so that their repair need not wait until
+    /// somebody reads them.
+    pub(crate) fn expect_damage(&self, number: u64, positions: Vec<Position>) {
+        let mut expected = self.expected.lock();
+        let room = MAX_LOST.saturating_sub(expected.len());
+        expected.extend(
+            positions
+                .into_iter()
+                .take(room)
+                .map(|position| (position, number)),
+        );
+    }
+
+    fn note_expected(&self, state: &mut State) {
+        self.expected.lock().retain(|position, number| {
+            let has_file = state
+                .segment_of(*position)
+                .is_some_and(|at| state.segments[at].file.number == *number);
+            if has_file {
+                state.note_damage(*position);
+            }
+            !has_file
+        });
     }
 
     /// Fetches a record and the damaged ones after it, and repairs those that arrive.
@@ -125,12 +162,22 @@ impl Repairer {
                 let _ = self.repair(state, *position, copy.clone());
             }
         }
-        self.notice(match wanted.records[&first] {
-            Some(_) => format!("{damage}: it was fetched from another member; check this disk"),
-            None => format!(
-                "{damage}, and no other member has sent it: start the other members, or restore the cluster from a backup"
-            ),
-        });
+        let mut lost = self.lost.lock();
+        if wanted.records[&first].is_some() {
+            self.notice(format!(
+                "{damage}: it was fetched from another member; check this disk"
+            ));
+        } else if lost.len() < MAX_LOST && !lost.contains(&first) {
+            self.untold.lock().push(damage.clone());
+        }
+        for (position, copy) in &wanted.records {
+            match copy {
+                Some(_) => drop(lost.remove(position)),
+                None if lost.len() < MAX_LOST => drop(lost.insert(*position)),
+                None => {}
+            }
+        }
+        drop(lost);
         wanted
     }
 
@@ -157,6 +204,7 @@ impl Store {
         let Some((owner, state)) = repairer.owner().zip(repairer.current()) else {
             return false;
         };
+        repairer.note_expected(&mut state.lock());
         let next = std::mem::take(&mut *repairer.next.lock());
         let damage = [next, Position::START]
             .into_iter()
@@ -171,13 +219,39 @@ impl Store {
         is_repaired
     }
 
+    /// The number of reads so far that have found a record damaged and got no copy of it.
+    pub fn misses(&self) -> u64 {
+        self.directory.repairer.misses.load(Ordering::Relaxed)
+    }
+
     /// Takes the lines for the owner's log. Each names a damaged file, and says what was done.
     pub fn notices(&self) -> Vec<String> {
-        std::mem::take(&mut self.directory.repairer.notices.lock())
+        let repairer = &self.directory.repairer;
+        let untold = std::mem::take(&mut *repairer.untold.lock());
+        for damage in untold {
+            if repairer
+                .current()
+                .is_some_and(|state| is_damaged(&state.lock(), damage.position))
+            {
+                repairer.notice(format!(
+                    "{damage}, and no other member has sent it. Requests that need this record fail, and it is asked for again. \
+                     Start the members that are down; if none has it, write the value anew, from a backup if need be"
+                ));
+            }
+        }
+        std::mem::take(&mut repairer.notices.lock())
     }
 }
 
 impl Segments {
+    /// The positions of damaged records that the other members were asked for in vain, in order. At most 1,024.
+    pub fn lost(&self) -> Vec<Position> {
+        let mut lost = self.directory.repairer.lost.lock();
+        let state = self.state.lock();
+        lost.retain(|position| is_damaged(&state, *position));
+        lost.iter().copied().collect()
+    }
+
     /// Copies of about `budget` bytes for another member's [`Wanted`]. Removed records count as long as they are in
     /// a file. Damaged ones are left out, and nobody is asked for them.
     pub fn copies(&self, positions: &[Position], budget: usize) -> Vec<Bytes> {
@@ -198,7 +272,17 @@ impl Segments {
     }
 }
 
+/// True if the record is known to be damaged, and is neither repaired nor removed.
+fn is_damaged(state: &State, position: Position) -> bool {
+    state
+        .damages(position, 1)
+        .first()
+        .is_some_and(|next| next.position == position)
+}
+
 /// The most records that are asked for at once.
 const MAX_WANTED: usize = 1024;
+/// The most lost records that are remembered. The others count as damaged all the same.
+const MAX_LOST: usize = 1024;
 /// Further lines are dropped until the owner has taken these.
 const MAX_NOTICES: usize = 16;

@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quorate_wal::io_failure::IoFailure;
+use quorate_wal::disk_error::DiskError;
 
 use crate::background::Background;
 use crate::dead::DeadSet;
@@ -61,9 +61,18 @@ struct Source {
 
 impl Background {
     /// Copies records of about `budget` bytes, or puts the new segment in its place. Returns false if there was
-    /// nothing to do.
-    pub(crate) fn rewrite(&mut self, budget: usize, part: DeadPart) -> Result<bool, IoFailure> {
-        let Some(mut rewrite) = self.rewrite.take().or_else(|| self.begin_rewrite(part)) else {
+    /// nothing to do. No rewrite is begun that would leave less than `keep_free` bytes of the disk.
+    pub(crate) fn rewrite(
+        &mut self,
+        budget: usize,
+        part: DeadPart,
+        keep_free: u64,
+    ) -> Result<bool, DiskError> {
+        let Some(mut rewrite) = self
+            .rewrite
+            .take()
+            .or_else(|| self.begin_rewrite(part, keep_free))
+        else {
             return Ok(false);
         };
         let done = match self.copy(&mut rewrite, budget) {
@@ -99,15 +108,14 @@ impl Background {
         }
     }
 
-    fn begin_rewrite(&mut self, part: DeadPart) -> Option<Rewrite> {
+    fn begin_rewrite(&mut self, part: DeadPart, keep_free: u64) -> Option<Rewrite> {
         // A disk that cannot tell shows its lack of room when the segment is created.
-        let free = self.keep_free.map(|kept| {
-            self.directory
-                .disk
-                .free()
-                .unwrap_or(u64::MAX)
-                .saturating_sub(kept)
-        });
+        let free = self
+            .directory
+            .disk
+            .free()
+            .unwrap_or(u64::MAX)
+            .saturating_sub(keep_free);
         let mut state = self.state.lock();
         // A search looks at all segments under the lock, so a fruitless one is not repeated before a change.
         // If nothing was found with a quarter removed, there is nothing with half of it either.
@@ -119,12 +127,15 @@ impl Background {
             self.nothing_at = Some((state.changes, part));
             return None;
         };
-        let segments = &state.segments[range];
-        let expected: u64 = segments.iter().map(Segment::live_bytes).sum();
+        let live_bytes = |segments: &[Segment]| segments.iter().map(Segment::live_bytes).sum::<u64>();
         // The old files go only after the next list, which needs room too.
-        if expected > 0 && free.is_some_and(|free| free < expected + state.tail.waiting_bytes() as u64) {
-            return None;
-        }
+        let room = free.saturating_sub(state.tail.waiting_bytes() as u64);
+        let range = match live_bytes(&state.segments[range.clone()]) <= room {
+            true => range,
+            false => plan::best_within(&state, room, part)?,
+        };
+        let segments = &state.segments[range];
+        let expected = live_bytes(segments);
         let largest = segments.iter().max_by_key(|segment| segment.live_bytes());
         let dictionary = largest
             .map(|segment| &segment.file.dictionary)
@@ -157,7 +168,7 @@ impl Background {
         Some(rewrite)
     }
 
-    fn copy(&mut self, rewrite: &mut Rewrite, budget: usize) -> Result<Copied, IoFailure> {
+    fn copy(&mut self, rewrite: &mut Rewrite, budget: usize) -> Result<Copied, DiskError> {
         let Some((source, entries)) = rewrite.next_entries(budget) else {
             return Ok(Copied::All);
         };
@@ -302,6 +313,12 @@ impl State {
         let end = self
             .segments
             .partition_point(|segment| segment.first <= *range.end());
+        let live = self.segments[first..end].iter().map(Segment::live_records);
+        assert_eq!(
+            new.as_ref().map_or(0, Segment::live_records),
+            live.sum::<usize>(),
+            "the rewriting of {range:?} has lost live records, or brought removed ones back"
+        );
         // Kept lists may still need the old files. Their claims decide that.
         for old in self.segments.splice(first..end, new) {
             self.has_unlisted_repair |= old.worn;

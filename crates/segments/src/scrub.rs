@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_wal::io_failure::IoFailure;
+use quorate_wal::disk_error::DiskError;
 
 use crate::background::Background;
 use crate::layout::decode_record;
@@ -14,7 +14,7 @@ use crate::table::Entry;
 
 impl Background {
     /// Checks the next stored records of about `budget` bytes. After the last ones it begins again.
-    pub(crate) fn check_next(&mut self, budget: usize) -> Result<(), IoFailure> {
+    pub(crate) fn check_next(&mut self, budget: usize) -> Result<(), DiskError> {
         let Some(Piece {
             file,
             entries,

@@ -34,16 +34,19 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options {
-            segment_bytes: 32 << 20,
-            tail_bytes: 16 << 20,
-            waiting_limit: 64 << 20,
-            dictionary_bytes: 32 << 10,
-        }
+        Options::DEFAULT
     }
 }
 
 impl Options {
+    /// The default sizes, for use in constants.
+    pub const DEFAULT: Options = Options {
+        segment_bytes: 32 << 20,
+        tail_bytes: 16 << 20,
+        waiting_limit: 64 << 20,
+        dictionary_bytes: 32 << 10,
+    };
+
     /// The memory of waiting records at which they are written. So a list has little left to write.
     pub(crate) fn write_at(&self) -> usize {
         (self.tail_bytes / 4).min(256 << 10)

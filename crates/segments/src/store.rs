@@ -147,6 +147,15 @@ impl Segments {
         Store::new(disk, dir, Options::default()).view(Some(list), OnDamage::Refuse)
     }
 
+    /// As [`Segments::read_only`], for the last copy of damaged data. Each record that is whole, or has one flipped
+    /// bit, can be read. The others count as damaged.
+    pub fn salvage(disk: Arc<dyn Disk>, dir: &Path, list: &SegmentList) -> Result<Segments, OpenError> {
+        let mut directory = Directory::new(disk, dir, Repairer::new(0));
+        directory.is_last_copy = true;
+        let (directory, options) = (Arc::new(directory), Options::default());
+        Store { directory, options }.view(Some(list), OnDamage::Repair)
+    }
+
     /// An empty engine without files. Appended records stay in memory.
     pub fn in_memory() -> Segments {
         let store = Store::new(

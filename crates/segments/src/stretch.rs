@@ -4,7 +4,7 @@
 //! [`State::unreadable`] until they are repaired, removed, or read after all. Until then their segment is not rewritten,
 //! because the disk may still give them back.
 
-use quorate_wal::io_failure::IoFailure;
+use quorate_wal::disk_error::DiskError;
 
 use crate::background::Background;
 use crate::place::SegmentFile;
@@ -27,7 +27,7 @@ impl Stretch {
 
 impl Background {
     /// Reads records of a finished segment at once, or one by one if that fails. At least one is given.
-    pub(crate) fn read_stretch(&self, file: &SegmentFile, entries: &[Entry]) -> Result<Stretch, IoFailure> {
+    pub(crate) fn read_stretch(&self, file: &SegmentFile, entries: &[Entry]) -> Result<Stretch, DiskError> {
         if let Ok(stretch) = file.read_stretch(entries) {
             return Ok(stretch);
         }
@@ -64,7 +64,7 @@ impl State {
 
 impl SegmentFile {
     /// Reads records at once. At least one is given.
-    pub(crate) fn read_stretch(&self, entries: &[Entry]) -> Result<Stretch, IoFailure> {
+    pub(crate) fn read_stretch(&self, entries: &[Entry]) -> Result<Stretch, DiskError> {
         let (offset, length) = extent(entries);
         self.read(offset, length).map(|bytes| Stretch { offset, bytes })
     }

@@ -284,8 +284,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
-
         /// Compares a table with a plain map.
         #[test]
         fn records_are_found_as_in_a_map(

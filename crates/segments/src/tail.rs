@@ -244,6 +244,23 @@ impl Tail {
         freed
     }
 
+    /// The part of [`crate::invariants::check`] that needs the private fields.
+    pub(crate) fn check_counts(&self) {
+        let positions = std::iter::once(self.floor).chain(self.records.iter().map(|record| record.position));
+        assert!(positions.is_sorted_by(|a, b| a < b), "the tail is out of order");
+        let size = |from: usize| {
+            self.records
+                .range(from..)
+                .map(|record| record.content.size())
+                .sum::<usize>()
+        };
+        assert_eq!(
+            (size(0), size(self.written)),
+            (self.bytes, self.waiting_bytes),
+            "the memory of the tail"
+        );
+    }
+
     fn find(&self, position: Position) -> Option<usize> {
         // Most revisions have one record. A guess then saves a search that misses the processor's cache at each step.
         let age = usize::try_from(self.last.main.saturating_sub(position.main)).unwrap_or(usize::MAX);

@@ -5,6 +5,8 @@
 //!
 //! - The resulting list has exactly the living records of the sender's. Each received record is checked.
 //! - Records travel as they are stored, with their dictionary.
+//! - A record that no member has may travel as lost: its position with a checksum that is wrong in a known way. It is
+//!   then a damaged record at the receiver too, and is repaired there if a copy turns up.
 //! - Received segments outlast a transfer that breaks, and a restart. The next one keeps them, whoever sends it.
 
 use std::collections::VecDeque;
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use crate::dead::DeadSet;
 use crate::draft::{Batch, Draft};
 use crate::error::{ReadError, SegmentsError};
-use crate::layout::{MAX_DICTIONARY, Packing, decode_record, encode_plain, split_record};
+use crate::layout::{MAX_DICTIONARY, Packing, RECORD_HEADER, decode_record, encode_plain, split_record};
 use crate::list::{Living, SegmentList};
 use crate::packing::CAN_UNPACK;
 use crate::place::Place;
@@ -49,6 +51,43 @@ pub struct Packed {
 impl Segments {
     /// The first records of a gap, of about `budget` bytes, from a [`Store::view`]. Damaged ones are fetched first.
     pub fn packed(&self, gap: Gap, budget: usize) -> Result<Packed, ReadError> {
+        self.pack(gap, budget, &mut |place| place.read().map(Some))
+    }
+
+    /// As [`Self::packed`], but a record that this member needs and cannot get is included as lost, and counted in
+    /// `lost`. After the first such record no other is fetched, since each attempt may take seconds.
+    pub fn packed_despite_losses(
+        &self,
+        gap: Gap,
+        budget: usize,
+        lost: &mut usize,
+    ) -> Result<Packed, ReadError> {
+        let current = self.directory.repairer.current();
+        self.pack(gap, budget, &mut |place| {
+            let read = if *lost == 0 {
+                place.read()
+            } else {
+                place.read_here()
+            };
+            let Err(error) = read else { return read.map(Some) };
+            // If the record has been removed since, a new list is better than a loss.
+            let present = current
+                .as_ref()
+                .and_then(|state| state.lock().place(place.position()));
+            let present = present.filter(|_| !matches!(error, ReadError::NotSupported { .. }));
+            let record = present.ok_or(error)?.read_here().ok();
+            *lost += usize::from(record.is_none());
+            Ok(record)
+        })
+    }
+
+    /// `read` is called for a record that cannot be copied as it is stored. It returns `None` for a lost one.
+    fn pack(
+        &self,
+        gap: Gap,
+        budget: usize,
+        read: &mut dyn FnMut(Place) -> Result<Option<Bytes>, ReadError>,
+    ) -> Result<Packed, ReadError> {
         let state = self.state.lock();
         let Some(segment) = state.segment_of(gap.from).map(|at| state.segments[at].clone()) else {
             return Ok(Packed::default());
@@ -72,10 +111,10 @@ impl Segments {
                 let stored = stretch.as_ref().map(|stretch| stretch.record(&entry));
                 match stored.filter(|stored| decode_record(entry.position, stored).is_some()) {
                     Some(stored) => records.extend_from_slice(stored),
-                    None => {
-                        let record = Place::in_file(Arc::clone(&segment.file), entry).read()?;
-                        encode_plain(entry.position, &record, &mut records);
-                    }
+                    None => match read(Place::in_file(Arc::clone(&segment.file), entry))? {
+                        Some(record) => encode_plain(entry.position, &record, &mut records),
+                        None => records.extend(lost_record(entry.position)),
+                    },
                 }
                 next = entry.position.next();
                 if records.len() >= budget {
@@ -89,6 +128,14 @@ impl Segments {
             records: records.into(),
         })
     }
+}
+
+/// The bytes that stand for a lost record: an empty one with an inverted checksum.
+fn lost_record(position: Position) -> Vec<u8> {
+    let mut record = Vec::new();
+    encode_plain(position, &[], &mut record);
+    record[..4].iter_mut().for_each(|byte| *byte = !*byte);
+    record
 }
 
 /// Builds a list of this store with the records of another member's list. After an error it must be dropped.
@@ -177,7 +224,7 @@ impl Receiver {
 
     /// Checks and writes the answer to [`Receiver::gap`].
     pub fn take(&mut self, packed: &Packed) -> Result<(), SegmentsError> {
-        let batch = self.check(packed).map_err(SegmentsError::BadTransfer)?;
+        let (batch, lost) = self.check(packed).map_err(SegmentsError::BadTransfer)?;
         let content = Some(&packed.dictionary).filter(|content| content.len() <= MAX_DICTIONARY);
         let dictionary = content.and_then(|content| self.store.directory.dictionary(content));
         let dictionary = dictionary.ok_or(SegmentsError::BadTransfer("its dictionary is not valid"))?;
@@ -193,6 +240,10 @@ impl Receiver {
             None => Draft::create(&self.store.directory, dictionary, self.store.options, 0)?,
         };
         draft.append(&batch)?;
+        self.store
+            .directory
+            .repairer
+            .expect_damage(draft.file.number, lost);
         if self.draft.insert(draft).table.end() >= self.store.options.segment_bytes {
             self.save()?;
         }
@@ -231,22 +282,30 @@ impl Receiver {
         Ok((list, hold))
     }
 
-    fn check(&mut self, packed: &Packed) -> Result<Batch, &'static str> {
+    /// Returns the records, and the positions of the lost ones among them.
+    fn check(&mut self, packed: &Packed) -> Result<(Batch, Vec<Position>), &'static str> {
         let before = self.kept.front().map(|segment| segment.first);
-        let (mut batch, mut rest) = (Batch::default(), &packed.records[..]);
+        let (mut batch, mut rest, mut lost) = (Batch::default(), &packed.records[..], Vec::new());
         loop {
-            let (position, header, stored) = split_record(rest).ok_or("a record is damaged or missing")?;
+            let (position, packing, stored) = match (split_record(rest), self.wanted.peek()) {
+                (Some((position, header, stored)), _) => (position, header.packing, stored),
+                (None, Some(&next)) if rest.starts_with(&lost_record(next)) => {
+                    lost.push(next);
+                    (next, Packing::Plain, &rest[..RECORD_HEADER])
+                }
+                (None, _) => return Err("a record is damaged or missing"),
+            };
             if before.is_some_and(|end| position >= end) || self.wanted.next_if_eq(&position).is_none() {
                 return Err("a record is not the next one of its list");
             }
-            let lacks_dictionary = header.packing == Packing::Dictionary && packed.dictionary.is_empty();
-            if lacks_dictionary || !CAN_UNPACK && header.packing != Packing::Plain {
-                return Err("a record cannot be unpacked here");
+            let lacks_dictionary = packing == Packing::Dictionary && packed.dictionary.is_empty();
+            if lacks_dictionary || !CAN_UNPACK && packing != Packing::Plain {
+                return Err("a record cannot be decompressed here");
             }
             batch.copy(position, stored);
             rest = &rest[stored.len()..];
             if rest.is_empty() {
-                return Ok(batch);
+                return Ok((batch, lost));
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_wal::io_failure::IoFailure;
+use quorate_wal::disk_error::DiskError;
 
 use crate::background::Background;
 use crate::draft::{Batch, Draft};
@@ -19,7 +19,7 @@ use crate::tail::{RemovedMeanwhile, Waiting};
 impl Background {
     /// Writes waiting records of about `budget` bytes, or finishes a segment. Returns false if there was nothing to
     /// do.
-    pub(crate) fn write_tail(&mut self, budget: usize) -> Result<bool, IoFailure> {
+    pub(crate) fn write_tail(&mut self, budget: usize) -> Result<bool, DiskError> {
         let (waiting, places, listing) = {
             let mut state = self.state.lock();
             let through = state.pending_cut().map(|cut| cut.through);
@@ -62,7 +62,7 @@ impl Background {
         Ok(true)
     }
 
-    fn write_records(&mut self, waiting: &[Waiting]) -> Result<(), IoFailure> {
+    fn write_records(&mut self, waiting: &[Waiting]) -> Result<(), DiskError> {
         if self.draft.is_none() {
             // A segment has one dictionary, so another can come into use only here.
             self.train();
@@ -114,7 +114,7 @@ impl Background {
     }
 
     /// Finishes the segment that takes records from the tail, if there is one.
-    pub(crate) fn finish_segment(&mut self) -> Result<(), IoFailure> {
+    pub(crate) fn finish_segment(&mut self) -> Result<(), DiskError> {
         let Some(draft) = &mut self.draft else {
             return Ok(());
         };
@@ -126,11 +126,20 @@ impl Background {
         }
         // If there is no room for this, the draft stays, and is finished by a later step.
         let seal = draft.seal()?;
-        let positions = Positions::of(&draft.table);
+        let (positions, written) = (
+            Positions::of(&draft.table),
+            (draft.file.number, draft.table.len()),
+        );
         self.draft = None;
         let mut state = self.state.lock();
         let State { segments, cut, .. } = &mut *state;
         let segment = segments.last_mut().expect("the draft is the last segment");
+        assert!(
+            segment.seal.is_none() && (segment.file.number, segment.table.len()) == written,
+            "the draft {written:?} is not what readers see of it: segment {} with {} records",
+            segment.file.number,
+            segment.table.len()
+        );
         segment.seal = Some(seal);
         Arc::make_mut(&mut segment.table).shrink();
         segment.positions = positions;

@@ -1,15 +1,11 @@
 //! Disks with lasting faults: unreadable sectors, and no room for what would make room.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::common::*;
+use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
-use common::busy_disk::BusyDisk;
-use common::*;
 use quorate_segments::{Background, Options, Position, ReadError, SegmentList, Segments, SegmentsError};
 use quorate_wal::{Disk, MemDisk};
 
@@ -37,7 +33,7 @@ fn break_a_segment(disk: &BusyDisk) -> PathBuf {
 }
 
 fn check_all_records(background: &mut Background) {
-    (0..200).for_each(|_| assert!(background.step(1000).is_ok()));
+    (0..200).for_each(|_| assert!(background.maintain(1000).is_ok()));
 }
 
 #[test]
@@ -143,7 +139,7 @@ fn a_disk_of_which_little_can_be_read_stops_the_engine() {
     (1..12_000).for_each(|main| segments.push(at(main), Bytes::new()).unwrap());
     background.list().unwrap();
     disk.faults.lock().unwrap().unreadable = Some((files(&disk.disk)[0].clone(), 0..u64::MAX));
-    let failed = (0..100).find_map(|_| background.step(10_000).err());
+    let failed = (0..100).find_map(|_| background.maintain(10_000).err());
     assert!(
         matches!(failed, Some(SegmentsError::Io { action: "read", .. })),
         "{failed:?}"
@@ -160,7 +156,7 @@ fn what_could_not_be_removed_is_removed_later() {
     let new = background.list().unwrap();
     background.release(list.number()).unwrap();
     disk.faults.lock().unwrap().no_room_to_remove = true;
-    let full = background.step(1000);
+    let full = background.maintain(1000);
     assert!(matches!(full, Err(SegmentsError::DiskFull { .. })), "{full:?}");
     disk.faults.lock().unwrap().no_room_to_remove = false;
     work(&mut background);
@@ -171,16 +167,18 @@ fn what_could_not_be_removed_is_removed_later() {
 #[test]
 fn a_dictionary_that_cannot_be_restored_leaves_no_files() {
     let (disk, list) = stored(24);
-    let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
+    let (segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     work(&mut background);
     let before = files(&disk);
     disk.flip(&before[0], in_dictionary(&disk, &before[0]), 1)
         .unwrap();
-    disk.set_capacity(0);
-    let failed = (0..50).filter(|_| background.step(1000).is_err());
+    // The live records fit, so a rewrite is begun. The header, the table and the dictionary do not.
+    let used: usize = before.iter().map(|file| disk.contents(file).unwrap().len()).sum();
+    disk.set_capacity(used as u64 + segments.usage().live_bytes);
+    let failed = (0..50).filter(|_| background.maintain(1000).is_err());
     assert!(failed.count() > 3);
     assert_eq!(files(&disk), before);
     disk.clear_faults();
-    (0..50).for_each(|_| assert!(background.step(1000).is_ok()));
+    (0..50).for_each(|_| assert!(background.maintain(1000).is_ok()));
     open(&disk, &[background.list().unwrap()]).unwrap();
 }

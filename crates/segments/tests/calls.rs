@@ -1,16 +1,14 @@
 //! What the calls promise: order, limits, a full disk, failures, and reading while segments are rewritten.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
-mod common;
+#![allow(clippy::disallowed_methods, reason = "these tests have threads")]
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::common::*;
+use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
-use common::busy_disk::BusyDisk;
-use common::*;
 use quorate_segments::{OpenError, Options, Place, Position, Segments, SegmentsError};
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
@@ -45,7 +43,7 @@ fn the_highest_position_does_no_harm() {
     segments.remove(at(1)).unwrap();
     segments.remove(at(2)).unwrap();
     for _ in 0..20 {
-        background.step(1).unwrap();
+        background.maintain(1).unwrap();
     }
     assert_eq!(contents(&segments), [(highest, object(u64::MAX))].into());
     assert_eq!(segments.usage().dead_bytes, 0, "it was rewritten");
@@ -99,7 +97,7 @@ fn records_that_are_removed_at_once_take_memory_until_a_step() {
     assert_eq!(segments.usage().tail_bytes, 0);
     for main in 5000..10_000 {
         push_and_remove(main).unwrap();
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
 }
 
@@ -138,7 +136,7 @@ fn memory_has_its_limits() {
     let (segments, mut background) = open(&MemDisk::new(), &[]).unwrap();
     for main in 1..3000 {
         segments.push(at(main), object(main)).unwrap();
-        background.step(10_000).unwrap();
+        background.maintain(10_000).unwrap();
         let usage = segments.usage();
         assert!(
             usage.tail_bytes <= options().tail_bytes * 5 / 4 + 2000,
@@ -158,7 +156,7 @@ fn files_have_at_most_twice_the_living_bytes() {
         if main > 200 {
             segments.remove(at(main - 200)).unwrap();
         }
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     work(&mut background);
     let list = background.list().unwrap();
@@ -185,7 +183,7 @@ fn a_full_disk_is_named_and_the_work_goes_on_when_there_is_room() {
     push();
     disk.set_capacity(3000);
     for _ in 0..3 {
-        let full = background.step(10_000);
+        let full = background.maintain(10_000);
         assert!(matches!(full, Err(SegmentsError::DiskFull { .. })), "{full:?}");
         assert!(matches!(background.list(), Err(SegmentsError::DiskFull { .. })));
     }
@@ -220,10 +218,10 @@ fn a_dictionary_that_comes_during_rewriting_does_no_harm() {
     background.list().unwrap();
     // The last record of the segment is written anew, after the first ones were copied.
     assert!(segments.repair(at(14), object(14)).unwrap());
-    background.step(1).unwrap();
+    background.maintain(1).unwrap();
     for start in (15..400).step_by(30) {
         push(start..start + 30);
-        (0..30).for_each(|_| assert!(background.step(1).is_ok()));
+        (0..30).for_each(|_| assert!(background.maintain(1).is_ok()));
     }
     work(&mut background);
     assert!(
@@ -250,7 +248,7 @@ fn a_segment_that_never_got_a_record_is_given_up() {
     (2..20).for_each(|main| segments.push(at(main), noise(main)).unwrap());
     disk.set_capacity(before.disk_bytes() + 1500);
     assert!(
-        matches!(background.step(9000), Err(SegmentsError::DiskFull { file, .. }) if disk.contents(&file).is_ok())
+        matches!(background.maintain(9000), Err(SegmentsError::DiskFull { file, .. }) if disk.contents(&file).is_ok())
     );
     disk.clear_faults();
     (2..20).for_each(|main| assert!(segments.remove(at(main)).unwrap()));
@@ -275,7 +273,7 @@ fn after_a_failure_every_call_says_so() {
         Err(SegmentsError::Io { action: "sync", .. })
     ));
     let errors = [
-        background.step(1).map(|_| ()),
+        background.maintain(1).map(|_| ()),
         background.list().map(|_| ()),
         background.release(1),
         push_one(&segments),
@@ -295,6 +293,7 @@ fn after_a_failure_every_call_says_so() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn a_background_that_panics_stops_the_engine() {
     let disk = BusyDisk::new(&MemDisk::new());
     let (segments, mut background) =
@@ -325,6 +324,7 @@ fn places_outlive_their_segments() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn threads_read_while_segments_are_written_and_rewritten() {
     let (segments, mut background) = open(&MemDisk::new(), &[]).unwrap();
     let done = Arc::new(AtomicBool::new(false));
@@ -351,7 +351,7 @@ fn threads_read_while_segments_are_written_and_rewritten() {
         if main > 200 && main % 5 > 0 {
             segments.remove(at(main - 200)).unwrap();
         }
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     done.store(true, Ordering::Relaxed);
     for reader in readers {
@@ -388,4 +388,51 @@ fn bad_options_are_refused() {
         let opened = Segments::open(Arc::new(MemDisk::new()), Path::new(DIR), options, &[]);
         assert!(matches!(opened, Err(OpenError::BadOptions(_))));
     }
+}
+
+#[test]
+fn on_a_disk_that_is_short_of_room_one_removed_record_is_worth_a_rewrite() {
+    let (disk, list) = stored(400);
+    let (segments, mut background) = open(&disk, &[list]).unwrap();
+    segments.remove(Position::new(200, 0)).unwrap();
+    while background
+        .reclaim(10_000, quorate_segments::Load::Idle, 0)
+        .unwrap()
+    {}
+    assert!(segments.usage().dead_bytes > 0);
+    while background
+        .reclaim_all(10_000, quorate_segments::Load::Idle, 0)
+        .unwrap()
+    {}
+    assert_eq!((segments.usage().dead_bytes, contents(&segments).len()), (0, 399));
+}
+
+#[test]
+fn the_step_of_earlier_releases_writes_reclaims_and_scrubs() {
+    let disk = MemDisk::new();
+    let (segments, mut background) = open(&disk, &[]).unwrap();
+    let positions = || (1..=200).map(|main| Position::new(main, 0));
+    for position in positions() {
+        segments.push(position, object(position.main)).unwrap();
+        while background.step(1000).unwrap() {}
+    }
+    let written = segments.usage().disk_bytes;
+    positions()
+        .take(150)
+        .for_each(|position| assert!(segments.remove(position).unwrap()));
+    while background.step(1000).unwrap() {}
+    assert!(
+        segments.usage().disk_bytes < written / 2,
+        "{:?}",
+        segments.usage()
+    );
+
+    let (disk, list) = crate::common::stored(20);
+    let (segments, mut background) = open(&disk, &[list]).unwrap();
+    let dir = std::path::Path::new(crate::common::DIR);
+    let names = disk.list(dir).unwrap();
+    let first = names.iter().find(|name| name.ends_with(".segment")).unwrap();
+    disk.flip(&dir.join(first), 95, 1).unwrap();
+    assert!(!background.step(1000).unwrap());
+    assert_eq!(segments.damages().len(), 1);
 }

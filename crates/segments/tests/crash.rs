@@ -1,14 +1,10 @@
 //! Power failures at every step. Whatever a crash leaves, an engine opens from each kept list as it was at that list.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use crate::common::{Maintain, *};
 use bytes::Bytes;
-use common::*;
 use quorate_segments::{Background, Position, SegmentList, Segments, SegmentsError};
 use quorate_wal::{DiskOp, MemDisk};
 
@@ -54,7 +50,7 @@ fn go_on(segments: &Segments, background: &mut Background, disk: &MemDisk, map: 
     for main in next..next + 30 {
         segments.push(Position::new(main, 0), object(main)).unwrap();
         map.insert(Position::new(main, 0), object(main));
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     let list = background.list().unwrap();
     disk.lose_unsynced();
@@ -74,7 +70,7 @@ fn act(
             let position = Position::new(main, 0);
             segments.push(position, object(main))?;
             map.insert(position, object(main));
-            background.step(3000)?;
+            background.maintain(3000)?;
         }
         Ok(())
     };
@@ -85,7 +81,7 @@ fn act(
         map.remove(&Position::new(main, 0));
     }
     push(120..200, &mut map, background)?;
-    while background.step(2000)? {}
+    while background.maintain(2000)? {}
     segments.cut()?;
     let at_cut = map.clone();
     segments.remove(Position::new(199, 0))?;

@@ -1,13 +1,10 @@
 //! Damaged, missing and foreign files. Damage is named with file and offset, wrong records are never returned, and what
 //! is damaged can be repaired.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use common::*;
+use crate::common::{Maintain, *};
 use quorate_segments::{ListError, OpenError, Position, ReadError, SegmentList, Segments};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
@@ -59,43 +56,107 @@ fn damaged(segments: &Segments, file: &Path, offset: u64) -> Vec<Position> {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_flipped_byte_is_named_and_no_other_record_suffers() {
     let (disk, list) = stored(RECORDS);
     let file = files(&disk, ".segment")[0].clone();
     let length = disk.contents(&file).unwrap().len() as u64;
-    let (mut refused, mut records) = (0, 0);
+    let (mut rebuilt, mut records) = (0, 0);
     for offset in 0..length {
         let disk = disk.fork();
         disk.flip(&file, offset, 0x20).unwrap();
-        match open(&disk, std::slice::from_ref(&list)) {
-            Ok((segments, _background)) => {
-                assert_eq!(damaged(&segments, &file, offset).len(), 1, "byte {offset}");
-                records += 1;
-            }
-            Err(OpenError::Damaged {
-                file: named,
-                offset: at,
-                ..
-            }) => {
-                assert_eq!(named, file);
-                assert!(at <= offset);
-                refused += 1;
-            }
-            Err(other) => panic!("byte {offset}: {other}"),
+        assert_eq!(
+            damaged(&salvaged(&disk, &list), &file, offset),
+            [],
+            "byte {offset}"
+        );
+        let (segments, _background) = open(&disk, std::slice::from_ref(&list)).unwrap();
+        match damaged(&segments, &file, offset).len() {
+            0 => rebuilt += 1,
+            1 => records += 1,
+            more => panic!("byte {offset} costs {more} records"),
         }
     }
     assert!(
-        refused > 128 && records > 1000,
-        "{refused} refused, {records} in records"
+        rebuilt > 128 && records > 1000,
+        "{rebuilt} rebuilt, {records} in records"
     );
 }
 
+fn salvaged(disk: &MemDisk, list: &SegmentList) -> Segments {
+    Segments::salvage(Arc::new(disk.clone()), Path::new(DIR), list).unwrap()
+}
+
+/// The number of records that cannot be read. The others must be right.
+fn lost(segments: &Segments) -> usize {
+    let records = segments.from(Position::START).unwrap();
+    let is_lost = |(position, record): &(Position, Result<_, _>)| {
+        record
+            .as_ref()
+            .inspect(|record| assert_eq!(**record, object(position.main)))
+            .is_err()
+    };
+    records.filter(is_lost).count()
+}
+
 #[test]
-fn a_shortened_file_is_refused_at_every_length() {
+fn a_blank_stretch_costs_only_the_records_in_it_and_the_file_is_written_anew() {
+    let (disk, list) = stored(400);
+    let file = files(&disk, ".segment")[1].clone();
+    let length = disk.contents(&file).unwrap().len() as u64;
+    assert!(in_dictionary(&disk, &file) > 0);
+    for offset in (0..length - 100).step_by(37).chain([length - 100]) {
+        let disk = disk.fork();
+        write(&disk, &file, offset, &[0; 100]);
+        let (segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
+        let before = lost(&segments);
+        assert!(before <= 3, "byte {offset} costs {before} records");
+        work(&mut background);
+        let list = background.list().unwrap();
+        assert_eq!(lost(&open(&disk, &[list]).unwrap().0), before);
+        assert!(
+            before > 0 || !files(&disk, ".segment").contains(&file),
+            "byte {offset}"
+        );
+    }
+}
+
+#[test]
+fn a_salvage_loses_only_the_records_of_a_cut_or_missing_file() {
+    let (disk, list) = stored(400);
+    let losses = |file: PathBuf| {
+        let disk = disk.fork();
+        cut(&disk, &file, disk.contents(&file).unwrap().len() as u64 / 2);
+        let half = lost(&salvaged(&disk, &list));
+        disk.remove(&file).unwrap();
+        (half, lost(&salvaged(&disk, &list)))
+    };
+    let losses = Vec::from_iter(files(&disk, ".segment").into_iter().map(losses));
+    // The end of a file has its dictionary, without which its compressed records cannot be read.
+    assert!(
+        losses.iter().all(|(half, all)| 0 < *half && half <= all),
+        "{losses:?}"
+    );
+    assert_eq!(losses.iter().map(|(_, all)| all).sum::<usize>(), 400);
+}
+
+#[test]
+fn a_shortened_file_is_refused_if_it_lacks_records() {
     let (disk, list) = stored(RECORDS);
     for file in files(&disk, "") {
         let length = disk.contents(&file).unwrap().len() as u64;
-        for length in (0..length).step_by(7).chain([length - 1]) {
+        let (trailer, without_end) = (length - 64, disk.fork());
+        cut(&without_end, &file, length - 1);
+        assert_eq!(
+            lost(&open(&without_end, std::slice::from_ref(&list)).unwrap().0),
+            0
+        );
+        let table = u64::from_le_bytes(
+            *disk.contents(&file).unwrap()[usize::try_from(trailer).unwrap() + 16..]
+                .first_chunk()
+                .unwrap(),
+        );
+        for length in (0..table).step_by(7) {
             let disk = disk.fork();
             cut(&disk, &file, length);
             let named = match open(&disk, std::slice::from_ref(&list)) {
@@ -160,7 +221,7 @@ fn a_damaged_list_is_refused() {
     let (segments, mut background) = open(&disk, &[]).unwrap();
     for main in 1..=100 {
         segments.push(Position::new(main, 0), object(main)).unwrap();
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     background.list().unwrap();
     segments.remove(Position::new(7, 0)).unwrap();
@@ -222,7 +283,7 @@ fn damage_is_found_without_reading_and_repaired() {
     work(&mut background);
     disk.flip(&file, 500, 1).unwrap();
     for _ in 0..200 {
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     let damages = segments.damages();
     let [damage] = &damages[..] else {
@@ -279,7 +340,7 @@ fn a_segment_whose_table_has_rotted_is_rewritten_in_time() {
     let length = disk.contents(&file).unwrap().len() as u64;
     disk.flip(&file, length - 70, 1).unwrap();
     for _ in 0..20 {
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     let list = background.list().unwrap();
     disk.lose_unsynced();
@@ -296,7 +357,7 @@ fn a_dictionary_that_has_rotted_is_restored_in_time() {
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     disk.flip(&file, in_dictionary(&disk, &file), 1).unwrap();
     for _ in 0..20 {
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     let list = background.list().unwrap();
     disk.lose_unsynced();

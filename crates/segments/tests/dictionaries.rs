@@ -1,12 +1,9 @@
 //! Dictionaries follow the records.
 
 #![cfg(feature = "zstd")]
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
+use crate::common::*;
 use bytes::Bytes;
-use common::*;
 use quorate_segments::Position;
 
 /// A record that only a dictionary of its own kind can pack.

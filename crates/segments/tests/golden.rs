@@ -3,16 +3,12 @@
 //! Records that zstd cannot shorten are stored as they are. Such a segment and its list are also written again and
 //! compared, so that no change to the format goes unnoticed. Packed bytes depend on the version of zstd, and are only
 //! read. After a deliberate change of version, write new files under new names with `QUORATE_WRITE_GOLDEN=1 cargo test
-//! -p quorate-segments --test golden`.
-
-#![allow(clippy::unwrap_used)]
-
-mod common;
+//! -p quorate-segments golden::`.
 
 use std::path::{Path, PathBuf};
 
+use crate::common::*;
 use bytes::Bytes;
-use common::*;
 use quorate_segments::{Position, SegmentList, Segments};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
@@ -120,7 +116,7 @@ fn packed_records_are_refused_by_name() {
 #[test]
 fn packed_records_of_version_1_are_read() {
     if writes_golden() {
-        let (disk, list) = common::stored(60);
+        let (disk, list) = crate::common::stored(60);
         save(&disk, &list, "v1-packed");
     }
     let (segments, list, disk) = load("v1-packed");

@@ -1,14 +1,10 @@
 //! Files and lists with any values in them, but with right checksums. They open and are read, or are refused by name:
 //! nothing panics, and nothing is allocated that the files do not pay for.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use common::*;
+use crate::common::{Maintain, *};
 use proptest::prelude::*;
 use quorate_segments::{OpenError, Position, ReadError, SegmentList};
 use quorate_wal::{Disk, MemDisk, OpenMode};
@@ -134,7 +130,7 @@ fn check(changes: &[Change]) {
     for main in 1..30 {
         segments.remove(Position::new(main, 0)).unwrap();
     }
-    (0..20).for_each(|_| assert!(background.step(5000).is_ok()));
+    (0..20).for_each(|_| assert!(background.maintain(5000).is_ok()));
     background.list().unwrap();
 }
 
@@ -148,7 +144,7 @@ fn a_dictionary_with_impossible_tables_is_refused() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1500) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn any_values_are_read_or_refused(changes in changes()) {

@@ -1,13 +1,9 @@
 //! The engine on files of the operating system.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::*;
+use crate::common::{Maintain, *};
 use quorate_segments::{Position, Segments};
 use quorate_wal::OsDisk;
 
@@ -21,7 +17,7 @@ fn an_engine_on_real_files_is_opened_again() {
         if main > 300 {
             segments.remove(Position::new(main - 300, 0)).unwrap();
         }
-        background.step(1000).unwrap();
+        background.maintain(1000).unwrap();
     }
     let list = background.list().unwrap();
     let expected = contents(&segments);

@@ -3,17 +3,13 @@
 //! The rule is always the same. What can be read is what the map has, and after a reopening it is what the map had when
 //! the newest kept list was begun. Some of the calls come while the background work writes.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use crate::common::*;
+use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
-use common::busy_disk::BusyDisk;
-use common::*;
 use quorate_segments::{Background, OpenError, Position, SegmentList, Segments, SegmentsError};
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
@@ -211,7 +207,7 @@ impl Twins {
         let budget = usize::try_from(self.numbers.below(9000)).unwrap();
         let segments = self.front.lock().unwrap().segments.clone();
         let before = segments.usage().segments;
-        let stepped = self.background.step(budget).map(|_| ());
+        let stepped = self.background.maintain(budget).map(|_| ());
         self.front.lock().unwrap().seen.merged += u64::from(segments.usage().segments < before);
         self.survive(stepped);
     }
@@ -288,7 +284,7 @@ impl Twins {
                     assert!(matches!(place, Err(SegmentsError::Stopped { .. })));
                 }
                 assert!(matches!(
-                    self.background.step(1),
+                    self.background.maintain(1),
                     Err(SegmentsError::Stopped { .. })
                 ));
                 self.reopen();
@@ -367,4 +363,8 @@ fn the_engine_holds_what_a_map_holds() {
     assert!(rarest > Some(SEEDS / 2), "{all:?}");
 }
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = if option_env!("QUORATE_LONG_TESTS").is_some() {
+    60
+} else {
+    10
+};

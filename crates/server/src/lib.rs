@@ -9,19 +9,21 @@
 //!                      gateway    pages                  keyspace::machine over quorate_kv::Keyspace
 //! ```
 //!
-//! - It translates and decides nothing: the keyspace decides the effect of a request, the replica the order
-//!   of requests.
+//! - The keyspace decides the effect of a request, the replica the order of requests, and `budget` what clients
+//!   may hold meanwhile.
 //! - Errors have etcd's code and text wherever etcd has such an error.
 //! - Nothing is opened, bound or changed before the configuration has been checked.
 
 mod auth;
 mod background;
-mod backup;
 mod bool_channel;
+mod budget;
+mod compat;
 mod config;
 mod connection;
 mod corruption;
 mod dashboard;
+mod etcd_guard;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -34,18 +36,20 @@ mod node;
 mod pages;
 mod reflection;
 mod remedy;
+mod reply;
+mod restore;
 mod routing;
 mod server;
 mod services;
+mod threads;
 mod translate;
 mod url;
+mod usage;
 
-pub use auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
 pub use background::compaction::AutoCompaction;
-pub use backup::{
-    Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Restore, RestoreError,
-    Restored, SaltError, Status as BackupStatus, downgrade,
-};
+use compat::OLDEST_CLUSTER_VERSION;
+#[allow(deprecated)]
+pub use compat::{SaltError, TermsError, TlsTerms, downgrade};
 pub use config::{
     ClusterState, ConfigError, Identity, InitialCluster, KeepAlive, LearnerPromotion, Limits, MemberConfig,
     ServerConfig, WarnAfter,
@@ -54,13 +58,14 @@ pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, Se
 pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
 pub use pages::web::Web;
-#[allow(deprecated)]
-pub use quorate::TlsTerms;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
-#[allow(deprecated)]
-pub use quorate_tls::TermsError;
+pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
+pub use quorate_backup::{
+    Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Status as BackupStatus,
+};
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
 pub use remedy::RepairSteps;
+pub use restore::{CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError};
 pub use url::{Scheme, Url, UrlError};
 
@@ -70,9 +75,6 @@ pub const ETCD_VERSION: &str = "3.7.1";
 
 /// The cluster version that etcd would report for a cluster whose members all have this release.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-
-/// The cluster version reported while at least one member runs release 0.1.0.
-pub(crate) const OLDEST_CLUSTER_VERSION: &str = "3.5.0";
 
 /// Each allocation passes through code of the crate that names the allocator. This crate is optimized for speed, and
 /// the command line's is not.

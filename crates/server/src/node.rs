@@ -15,8 +15,8 @@ use quorate::{
 };
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
-use quorate_kv::{Caller, Command, Proposal, Response, Revision};
-use tokio::sync::{Semaphore, watch};
+use quorate_kv::{Caller, Command, DeferredReads, Proposal, Reader, Response, Revision};
+use tokio::sync::watch;
 use tonic::Status;
 
 use crate::auth::{LoginLimiter, Passwords, Tokens};
@@ -28,7 +28,9 @@ use crate::corruption::Announcements;
 use crate::keyspace::deletions::deleted_ranges;
 use crate::keyspace::machine::{Answer, KvMachine, Outcome, Query, Shared};
 use crate::metrics::Metrics;
+use crate::threads::{Turn, Turns, Work};
 use crate::translate;
+use crate::usage::Usage;
 
 /// A member: its replica and the state that services share.
 pub(crate) struct Node {
@@ -37,15 +39,13 @@ pub(crate) struct Node {
     peer_tls: Option<PeerTls>,
     limits: quorate_kv::Limits,
     space: Space,
-    /// The turns of the threads that read files.
-    readers: Arc<Semaphore>,
-    /// The same for the responses to writes, which must not wait behind long ranges.
-    response_readers: Arc<Semaphore>,
+    turns: Turns,
     marks: Marks,
     replica: Replica<KvMachine>,
     raft: watch::Receiver<Arc<RaftStatus>>,
     shared: Arc<Shared>,
     metrics: Arc<Metrics>,
+    usage: Usage,
     tokens: Tokens,
     passwords: Passwords,
     attempts: LoginLimiter,
@@ -66,6 +66,7 @@ pub(crate) struct Parts {
     pub(crate) replica: Replica<KvMachine>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) usage: Usage,
     pub(crate) tokens: Tokens,
     pub(crate) ready: watch::Receiver<bool>,
     pub(crate) leaderless: watch::Receiver<bool>,
@@ -80,8 +81,7 @@ impl Node {
                 max_txn_ops: parts.config.limits.max_txn_ops,
             },
             space: Space::of(&parts.config.limits),
-            readers: Arc::new(Semaphore::new(READERS)),
-            response_readers: Arc::new(Semaphore::new(READERS)),
+            turns: Turns::new(parts.shared.memory.readers()),
             marks: Marks::new(),
             raft: parts.replica.watch_status(),
             passwords: Passwords::new(
@@ -98,6 +98,7 @@ impl Node {
             replica: parts.replica,
             shared: parts.shared,
             metrics: parts.metrics,
+            usage: parts.usage,
             leaderless: parts.leaderless,
             stop: parts.stop,
         }
@@ -110,6 +111,16 @@ impl Node {
         caller: Caller,
         command: Command,
     ) -> Result<(ResponseHeader, Response), Status> {
+        let (header, response, _) = self.propose_deferring(caller, command).await?;
+        Ok((header, response))
+    }
+
+    /// As [`Self::propose`], and also returns the reads that the response to a write of keys lacks.
+    pub(crate) async fn propose_deferring(
+        &self,
+        caller: Caller,
+        command: Command,
+    ) -> Result<(ResponseHeader, Response, Option<DeferredReads>), Status> {
         command
             .check(&self.limits)
             .map_err(|error| translate::refused(&error))?;
@@ -133,12 +144,12 @@ impl Node {
             return Err(EtcdError::NoSpace.into());
         }
         if let Some((caller, command)) = ahead {
-            Box::pin(self.read_ahead(caller, command)).await;
+            Box::pin(self.read_ahead(caller, command)).await?;
         }
         let pending = Pending::begin(&self.metrics);
         let Outcome {
             revision,
-            mut result,
+            result,
             deferred,
         } = self
             .replica
@@ -147,20 +158,17 @@ impl Node {
             .map_err(|error| translate::propose_failed(&error))?;
         // Also if the keyspace refuses the command: the metric is about the cluster and not about requests.
         pending.succeeded();
-        if let Some(deferred) = deferred {
-            result = Box::pin(read_in_turn(&self.response_readers, move || {
-                deferred.complete(result?)
-            }))
-            .await?;
-        }
         let response = result.map_err(|error| translate::refused(&error))?;
-        Ok((self.header(revision), response))
+        Ok((self.header(revision), response, deferred))
     }
 
-    /// Brings the values that a command needs into memory. That only saves time, so a failure does not matter.
-    async fn read_ahead(&self, caller: Caller, command: Box<Command>) {
+    /// Brings the values that a command needs into memory. If one is lost, the command is refused here: once it is
+    /// committed, no member could apply it or anything after it.
+    async fn read_ahead(&self, caller: Caller, command: Box<Command>) -> Result<(), Status> {
         let read = self.read_local(Query::ReadAhead(caller, command));
-        let _ = tokio::time::timeout(SLOW_READ, read).await;
+        let answer = tokio::time::timeout(self.config.request_timeout(), read).await;
+        answer!(answer.map_err(|_elapsed| EtcdError::Timeout)??, ReadAhead)
+            .map_err(|error| translate::refused(&error))
     }
 
     /// Reads the state linearizably: the answer reflects every write acknowledged before this call.
@@ -196,7 +204,18 @@ impl Node {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        read_in_turn(&self.readers, read).await
+        self.turns.read(read).await
+    }
+
+    /// Waits for a thread for work of this kind.
+    pub(crate) async fn turn(&self, work: Work) -> Turn {
+        self.turns.take(work).await
+    }
+
+    /// A reader of this member's present state.
+    pub(crate) async fn reader(&self) -> Result<Reader, Status> {
+        let answer = self.replica.read_local(Query::Reader).await;
+        Ok(answer!(answer.map_err(|_stopped| EtcdError::Stopped)?, Reader))
     }
 
     /// The header of an answer at this revision.
@@ -378,6 +397,11 @@ impl Node {
         &self.metrics
     }
 
+    /// The use of this member, and its past.
+    pub(crate) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
     /// A channel that is true while there has been no leader for a long time.
     pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
         self.leaderless.clone()
@@ -387,20 +411,6 @@ impl Node {
     pub(crate) fn stop(&self) -> watch::Receiver<bool> {
         self.stop.clone()
     }
-}
-
-/// Waits for one of `turns`, and does the work on a thread that may block.
-async fn read_in_turn<T: Send + 'static>(
-    turns: &Arc<Semaphore>,
-    read: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let turn = Arc::clone(turns).acquire_owned().await;
-    // The turn goes along, because the work goes on if the client gives up.
-    let done = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        read()
-    });
-    done.await.map_err(|_cancelled| EtcdError::Stopped.into())
 }
 
 /// Generates marks for proposals. Counting starts at a random number, so that no two members or runs of a
@@ -501,6 +511,10 @@ impl Observer for ReplicaObserver {
         }
     }
 
+    fn logs_events(&self) -> bool {
+        true
+    }
+
     fn name_of(&self, node: NodeId) -> Option<String> {
         self.announced.names.get(node.0)
     }
@@ -555,8 +569,6 @@ impl Observer for ReplicaObserver {
     }
 }
 
-/// The number of reads that may wait for the disk at the same time.
-const READERS: usize = 16;
 /// etcd retries a read index after this time and counts it as slow.
 const SLOW_READ: Duration = Duration::from_millis(500);
 

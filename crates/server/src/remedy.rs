@@ -9,12 +9,15 @@
 //!   otherwise from the flags.
 
 use std::fmt;
-use std::path::Path;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
+use quorate::Stopped;
 use quorate::storage::Remedy;
+use quorate_backup::{Entries, Losses, OfflineState, Remains};
 use quorate_kv::Member;
 
-use crate::backup::{Entries, Losses, OfflineState, Remains};
 use crate::config::ServerConfig;
 use crate::server::StartError;
 use crate::url::Url;
@@ -29,8 +32,8 @@ pub struct RepairSteps {
     /// The file for what can be saved of the data.
     backup: String,
     source: DataSource,
-    /// True if the data directory has no data that must be moved away first.
-    is_empty: bool,
+    /// The command that moves the data away first. `None` if the directory has none.
+    aside: Option<String>,
 }
 
 /// The place from which the member gets its data back.
@@ -72,6 +75,23 @@ impl StartError {
     }
 }
 
+/// The reason why a member has stopped, with repair instructions if a command needs a value that is lost.
+pub(crate) async fn last_words(stopped: Stopped, config: &ServerConfig) -> Stopped {
+    // The replica hands on only the text of a machine's error.
+    let lost_value = quorate_kv::Error::StorageFailed(Default::default()).to_string();
+    let Stopped::Failed(why) = &stopped else {
+        return stopped;
+    };
+    let Some((problem, _advice)) = why.rsplit_once("; ").filter(|_| why.contains(&lost_value)) else {
+        return stopped;
+    };
+    let config = config.clone();
+    match tokio::task::spawn_blocking(move || RepairSteps::of(&config)).await {
+        Ok(steps) => Stopped::Failed(format!("{problem}. {steps}").into()),
+        Err(_cancelled) => stopped,
+    }
+}
+
 impl RepairSteps {
     /// The instructions for a member whose data directory is damaged, or has become empty.
     pub(crate) fn of(config: &ServerConfig) -> RepairSteps {
@@ -79,17 +99,16 @@ impl RepairSteps {
             .advertise_client_urls
             .iter()
             .chain(&config.listen_client_urls);
-        let mut backup = config.data_dir.clone().into_os_string();
-        backup.push(".partial.db");
+        let is_empty = quorate::storage::inspect(&config.data_dir).is_ok()
+            && matches!(quorate::storage::owner(&config.data_dir), Ok(None));
         RepairSteps {
             name: quoted(&config.name),
             data_dir: word(&config.data_dir),
             peer_urls: own_urls(config),
             client_url: clients.map(Url::to_string).next().unwrap_or_default(),
-            backup: word(Path::new(&backup)),
+            backup: word(&unused_name(&config.data_dir, "partial.db")),
             source: DataSource::of(config),
-            is_empty: quorate::storage::inspect(&config.data_dir).is_ok()
-                && matches!(quorate::storage::owner(&config.data_dir), Ok(None)),
+            aside: (!is_empty).then(|| aside(&config.data_dir)),
         }
     }
 
@@ -110,7 +129,8 @@ impl RepairSteps {
         )
     }
 
-    /// The command that makes the member the only one of a new cluster with the data in `backup`.
+    /// The command that makes the member the only one of a new cluster with the data in `backup`. Clients may have
+    /// seen later revisions than that has, so the revision jumps, and their watches start over.
     fn restore(&self, backup: &str) -> String {
         let RepairSteps {
             name,
@@ -121,7 +141,7 @@ impl RepairSteps {
         let cluster: Vec<String> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();
         format!(
             "{}quorate snapshot restore {backup} --name {name} --data-dir {data_dir} --initial-advertise-peer-urls {} \
-             --initial-cluster {}",
+             --initial-cluster {} --bump-revision {REVISION_BUMP} --mark-compacted",
             self.aside(),
             peer_urls.join(","),
             cluster.join(",")
@@ -130,10 +150,9 @@ impl RepairSteps {
 
     /// The command that moves the data directory away, if there is anything in it.
     fn aside(&self) -> String {
-        match self.is_empty {
-            true => String::new(),
-            false => format!("mv {0} {0}.damaged && ", self.data_dir),
-        }
+        self.aside
+            .as_ref()
+            .map_or_else(String::new, |aside| format!("{aside} && "))
     }
 }
 
@@ -185,7 +204,7 @@ impl fmt::Display for RepairSteps {
             backup,
             ..
         } = self;
-        let otherwise = match self.is_empty {
+        let otherwise = match self.aside.is_none() {
             true => "start those that are down first",
             false => {
                 "keep the directory, start the others, and start this one again: it can fetch a snapshot from any of \
@@ -222,6 +241,51 @@ impl fmt::Display for RepairSteps {
     }
 }
 
+/// The command that moves a member's data to a new folder beside its directory.
+fn aside(data_dir: &Path) -> String {
+    let (from, to) = (without_ending(data_dir), word(&unused_name(data_dir, "damaged")));
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    if !from.is_symlink() && from.parent().and_then(device) == device(&from) && !is_mount_point(&from) {
+        return format!("mv {} {to}", word(&from));
+    }
+    // A mount point cannot be moved, and the new data belong where a link points.
+    let entries = fs::read_dir(&from).into_iter().flatten().flatten();
+    let ours = entries.filter(|entry| entry.file_name() != "lost+found");
+    let files: Vec<String> = ours.map(|entry| word(&entry.path())).collect();
+    format!("mkdir -m 700 {to} && mv {} {to}", files.join(" "))
+}
+
+/// True if Linux lists the path among its mounts. A folder that is mounted from the same device looks like any other.
+fn is_mount_point(path: &Path) -> bool {
+    let (Ok(mounts), Ok(path)) = (fs::read_to_string("/proc/self/mounts"), fs::canonicalize(path)) else {
+        return false;
+    };
+    let path = path.display().to_string().replace(' ', r"\040");
+    mounts.lines().any(|mount| mount.split(' ').nth(1) == Some(&path))
+}
+
+/// A path beside the data directory that ends as given, and that an earlier repair has not taken.
+fn unused_name(data_dir: &Path, ending: &str) -> PathBuf {
+    let named = |number: u32| {
+        let mut name = without_ending(data_dir).into_os_string();
+        name.push(match number {
+            1 => format!(".{ending}"),
+            _ => format!(".{number}.{ending}"),
+        });
+        PathBuf::from(name)
+    };
+    (1..1000)
+        .map(named)
+        .find(|path| !path.exists())
+        .unwrap_or_else(|| named(1))
+}
+
+/// The absolute path without a slash or a dot at its end.
+fn without_ending(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    path.components().collect()
+}
+
 /// The URLs at which the other members reach this one.
 fn own_urls(config: &ServerConfig) -> Vec<String> {
     let urls = config.initial_advertise_peer_urls.iter();
@@ -250,6 +314,8 @@ fn quoted(text: &str) -> String {
     }
 }
 
+/// More revisions than a member makes between a backup and an accident; etcd's manual advises as many.
+const REVISION_BUMP: u64 = 1_000_000_000;
 /// The revision of a keyspace that was never written.
 const EMPTY_REVISION: i64 = 1;
 

@@ -1,5 +1,7 @@
 //! One member of a cluster: its start, its stop and its addresses.
 
+mod health;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,8 +19,9 @@ use tonic_health::server::{HealthReporter, HealthService};
 
 use crate::auth::Tokens;
 use crate::background::{alarms, compaction, features, leases, readiness, space, tasks};
-use crate::backup::SaltError;
 use crate::bool_channel::{raised, run_until};
+use crate::budget::{self, BudgetMetrics};
+use crate::compat::SaltError;
 use crate::config::{ConfigError, Identity, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::connection_limits::ClientConnections;
@@ -31,13 +34,14 @@ use crate::identity::{StartIdentity, StartIdentityError, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
-use crate::metrics::{Metrics, max_fds};
+use crate::metrics::Metrics;
 use crate::node::{Node, Parts, ReplicaObserver};
 use crate::pages::http::Pages;
 use crate::remedy::RepairSteps;
 use crate::routing::request_router::RequestRouter;
 use crate::routing::rpc::Methods;
 use crate::url::{Scheme, Url};
+use crate::usage::{self, Usage};
 
 /// A running member. Use [`Server::shutdown`] to stop it in order; dropping it does not wait for running
 /// requests.
@@ -45,6 +49,8 @@ pub struct Server {
     node: Arc<Node>,
     client_urls: Vec<Url>,
     health: HealthReporter,
+    /// The task that keeps `health` at the verdict.
+    health_task: JoinSet<()>,
     ready: watch::Receiver<bool>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
@@ -176,14 +182,17 @@ impl Server {
         let identity = entrance.identity.clone();
         let mut registry = Registry::default();
         let methods = Methods::new(&mut registry, config.warn_after.unary);
-        let metrics = Arc::new(Metrics::new(registry));
         let shared = Arc::new(shared(&config));
+        registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
+        let metrics = Arc::new(Metrics::new(registry));
         let peer_tls = security.peers.clone();
         let replica = start_replica(&config, &entrance, peers, security.peers, &shared, &metrics).await?;
+        crate::etcd_guard::place(&config.data_dir);
         let (stop, stopping) = watch::channel(false);
         let (leaderless, is_leaderless) = watch::channel(false);
         let (ready, is_ready) = watch::channel(false);
         let node = Arc::new(Node::new(Parts {
+            usage: Usage::open(Arc::clone(&methods.traffic), &config.data_dir),
             config,
             identity,
             peer_tls,
@@ -197,7 +206,7 @@ impl Server {
         }));
         let health = HealthReporter::new();
         let own_pages = Pages::new(&node, &metrics);
-        let recorder = Recorder::new(Arc::clone(&methods.latencies));
+        let recorder = Recorder::new();
         let surface = RequestRouter::new(
             &node,
             methods,
@@ -209,6 +218,7 @@ impl Server {
             node,
             client_urls: clients.iter().flat_map(|binding| binding.urls.clone()).collect(),
             health,
+            health_task: JoinSet::new(),
             ready: is_ready,
             stop,
             tasks: JoinSet::new(),
@@ -271,7 +281,7 @@ impl Server {
     /// risking acknowledged data, or it was removed from the cluster.
     pub async fn failed(&self) -> Stopped {
         tokio::select! {
-            stopped = self.node.replica().closed() => stopped,
+            stopped = self.node.replica().closed() => crate::remedy::last_words(stopped, self.node.config()).await,
             () = tasks::removed(&self.node) => Stopped::Removed(REMOVED.into()),
             reason = corruption::unfit(&self.node) => Stopped::Failed(reason.into()),
         }
@@ -281,6 +291,7 @@ impl Server {
     /// or refused, the log is written, and all ports and files are released.
     pub async fn shutdown(mut self) {
         // Clients that watch the health service can turn to another member before requests are refused here.
+        self.health_task.shutdown().await;
         let not_serving = ServingStatus::NotServing;
         self.health.set_service_status("", not_serving).await;
         // Leadership is transferred while requests are still accepted, so that those arriving meanwhile are
@@ -294,9 +305,9 @@ impl Server {
 
     fn client_connections(&self) -> Arc<ClientConnections> {
         let limits = &self.node.config().limits;
-        let per_address = within_files(limits.max_connections_per_address, max_fds().unwrap_or(0));
         let refused = self.node.metrics().connections_refused.clone();
-        let connections = ClientConnections::new(per_address, limits.handshakes(), refused);
+        let connections =
+            ClientConnections::new(limits.max_connections_per_address, limits.handshakes(), refused);
         Arc::new(connections)
     }
 
@@ -307,6 +318,7 @@ impl Server {
             entry: terms.entry.clone().filter(|_| binding.serves(Scheme::Https)),
             is_plain_served: binding.serves(Scheme::Http),
             connections: Arc::clone(&terms.connections),
+            budget: Arc::clone(&self.node.shared().budget),
             max_concurrent_streams: config.limits.max_concurrent_streams,
             keep_alive: config.keep_alive,
             patience: config.client_patience,
@@ -330,6 +342,8 @@ impl Server {
         // ready.
         self.serve(pages, &terms, &watch::channel(true).1, own_pages);
         if let Some(entry) = terms.entry {
+            let following = health::follow_certificates(Arc::clone(&self.node), Arc::clone(&entry));
+            self.tasks.spawn(run_until(self.node.stop(), following));
             let refreshing = async move { entry.keep_fresh().await };
             self.tasks.spawn(run_until(self.node.stop(), refreshing));
         }
@@ -368,10 +382,21 @@ impl Server {
             .spawn(run_until(self.node.stop(), tasks::catch_up_watchers(node())));
         self.tasks
             .spawn(run_until(self.node.stop(), corruption::hash_states(node())));
+        self.tasks
+            .spawn(run_until(self.node.stop(), budget::keep(node())));
+        self.tasks.spawn(usage::run(node()));
         self.tasks.spawn(tasks::tick_watches(node()));
         self.tasks.spawn(leases::expire(node()));
+        self.tasks.spawn(run_until(
+            self.node.stop(),
+            crate::background::lost_keys::name_in_log(node()),
+        ));
         self.tasks.spawn(space::watch(node()));
         self.tasks.spawn(alarms::follow(node()));
+        self.tasks
+            .spawn(run_until(self.node.stop(), health::follow_alarms(node())));
+        self.health_task
+            .spawn(health::serve_status(node(), self.health.clone()));
         if let Some(policy) = self.node.config().auto_compaction {
             self.tasks.spawn(compaction::compact(node(), policy));
         }
@@ -402,19 +427,6 @@ fn shared(config: &ServerConfig) -> Shared {
         progress_interval: config.watch_progress_interval,
     };
     Shared::new(watches, config.auth.simple_ttl, Memory::of(&config.limits))
-}
-
-/// Limits the connections of one address to half of the files that the process may open, so that one address
-/// cannot exhaust them. Returns `connections` unchanged if `files` is 0, which means unknown.
-fn within_files(connections: usize, files: u64) -> usize {
-    let half = usize::try_from(files / 2).unwrap_or(usize::MAX);
-    if half == 0 || connections <= half {
-        return connections;
-    }
-    tracing::warn!(
-        "an address may have {half} connections instead of {connections} (--max-connections-per-address), because this process may open only {files} files (ulimit -n)"
-    );
-    half
 }
 
 fn listen_advice(source: &io::Error, flag: &str) -> String {
@@ -460,6 +472,7 @@ async fn start_replica(
 ) -> Result<Replica<KvMachine>, StartError> {
     let mut replica_config = replica_config(config, entrance, peers, metrics, &shared.announced);
     replica_config.tls = peer_tls;
+    shared.memory.fit(&mut replica_config);
     let machine = KvMachine::new(Arc::clone(shared), Meter::new(metrics, config.warn_after.apply));
     let start = move || Replica::start(replica_config, machine);
     let started = tokio::task::spawn_blocking(start).await;
@@ -511,6 +524,7 @@ pub(crate) fn group_config(config: &ServerConfig, identity: &Identity) -> quorat
         .cluster(identity.cluster_id)
         .peers(addresses)
         .data_dir(&config.data_dir);
+    replica.host = quorate::config::Host::Server;
     let witnesses = identity.witnesses.iter();
     replica.witnesses = witnesses.copied().map(NodeId).collect();
     let names = identity.members.iter();
@@ -526,16 +540,3 @@ const REMOVED: &str = "it was removed from the cluster, for good: remove its dat
 const HEARTBEAT_TICKS: u32 = 2;
 const CALLER_BYTES: u64 = 64 << 10;
 const NOWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_address_cannot_use_up_the_open_files() {
-        assert_eq!(within_files(10_000, 1_000_000), 10_000);
-        assert_eq!(within_files(10_000, 1024), 512);
-        assert_eq!(within_files(10, 1024), 10);
-        assert_eq!(within_files(10_000, 0), 10_000);
-    }
-}

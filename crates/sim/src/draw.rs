@@ -19,14 +19,32 @@ use crate::profile::{
     SessionProfile, Size,
 };
 use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
 
 impl Profile {
     /// The profile that `seed` draws within `options`.
     #[must_use]
     pub fn draw(seed: u64, options: &Options) -> Self {
+        Self::draw_in(Scenario::Ordinary, seed, options)
+    }
+
+    pub(crate) fn draw_in(scenario: Scenario, seed: u64, options: &Options) -> Self {
+        let kind = match scenario {
+            Scenario::Ordinary => options.kind,
+            Scenario::Limping => Kind::Swarm,
+            Scenario::Filling => Kind::Keyspace,
+        };
+        let options = &Options {
+            kind,
+            ..options.clone()
+        };
         let rng = &mut Rng::new(seed, Stream::Config);
         let nodes = draw_nodes(rng, options);
-        let mut faults = draw_faults(rng, options.kind);
+        let mut faults = match scenario {
+            Scenario::Ordinary => draw_faults(rng, options.kind),
+            Scenario::Limping => half_and(rng, &LIMPING, &BESIDE_LIMPING),
+            Scenario::Filling => half_and(rng, &FILLING, &[]),
+        };
         if nodes == 1 && !faults.contains(&Fault::Reconfigure) {
             faults.retain(|fault| Fault::ALONE.contains(fault));
         }
@@ -75,6 +93,11 @@ impl Profile {
         if options.kind == Kind::Keyspace {
             profile.favor_storage(rng);
         }
+        match scenario {
+            Scenario::Ordinary => {}
+            Scenario::Limping => profile.limp(rng),
+            Scenario::Filling => profile.keep_long_logs(),
+        }
         profile
     }
 
@@ -100,6 +123,39 @@ impl Profile {
         self.client.readers = 0;
         self.client.keys = 1;
         self.client.think = Duration::from_millis(600);
+        // A node that was away then replays commands whose values the others have long compacted.
+        if self.strikes.contains(&Fault::Rot) && rng.below(3) == 0 {
+            self.node.limits.retained_entries = Limits::default().retained_entries;
+        }
+    }
+
+    /// Gives the nodes the timeouts of production and few clients, and the faults time to hurt. All nodes are equal
+    /// voters, so that it is plain which of them must serve.
+    fn limp(&mut self, rng: &mut Rng) {
+        self.strike_every = Duration::from_secs(5);
+        self.strike_lasts = Duration::from_secs(12);
+        (self.witnesses, self.wanted) = (Chance::NEVER, Chance::NEVER);
+        self.node.tick = Duration::from_millis(50);
+        (self.node.heartbeat_ticks, self.node.election_ticks) = (2, 10);
+        self.node.apply = self.node.apply.min(Duration::from_millis(2));
+        self.node.limits = Limits {
+            retained_entries: *rng.pick(&[5, 20, 5_000]),
+            ..Limits::default()
+        };
+        self.node.snapshot_every = *rng.pick(&[20, 50]);
+        self.node.segment_bytes = 1 << 20;
+        self.node.chunk_bytes = self.node.chunk_bytes.max(60);
+        self.client.clients = self.client.clients.min(2);
+        self.client.readers = 0;
+        self.client.think = Duration::from_secs(1);
+    }
+
+    /// Counts entries as production does, so that only the bounds in bytes keep the log short.
+    fn keep_long_logs(&mut self) {
+        self.strike_every *= 3;
+        self.witnesses = Chance::NEVER;
+        self.node.limits = Limits::default();
+        self.node.snapshot_every = 10_000;
     }
 
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its
@@ -395,6 +451,30 @@ fn draw_session_limits(seed: u64) -> SessionLimits {
     cramped(&mut limits.max_bytes, &[0, 60]);
     limits
 }
+
+const LIMPING: [Fault; 5] = [
+    Fault::DiskStall,
+    Fault::SlowNode,
+    Fault::Clog,
+    Fault::Blackhole,
+    Fault::Pause,
+];
+const BESIDE_LIMPING: [Fault; 7] = [
+    Fault::DiskFull,
+    Fault::Crash,
+    Fault::Isolate,
+    Fault::Halves,
+    Fault::OneWay,
+    Fault::Bridge,
+    Fault::Transfer,
+];
+const FILLING: [Fault; 5] = [
+    Fault::Crash,
+    Fault::PowerLoss,
+    Fault::Isolate,
+    Fault::DiskStall,
+    Fault::DiskFull,
+];
 
 #[cfg(test)]
 mod tests {

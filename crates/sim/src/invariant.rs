@@ -157,7 +157,7 @@ impl fmt::Display for Invariant {
             Self::WatchResumable => "W5 watches are resumable",
             Self::WatchBookmarkable => "W6 watches are bookmarkable",
             Self::RecordsReadable => "S1 records are readable",
-            Self::Reclaimed => "S2 room is reclaimed",
+            Self::Reclaimed => "S2 space is reclaimed",
         })
     }
 }

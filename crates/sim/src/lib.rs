@@ -1,5 +1,7 @@
 //! A deterministic simulator that runs the production code of Quorate.
 //!
+//! **To test your own state machine, see [`Simulation`].** Everything else here tests Quorate itself.
+//!
 //! A run is a cluster of one to five nodes with its clients and faults, in one thread and in virtual time. One
 //! seed decides all of it. The consensus core, the driver around it, the log, the snapshots, the apply side and
 //! the peer protocol's codec are those of production. The clocks, the network, the disks and the clients are
@@ -11,6 +13,7 @@
 //!              ├─ network, faults     what goes wrong
 //!              ├─ clients ─ history   what was asked and answered ─ linearizable
 //!              ├─ safety ─ mirror     what must be true, after every step
+//!              ├─ liveness            whether each member serves, under the true conditions
 //!              ├─ keyspace            the real keyspace on segments beside the registers, and its model
 //!              └─ executions          what was carried out, and what local reads may find
 //! ```
@@ -22,6 +25,8 @@
 //! - After the faults everything heals. The cluster must then come to rest, with a leader, every request answered
 //!   and all nodes equal. If so many disks are lost that the remaining nodes can elect no leader, it must halt
 //!   instead.
+//! - In two [`Scenario`]s nothing dies for good, but time, bandwidth or space are short. There the members must keep
+//!   the promises of [`ServiceRule`].
 //!
 //! [`model`] needs no seed: it explores every state of a small cluster.
 //!
@@ -45,6 +50,7 @@ mod incident;
 mod invariant;
 mod keyspace;
 pub mod linearizable;
+mod liveness;
 mod marks;
 pub mod model;
 mod network;
@@ -55,12 +61,15 @@ mod replicated;
 mod rng;
 mod run;
 mod safety;
+mod scenario;
 mod schedule;
 mod server;
 mod shrink;
 mod soak;
 mod spec_trace;
+mod testkit;
 mod trace;
+mod uplink;
 mod world;
 
 pub use clients::Counts;
@@ -68,10 +77,13 @@ pub use digest::Digest;
 pub use fault::{Fault, UnknownName};
 pub use incident::{Edits, Incident, Kept, NoIncident};
 pub use invariant::Invariant;
+pub use liveness::ServiceRule;
 pub use marks::{Mark, Marks, NeverReached};
 pub use profile::{Kind, Load, Losses, Options, Profile, SessionProfile, Size};
 pub use rng::Chance;
 pub use run::{Failure, Report, run, spec_trace};
+pub use scenario::Scenario;
 pub use schedule::Time;
 pub use shrink::{Smallest, shrink};
-pub use soak::{Verdict, soak};
+pub use soak::{Verdict, soak, soak_with};
+pub use testkit::{Counterexample, InvariantResult, Random, Simulation, Summary};

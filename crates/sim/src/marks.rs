@@ -26,7 +26,7 @@ pub enum Mark {
     SnapshotNeeded,
     /// A received snapshot replaced a log.
     SnapshotInstalled,
-    /// A node refused to receive a snapshot that it was already writing or receiving.
+    /// A node was offered a snapshot that it already had, or while it was writing that or receiving another.
     SnapshotBusy,
     /// A transfer of a snapshot broke off.
     SnapshotBroken,
@@ -142,13 +142,13 @@ pub enum Mark {
     SegmentsFull,
     /// The background work fetched a damaged record from another member.
     RecordRepaired,
-    /// A member was given up: it had to apply a command to a damaged value that all others had compacted.
+    /// A member asked for a snapshot: it had to apply a command to a damaged value that no other member sent.
     RecordLost,
     /// A damaged snapshot was replaced at a start.
     SnapshotRepaired,
     /// A snapshot with a list of segments was received.
     ListReceived,
-    /// The transfer of such a snapshot went on after a break.
+    /// Such a snapshot was received after its stream had broken.
     ListResumed,
     /// Such a snapshot was sent as a whole state.
     ListExported,

@@ -59,6 +59,7 @@ pub(crate) enum LogJob {
     Write(Write),
     Committed(Index),
     Compact(EntryId),
+    ReleaseSpares,
 }
 
 impl DriverOutputs {
@@ -140,6 +141,12 @@ impl Respond<sessions::Reply<Response>> for Caller {
             sessions::Reply::Done => Reply::Session(request, SessionReply::Done),
             sessions::Reply::Refused(refusal) => Reply::Session(request, SessionReply::Refused(refusal)),
         });
+    }
+
+    fn lose(self) {
+        self.outbox
+            .borrow_mut()
+            .push(Reply::Failed(self.request, Failure::Unknown));
     }
 }
 

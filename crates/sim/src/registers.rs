@@ -21,7 +21,7 @@ pub(crate) struct Command {
     pub(crate) key: Key,
     pub(crate) action: Action,
     /// The number of meaningless bytes, which make commands differ in size.
-    pub(crate) padding: u16,
+    pub(crate) padding: usize,
 }
 
 /// The result of a command.
@@ -119,7 +119,7 @@ impl Machine for Registers {
     type Snapshot = Bytes;
 
     fn encode(command: Command) -> Result<Bytes, EncodeError> {
-        let mut bytes = BytesMut::with_capacity(32 + usize::from(command.padding));
+        let mut bytes = BytesMut::with_capacity(32 + command.padding);
         let (kind, expected, new) = match command.action {
             Action::Write(new) => (WRITE, None, new),
             Action::Swap { expected, new } => (SWAP, expected, new),
@@ -129,7 +129,7 @@ impl Machine for Registers {
         bytes.put_u64(command.key.0);
         bytes.put_u64(new.0);
         bytes.put_u64(expected.map_or(0, |value| value.0 + 1));
-        bytes.put_bytes(b'.', usize::from(command.padding));
+        bytes.put_bytes(b'.', command.padding);
         Ok(bytes.freeze())
     }
 

@@ -50,6 +50,8 @@ pub(crate) enum Stream {
     Priority(u64),
     /// The keyspace's requests, sizes and background work.
     Workload,
+    /// The large commands among the probes.
+    Probes,
 }
 
 /// A chance in parts per million.
@@ -171,6 +173,7 @@ impl Stream {
             Self::Priorities => (9, 4),
             Self::Priority(node) => (13, node),
             Self::Workload => (14, 0),
+            Self::Probes => (15, 0),
         }
     }
 }

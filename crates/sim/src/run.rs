@@ -11,8 +11,10 @@ use crate::fault::Fault;
 use crate::incident::Incident;
 use crate::invariant::{Invariant, Violation};
 use crate::linearizable;
+use crate::liveness::ServiceRule;
 use crate::marks::Marks;
 use crate::profile::{Options, Profile, Size};
+use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::spec_trace::SpecTrace;
 use crate::world::{Wiring, World};
@@ -63,12 +65,27 @@ pub struct Failure {
     pub replay: String,
 }
 
+impl Failure {
+    /// The promise of service that is broken, if it is one. Its name begins [`Self::detail`].
+    #[must_use]
+    pub fn rule(&self) -> Option<ServiceRule> {
+        ServiceRule::split(&self.detail).map(|(rule, _)| rule)
+    }
+
+    /// The name of the rule that is broken, or else that of the invariant.
+    #[must_use]
+    pub fn broken(&self) -> String {
+        self.rule()
+            .map_or_else(|| self.invariant.to_string(), |rule| rule.to_string())
+    }
+}
+
 /// Runs a cluster from `seed`: first with faults, then healed. At the end the clients' history is checked.
 ///
 /// # Errors
 /// If an invariant does not hold.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
-    run_wired(seed, options, Wiring::Sound)
+    Scenario::Ordinary.run(seed, options)
 }
 
 /// Runs `seed` and returns up to `most_lines` lines of it as the TLA+ module `Run`, for the specification.
@@ -79,14 +96,18 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
 /// # Errors
 /// If an invariant does not hold.
 pub fn spec_trace(seed: u64, options: &Options, most_lines: usize) -> Result<String, Box<Failure>> {
-    let mut world = World::new(seed, options, Wiring::Sound);
+    let mut world = World::new(seed, options, (Scenario::Ordinary, Wiring::Sound));
     world.record_for_spec(most_lines);
     run_world(&mut world, seed, options)?;
     Ok(world.spec_trace().map(SpecTrace::module).unwrap_or_default())
 }
 
-/// Runs a cluster that is assembled as `wiring` says.
-pub(crate) fn run_wired(seed: u64, options: &Options, wiring: Wiring) -> Result<Report, Box<Failure>> {
+/// Runs a cluster that is assembled as `wiring` says, in a scenario.
+pub(crate) fn run_wired(
+    seed: u64,
+    options: &Options,
+    wiring: (Scenario, Wiring),
+) -> Result<Report, Box<Failure>> {
     run_world(&mut World::new(seed, options, wiring), seed, options)
 }
 
@@ -122,7 +143,7 @@ fn run_world(world: &mut World, seed: u64, options: &Options) -> Result<Report, 
             hash: world.trace().hash(),
             incidents: world.incidents(),
             lines,
-            replay: replay(seed, options),
+            replay: replay(seed, options, world.scenario()),
         })),
     }
 }
@@ -152,8 +173,11 @@ fn check_history(world: &World) -> Result<(), Violation> {
 }
 
 /// The command that runs `seed` again with the same options.
-fn replay(seed: u64, options: &Options) -> String {
-    let mut command = format!("quorate sim replay {seed} --profile {}", options.kind);
+fn replay(seed: u64, options: &Options, scenario: Scenario) -> String {
+    let mut command = format!(
+        "quorate sim replay {seed} --profile {}",
+        scenario.profile(options.kind)
+    );
     if let Size::Exactly(nodes) = options.size {
         command += &format!(" --nodes {nodes}");
     }
@@ -198,8 +222,9 @@ impl fmt::Display for Report {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        writeln!(f, "seed {} fails at {}: {}", self.seed, self.time, self.invariant)?;
-        writeln!(f, "  {}", self.detail)?;
+        writeln!(f, "seed {} fails at {}: {}", self.seed, self.time, self.broken())?;
+        let detail = ServiceRule::split(&self.detail).map_or(&*self.detail, |(_, rest)| rest);
+        writeln!(f, "  {detail}")?;
         writeln!(f, "  {}", self.profile)?;
         write!(f, "replay it: {}", self.replay)
     }
@@ -220,7 +245,7 @@ mod tests {
     fn check_found(wiring: Wiring, options: &Options, wanted: &[Invariant]) {
         let mut found = Vec::new();
         for seed in 0..MOST_SEEDS {
-            if let Err(failure) = run_wired(seed, options, wiring) {
+            if let Err(failure) = run_wired(seed, options, (Scenario::Ordinary, wiring)) {
                 let command = format!("quorate sim replay {seed}");
                 assert!(failure.to_string().contains(&command), "{failure}");
                 found.push(failure.invariant);
@@ -278,11 +303,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
     fn writes_that_are_repeated_after_an_unknown_outcome_are_found_out() {
         check_found(Wiring::RepeatedWrites, &sized(3), &[Invariant::OnceOnly]);
     }
 
     #[test]
+    #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
     fn a_cluster_that_never_heals_is_found_out() {
         check_found(Wiring::EndlessFaults, &sized(3), &[Invariant::Progress]);
     }

@@ -15,29 +15,34 @@ use quorate_node::clock::ClockReading;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::codec::{Incarnation, StartRecord};
 use quorate_node::machine::Machine;
-use quorate_node::sessions::Sessions;
+use quorate_node::maintenance::{Maintenance, RecordRepair};
+use quorate_node::saver::Saver;
 use quorate_node::storage::{
-    Backlog, Identity, Incoming, LogReader, Opened, Options, PeerStarts, SnapshotWriter, Snapshots, Storage,
+    Allowance, Backlog, Housekeeper, Identity, LogReader, Opened, Options, PeerStarts, SEGMENTS_DIR,
+    SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
 };
+use quorate_node::transfer::Receiver;
+use quorate_node::tuning::PACE;
 use quorate_raft::invariants::{self, View};
 use quorate_raft::{
-    Config, Configuration, EntryId, Event, GroupId, Index, Leases, MemberKind, Node, NodeId, RoleKind,
-    Session, SnapshotMeta, Status, Stored, WriteSeq,
+    Config, Configuration, Event, GroupId, Index, Leases, MemberKind, Node, NodeId, RoleKind, Session,
+    Status, Stored, WriteSeq,
 };
+use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, DiskOp, MemDisk};
 
 use crate::clients::outcomes::Outcomes;
 use crate::clock::Clock;
 use crate::disruption::DisruptionCheck;
 use crate::invariant::{Invariant, Violation, require};
-use crate::keyspace::Member;
+use crate::keyspace::Rescue;
 use crate::marks::Mark;
 use crate::ports::{Caller, DriverOutputs, Input, LogJob, Outbox, SimDriver, Task};
 use crate::profile::NodeProfile;
-use crate::registers::{MachineFlaw, Registers};
 use crate::replicated::Replicated;
 use crate::rng::{Rng, Stream};
 use crate::schedule::Time;
+use crate::world::Health;
 
 /// The number of a node's process. Events meant for an earlier process are dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,9 +60,15 @@ pub(crate) struct Server {
     pub(crate) paused_until: Time,
     /// Until this time the disk does not answer.
     pub(crate) stalled_until: Time,
+    /// Until this time nothing that needs the disk ends, not even what has begun.
+    pub(crate) hung_until: Time,
+    /// Until this time each call to the disk takes up to [`CRAWL`].
+    pub(crate) crawls_until: Option<Time>,
     /// Until this time the process does everything late.
     pub(crate) slow_until: Time,
     pub(crate) clock: Clock,
+    /// The size of the disk while no fault fills it.
+    capacity: u64,
     /// True if the disk has no room for anything.
     pub(crate) is_full: bool,
     /// True if the disk will refuse a call that has not come yet.
@@ -122,10 +133,18 @@ pub(crate) struct Process {
     pub(crate) log: LogSide,
     pub(crate) reader: LogReader,
     pub(crate) snapshots: Snapshots,
+    pub(crate) saver: Saver,
+    /// None unless the machine has segments.
+    pub(crate) maintenance: Option<Maintenance>,
+    /// The repair of damaged records, and the time of its next step.
+    pub(crate) repair: (RecordRepair, Time),
     pub(crate) apply: ApplySide,
-    /// The listed snapshot that is being received, or whose transfer broke off.
-    pub(crate) incoming: Option<(Source, Incoming)>,
+    /// Shared with the apply side, which may have to ask for a snapshot.
+    pub(crate) receiver: Arc<Mutex<Receiver>>,
+    pub(crate) rescue: Arc<Mutex<Rescue>>,
     pub(crate) outbox: Outbox,
+    /// None unless the run checks verdicts of health.
+    pub(crate) health: Option<Health>,
     /// The inputs that wait for the loop's next turn.
     pub(crate) inbox: Vec<Input>,
     view: View,
@@ -142,9 +161,6 @@ pub(crate) struct Process {
     since_upkeep: Option<Duration>,
 }
 
-/// The sender of a snapshot, its id, and the checksum of its file.
-pub(crate) type Source = (NodeId, EntryId, u32);
-
 /// The log of a process, which has a thread of its own in production.
 #[derive(Debug)]
 pub(crate) struct LogSide {
@@ -154,6 +170,8 @@ pub(crate) struct LogSide {
     pub(crate) backlog: Backlog,
     /// The part of the log that the sync under way covers.
     pub(crate) syncing: Option<Covered>,
+    /// The number of syncs that have ended.
+    pub(crate) syncs: u64,
 }
 
 /// The part of the log that a sync covers.
@@ -165,21 +183,15 @@ pub(crate) struct Covered {
     pub(crate) seq: WriteSeq,
 }
 
-/// The state machine of a process. In production an apply thread and a snapshot writer do this work.
+/// The state machine of a process. In production an apply thread does this work.
 #[derive(Debug)]
 pub(crate) struct ApplySide {
     pub(crate) applier: Applier<Replicated, Caller>,
     pub(crate) tasks: VecDeque<Task>,
     /// True while a task is being carried out.
     pub(crate) busy: bool,
-    pub(crate) saving: Option<Saving>,
-}
-
-/// A snapshot that is being written.
-#[derive(Debug)]
-pub(crate) struct Saving {
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) writer: SnapshotWriter,
+    /// True while the saver waits for the next chunk of a snapshot.
+    pub(crate) is_saving: bool,
 }
 
 impl Server {
@@ -201,7 +213,10 @@ impl Server {
             process: None,
             paused_until: Time::START,
             stalled_until: Time::START,
+            hung_until: Time::START,
+            crawls_until: None,
             slow_until: Time::START,
+            capacity: u64::MAX,
             is_full: false,
             is_armed: false,
             death_by_disk: Death::PowerLost,
@@ -213,31 +228,39 @@ impl Server {
         }
     }
 
-    /// Starts a process from the contents of the disk. Returns what the recovery found.
+    /// Begins an attempt to start. Events for earlier processes are dropped from now on.
+    pub(crate) fn begin_life(&mut self) {
+        self.life = Life(self.life.0 + 1);
+        self.campaign = None;
+    }
+
+    /// Starts a process on the opened directory.
     pub(crate) fn start(
         &mut self,
         profile: &NodeProfile,
-        quirk: MachineFlaw,
-        keyspace: Option<Member>,
-    ) -> Result<Opened, NotStarted> {
-        self.life = Life(self.life.0 + 1);
-        self.campaign = None;
-        let options = self.storage_options(profile);
-        let disk = Arc::new(self.disk.clone());
-        let (storage, opened) = Storage::open(disk, options).map_err(|error| self.not_started(error))?;
+        machine: Replicated,
+        storage: Storage,
+        opened: &Opened,
+    ) -> Result<(), NotStarted> {
         let stored = &opened.stored;
         let policy = SnapshotPolicy {
             every_entries: profile.snapshot_every,
-            ..SnapshotPolicy::default()
+            every_bytes: match self.capacity {
+                u64::MAX => SnapshotPolicy::default().every_bytes,
+                // As in production, this is one file of the log.
+                _ => profile.segment_bytes,
+            },
         };
         let restore = match self.kind {
             MemberKind::Full => Applier::new,
             MemberKind::Witness => Applier::new_witness,
         };
-        let machine = Replicated {
-            sessions: Sessions::new(Registers::new(quirk), profile.sessions),
-            keyspace: keyspace.filter(|_| self.kind == MemberKind::Full),
-        };
+        let mut allowance = Allowance::of(profile.segment_bytes);
+        // As in production, the log retains the bytes of one of its files. Beside a keyspace that would be a second
+        // or two, so there it does only on small disks.
+        if machine.keyspace.is_none() || self.capacity < u64::MAX {
+            allowance.retained_bytes = profile.segment_bytes;
+        }
         let applier = restore(machine, storage.snapshots(), &stored.snapshot, policy)
             .map_err(|error| self.not_started(error))?;
         if let (Some(member), Some(records)) = (&applier.machine().keyspace, storage.snapshots().records()) {
@@ -249,8 +272,13 @@ impl Server {
         let disruption = DisruptionCheck::new(profile.election_ticks);
         let starts = PeerStarts::open(Arc::new(self.disk.clone()), "the disk");
         let starts = starts.map_err(|error| self.not_started(error))?;
-        self.process = Some(Process::new(node, storage, applier, (disruption, starts)));
-        Ok(opened)
+        self.process = Some(Process::new(
+            node,
+            (storage, allowance),
+            applier,
+            (disruption, starts),
+        ));
+        Ok(())
     }
 
     /// The state that a process would find if the power failed now and no unsynced write survived.
@@ -297,6 +325,11 @@ impl Server {
         status.is_some_and(|status| status.removed)
     }
 
+    /// True if a call to the disk that began while it crawled may still be under way.
+    pub(crate) fn is_crawling(&self, now: Time) -> bool {
+        self.crawls_until.is_some_and(|until| until + CRAWL > now)
+    }
+
     pub(crate) fn is_lost(&self) -> bool {
         self.presence == DirectoryState::Lost
     }
@@ -324,10 +357,27 @@ impl Server {
         self.is_armed = true;
     }
 
+    /// Gives the disk this size for the whole run.
+    pub(crate) fn limit_disk(&mut self, capacity: u64) {
+        self.capacity = capacity;
+        self.make_room();
+    }
+
+    /// The number of files in each directory, and their bytes.
+    pub(crate) fn files(&self) -> [(&'static str, usize, usize); 3] {
+        [WAL_DIR, SNAPSHOTS_DIR, SEGMENTS_DIR].map(|dir| {
+            let names = self.disk.list(Path::new(dir)).unwrap_or_default();
+            let contents = names
+                .iter()
+                .filter_map(|name| self.disk.contents(&Path::new(dir).join(name)).ok());
+            (dir, names.len(), contents.map(|bytes| bytes.len()).sum())
+        })
+    }
+
     /// Leaves the disk room for so many more bytes.
     pub(crate) fn leave_room(&mut self, bytes: u64) {
         self.make_room();
-        let used = u64::MAX - self.disk.free().expect("a disk in memory knows its room");
+        let used = self.capacity - self.disk.free().expect("a disk in memory knows its room");
         self.disk.set_capacity(used + bytes);
         self.is_full = true;
     }
@@ -340,7 +390,7 @@ impl Server {
 
     /// Gives the disk room again. A call that [`Self::fail_next`] is to refuse may still come.
     pub(crate) fn make_room(&mut self) {
-        self.disk.set_capacity(u64::MAX);
+        self.disk.set_capacity(self.capacity);
         self.is_full = false;
     }
 
@@ -416,7 +466,7 @@ impl Server {
         }
     }
 
-    fn config(&mut self, profile: &NodeProfile) -> Config {
+    pub(crate) fn config(&mut self, profile: &NodeProfile) -> Config {
         Config {
             id: self.id,
             group: GROUP,
@@ -430,6 +480,18 @@ impl Server {
                 drift,
             }),
             limits: profile.limits.clone(),
+        }
+    }
+}
+
+impl LogSide {
+    pub(crate) fn new(storage: Storage) -> Self {
+        Self {
+            storage,
+            jobs: VecDeque::new(),
+            backlog: Backlog::default(),
+            syncing: None,
+            syncs: 0,
         }
     }
 }
@@ -452,34 +514,36 @@ impl ApplySide {
 impl Process {
     fn new(
         node: Node,
-        storage: Storage,
+        (storage, allowance): (Storage, Allowance),
         applier: Applier<Replicated, Caller>,
         (disruption, starts): (DisruptionCheck, PeerStarts),
     ) -> Self {
         let outbox = Outbox::default();
         let view = node.view();
+        let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
+        let receiver = Arc::new(Mutex::new(Receiver::new(view.id, storage.snapshots())));
         Self {
             driver: SimDriver::new(node, DriverOutputs::new(Rc::clone(&outbox))),
             reader: storage.reader(),
             snapshots: storage.snapshots(),
+            saver: Saver::new(storage.snapshots(), Some(housekeeper)),
+            maintenance: Maintenance::new(&storage.snapshots(), Duration::ZERO, &PACE),
+            repair: Default::default(),
+            rescue: Rescue::attach(view.id, &storage.snapshots(), Arc::downgrade(&receiver)),
+            receiver,
             starts,
             start: storage.progress_file().start(),
             serves_from: view.commit_index,
-            log: LogSide {
-                storage,
-                jobs: VecDeque::new(),
-                backlog: Backlog::default(),
-                syncing: None,
-            },
+            log: LogSide::new(storage),
             apply: ApplySide {
                 applier,
                 tasks: VecDeque::new(),
                 busy: false,
-                saving: None,
+                is_saving: false,
             },
             outbox,
+            health: None,
             inbox: Vec::new(),
-            incoming: None,
             view,
             disruption,
             outcomes: Outcomes::default(),
@@ -586,8 +650,10 @@ impl Process {
     }
 }
 
+/// The longest time that a crawling disk takes for a call.
+pub(crate) const CRAWL: Duration = Duration::from_millis(1_500);
 const STEPS_PER_CHECK: u64 = 8;
-const GROUP: GroupId = GroupId(1);
+pub(crate) const GROUP: GroupId = GroupId(1);
 
 #[cfg(test)]
 mod tests {

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::fault::Fault;
-use crate::incident::{Incident, Kept};
+use crate::incident::Kept;
 use crate::profile::{Options, Size};
 use crate::run::{Failure, run_wired};
+use crate::scenario::Scenario;
 use crate::world::Wiring;
 
 /// A failing run from which nothing more could be left out.
@@ -27,7 +28,7 @@ pub struct Smallest {
 
 struct Shrink<'a> {
     seed: u64,
-    wiring: Wiring,
+    wiring: (Scenario, Wiring),
     best: Options,
     failure: Box<Failure>,
     runs: u64,
@@ -43,13 +44,13 @@ pub fn shrink(
     most_runs: u64,
     progress: &mut dyn FnMut(&Failure, u64),
 ) -> Option<Smallest> {
-    shrink_wired(seed, options, Wiring::Sound, most_runs, progress)
+    Scenario::Ordinary.shrink(seed, options, most_runs, progress)
 }
 
-fn shrink_wired(
+pub(crate) fn shrink_wired(
     seed: u64,
     options: &Options,
-    wiring: Wiring,
+    wiring: (Scenario, Wiring),
     most_runs: u64,
     progress: &mut dyn FnMut(&Failure, u64),
 ) -> Option<Smallest> {
@@ -133,29 +134,11 @@ impl Shrink<'_> {
         }
     }
 
-    /// Leaves out ever smaller groups of incidents (ddmin, complements only).
     fn drop_incidents(&mut self) {
-        let mut kept: Vec<Incident> = self.failure.incidents.clone();
-        let mut parts = 2;
-        while !kept.is_empty() && self.runs < self.most_runs {
-            let size = kept.len().div_ceil(parts);
-            let smaller = (0..kept.len()).step_by(size).find_map(|from| {
-                let part = from..(from + size).min(kept.len());
-                let rest = kept.iter().enumerate().filter(|(place, _)| !part.contains(place));
-                let rest: BTreeSet<Incident> = rest.map(|(_, incident)| *incident).collect();
-                let fails = self.attempt(|options| options.edits.kept = Kept::Only(rest));
-                fails.then(|| self.failure.incidents.clone())
-            });
-            match smaller {
-                // Without the part, others may not have happened either: only incidents that happened count.
-                Some(smaller) if smaller.len() < kept.len() => {
-                    kept = smaller;
-                    parts = 2.max(parts - 1);
-                }
-                Some(_) | None if size == 1 => return,
-                Some(_) | None => parts = kept.len().min(parts * 2),
-            }
-        }
+        minimize(self.failure.incidents.clone(), |rest| {
+            let fails = self.attempt(|options| options.edits.kept = Kept::Only(rest));
+            fails.then(|| self.failure.incidents.clone())
+        });
     }
 
     /// Runs with one change to the options. Keeps the change, and returns true, if the same invariant breaks.
@@ -184,6 +167,32 @@ impl Shrink<'_> {
     }
 }
 
+/// Leaves out ever smaller groups of `kept` (ddmin, complements only). `attempt` runs with the rest. If that fails the
+/// same way, it returns the items that have happened in that run.
+pub(crate) fn minimize<T: Copy + Ord>(
+    mut kept: Vec<T>,
+    mut attempt: impl FnMut(BTreeSet<T>) -> Option<Vec<T>>,
+) {
+    let mut parts = 2;
+    while !kept.is_empty() {
+        let size = kept.len().div_ceil(parts);
+        let smaller = (0..kept.len()).step_by(size).find_map(|from| {
+            let part = from..(from + size).min(kept.len());
+            let rest = kept.iter().enumerate().filter(|(place, _)| !part.contains(place));
+            attempt(rest.map(|(_, item)| *item).collect())
+        });
+        match smaller {
+            // Without the part, others may not have happened either: only items that happened count.
+            Some(smaller) if smaller.len() < kept.len() => {
+                kept = smaller;
+                parts = 2.max(parts - 1);
+            }
+            Some(_) | None if size == 1 => return,
+            Some(_) | None => parts = kept.len().min(parts * 2),
+        }
+    }
+}
+
 fn is_smaller(now: &Options, before: &Options) -> bool {
     now.edits != before.edits || now.duration != before.duration || now.size != before.size
 }
@@ -198,8 +207,9 @@ mod tests {
     use crate::invariant::Invariant;
 
     #[test]
+    #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
     fn a_failing_run_shrinks_to_little_and_fails_the_same_when_run_so() {
-        let wiring = Wiring::LyingDisk;
+        let wiring = (Scenario::Ordinary, Wiring::LyingDisk);
         let options = Options {
             duration: Duration::from_secs(4),
             ..Options::default()

@@ -25,17 +25,26 @@ pub type Verdict = Result<Report, Box<Failure>>;
 pub fn soak(
     seeds: RangeInclusive<u64>,
     options: impl Fn(u64) -> Options + Sync,
+    each: impl FnMut(Verdict) -> ControlFlow<()>,
+) {
+    soak_with(seeds, |seed| run(seed, &options(seed)), each);
+}
+
+/// As [`soak`], with a function that runs a seed, for example in a [`Scenario`](crate::Scenario).
+pub fn soak_with(
+    seeds: RangeInclusive<u64>,
+    run: impl Fn(u64) -> Verdict + Sync,
     mut each: impl FnMut(Verdict) -> ControlFlow<()>,
 ) {
     let next = Next::new(&seeds);
     let (sender, verdicts) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZeroUsize::get) {
-            let (sender, next, options) = (sender.clone(), &next, &options);
+            let (sender, next, run) = (sender.clone(), &next, &run);
             scope.spawn(move || {
                 while let Some(seed) = next.take() {
                     // The receiver is gone: the soak has been broken off.
-                    if sender.send(run(seed, &options(seed))).is_err() {
+                    if sender.send(run(seed)).is_err() {
                         return;
                     }
                 }

@@ -12,6 +12,7 @@ fn check(seed: u64, trace_lines: usize) -> Report {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn the_keyspace_survives_drawn_faults_and_reaches_its_rare_paths() {
     let mut marks = Marks::new();
     (1..=80).for_each(|seed| marks.add(&check(seed, 0).marks));
@@ -23,6 +24,7 @@ fn the_keyspace_survives_drawn_faults_and_reaches_its_rare_paths() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_seed_is_one_run() {
     for seed in 1..=6 {
         assert_eq!(check(seed, 0).hash, check(seed, 10).hash, "seed {seed}");

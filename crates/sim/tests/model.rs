@@ -1,4 +1,4 @@
-//! Small models, explored whole; `cargo run --release -p quorate-sim --example model` explores larger ones.
+//! Small models, explored whole; `cargo run --release -p quorate-rig -- model` explores larger ones.
 
 use quorate_raft::NodeId;
 use quorate_sim::Invariant;
@@ -69,6 +69,7 @@ fn an_election_of_two_in_any_order() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_fetched_log_breaks_no_promise_to_a_leader_that_comes_back() {
     for bounds in Bounds::of_fetched_logs() {
         let findings = explore_from(Start::LogToFetch, &bounds, Flaw::None);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_sim::{Edits, Kept, Kind, Load, Mark, Marks, Options, Report, Size, run};
+use quorate_sim::{Edits, Kept, Kind, Load, Mark, Marks, Options, Report, Scenario, Size, run};
 
 fn short() -> Options {
     Options {
@@ -25,10 +25,16 @@ fn check_all(seeds: std::ops::Range<u64>, options: &Options) {
 
 #[test]
 fn drawn_clusters_survive_drawn_faults() {
-    check_all(0..24, &short());
+    let seeds = if option_env!("QUORATE_LONG_TESTS").is_some() {
+        24
+    } else {
+        3
+    };
+    check_all(0..seeds, &short());
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn three_nodes_survive_drawn_faults() {
     let options = Options {
         size: Size::Exactly(3),
@@ -38,6 +44,7 @@ fn three_nodes_survive_drawn_faults() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn five_nodes_survive_drawn_faults() {
     let options = Options {
         size: Size::Exactly(5),
@@ -77,6 +84,7 @@ fn an_idle_cluster_keeps_its_leader() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_seed_is_one_run() {
     for seed in [3, 7, 11] {
         let first = check(seed, &Options::default());
@@ -99,6 +107,7 @@ fn a_seed_is_one_run() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn every_kind_of_run_passes_and_reaches_what_it_is_about() {
     let mut marks = Marks::new();
     for seed in 0..36 {
@@ -169,4 +178,41 @@ fn a_full_disk_after_a_crash_stops_no_log() {
         ..Options::default()
     };
     check(8_800_004, &options);
+}
+
+fn check_scenario(scenario: Scenario, seeds: &[u64]) {
+    let run = |seed: u64, trace_lines| {
+        let options = Options {
+            trace_lines,
+            ..Options::default()
+        };
+        scenario
+            .run(seed, &options)
+            .unwrap_or_else(|failure| panic!("{failure}"))
+    };
+    let hashes: Vec<_> = seeds.iter().map(|seed| run(*seed, 0).hash).collect();
+    assert_eq!(run(seeds[0], 10).hash, hashes[0], "a seed is one run");
+}
+
+#[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+fn members_that_limp_serve_whenever_they_can() {
+    check_scenario(Scenario::Limping, &[1, 2, 3, 4, 5, 6, 7, 8]);
+}
+
+#[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+fn small_disks_have_room_again_after_deleting_and_compacting() {
+    check_scenario(Scenario::Filling, &[1, 2, 3, 4]);
+}
+
+#[test]
+fn profiles_name_scenarios_as_well_as_kinds() {
+    assert_eq!(Scenario::of_profile("disk"), Ok((Scenario::Ordinary, Kind::Disk)));
+    assert_eq!(
+        Scenario::of_profile("filling").map(|(scenario, _)| scenario),
+        Ok(Scenario::Filling)
+    );
+    let error = Scenario::of_profile("limp").unwrap_err().to_string();
+    assert!(error.contains("swarm") && error.contains("limping"), "{error}");
 }

@@ -19,6 +19,7 @@ use crate::files::{Contents, Files, KeyPairFiles, TlsError};
 use crate::handshake::HandshakeError;
 use crate::reloaded::Reloaded;
 use crate::terms::Policy;
+use crate::validity::Validity;
 use crate::watch::CertificateWatch;
 
 /// The clients whose connections are accepted.
@@ -90,6 +91,12 @@ impl Acceptor {
     /// As [`Self::refresh`], every second and without blocking. Never returns.
     pub async fn keep_fresh(&self) {
         Arc::clone(&self.0).keep_fresh().await;
+    }
+
+    /// The dates of the certificates that are in use. Reads no file.
+    #[must_use]
+    pub fn validity(&self) -> Option<Validity> {
+        self.0.validity()
     }
 
     /// True if a certificate that was valid when it was shown has been revoked since, by the present list.

@@ -158,6 +158,11 @@ impl Files {
         }
     }
 
+    /// The certificates in the file of authorities, if it can be read.
+    pub(crate) fn listed_authorities(&self, contents: &Contents) -> Option<Vec<CertificateDer<'static>>> {
+        certificates(self.authorities.as_ref()?, &contents.authorities).ok()
+    }
+
     /// The trusted authorities, if there are any, and the same certificates as trusted ones themselves.
     pub(crate) fn authorities(
         &self,

@@ -16,13 +16,13 @@
 mod accept;
 mod admit;
 mod certificate;
+mod compat;
 mod connect;
 mod files;
 mod handshake;
 mod pem;
 mod redact;
 mod reloaded;
-mod renamed;
 mod self_signed;
 mod stream;
 mod terms;
@@ -30,18 +30,20 @@ mod terms;
 pub mod testing;
 mod trusted;
 mod usable;
+mod validity;
 mod watch;
 
 pub use accept::{Acceptor, Clients};
 pub use certificate::{PeerCertificate, ShownChain};
+#[allow(deprecated)]
+pub use compat::*;
 pub use connect::{BlockingStream, Connector, Trust};
 pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;
 pub use pem::unreadable_pem;
 pub use redact::without_secrets;
-#[allow(deprecated)]
-pub use renamed::*;
 pub use self_signed::self_signed;
 pub use stream::Stream;
 pub use terms::{Allowed, Policy, PolicyError, Protocol, Suite, Version};
+pub use validity::Validity;
 pub use watch::CertificateWatch;

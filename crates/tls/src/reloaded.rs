@@ -14,12 +14,14 @@ use tokio::task::spawn_blocking;
 
 use crate::certificate::{warn_of_expiry, warn_of_old_list};
 use crate::files::{Contents, Files, TlsError};
+use crate::validity::Validity;
 
 pub(crate) struct Reloaded<T> {
     files: Files,
     make: Make<T>,
     protocols: Vec<Vec<u8>>,
     current: RwLock<Arc<T>>,
+    validity: RwLock<Option<Validity>>,
     seen: Mutex<Seen>,
     changes: watch::Sender<()>,
 }
@@ -42,6 +44,7 @@ impl<T> Reloaded<T> {
         let made = make(&files, &contents, &protocols)?;
         warn_of_own(&files, &contents);
         Ok(Self {
+            validity: RwLock::new(Validity::of(&files, &contents)),
             files,
             make,
             protocols,
@@ -56,6 +59,11 @@ impl<T> Reloaded<T> {
 
     pub(crate) fn current(&self) -> Arc<T> {
         Arc::clone(&self.current.read())
+    }
+
+    /// The dates of the certificates in use. It does not wait for a refresh that is under way.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        self.validity.read().clone()
     }
 
     /// Changes whenever new settings are in use.
@@ -87,6 +95,7 @@ impl<T> Reloaded<T> {
                 tracing::info!(files = %self.files.names(), "certificates were read again: new connections use them");
                 if let Ok(contents) = &seen.found {
                     warn_of_own(&self.files, contents);
+                    *self.validity.write() = Validity::of(&self.files, contents);
                 }
                 true
             }

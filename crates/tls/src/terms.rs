@@ -106,7 +106,7 @@ impl Protocol {
     }
 
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = ring::default_provider();
+        let mut provider = ring_provider();
         if !self.suites.is_empty() {
             let is_kept = |suite: &SupportedCipherSuite| {
                 suite.tls13().is_some() || self.suites.contains(&Suite(suite.suite()))
@@ -164,7 +164,7 @@ impl FromStr for Suite {
     type Err = PolicyError;
 
     fn from_str(text: &str) -> Result<Suite, PolicyError> {
-        let spoken = ring::default_provider().cipher_suites;
+        let spoken = ring_provider().cipher_suites;
         let spoken = spoken.iter().map(SupportedCipherSuite::suite);
         // Go has a short name for two of the cipher suites.
         let asked = match text.ends_with("_CHACHA20_POLY1305") {
@@ -188,6 +188,15 @@ impl fmt::Display for Suite {
 /// The standard name of a cipher suite. The library marks those of TLS 1.3 with a prefix of its own.
 fn name(suite: CipherSuite) -> String {
     suite.as_str().unwrap_or_default().replacen("TLS13_", "TLS_", 1)
+}
+
+/// The algorithms of ring, which builds with a C compiler alone (ADR 0016).
+#[allow(
+    deprecated,
+    reason = "rustls deprecates it from 0.23.48 on, because it has no post-quantum algorithms"
+)]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Certificates and keys as people make them: self-signed ones, files in other forms, unsupported keys.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Handshakes over real TCP with certificates of all kinds, and files that change.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;

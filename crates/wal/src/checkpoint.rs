@@ -12,6 +12,8 @@
 //! Compression, encryption and the choice of checkpoints to keep are left to the caller.
 //! `docs/internals/formats/wal.md` describes the format.
 
+mod flipped;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +25,9 @@ use crate::checkpoint_layout::{
     decode_header, encode_header,
 };
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_exact_at};
+use crate::disk_error::{DiskError, Operation};
 use crate::layout::size;
+pub use flipped::flipped_bit;
 
 /// The reason why a checkpoint could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -131,7 +135,7 @@ impl CheckpointWriter {
                 // As in `finish`: the file takes up room, and the first error says more than a second one.
                 let _ = disk.remove(&draft);
             }
-            return Err(error).while_trying("write", &draft);
+            return Err(error).while_trying(Operation::Write, &draft);
         }
         Ok(CheckpointWriter {
             disk,
@@ -188,19 +192,23 @@ impl CheckpointWriter {
     fn complete(&mut self) -> Result<(), CheckpointError> {
         let end = self.encode_end();
         self.write(&end)?;
-        self.file.sync_data().while_trying("sync", &self.draft)?;
+        self.file.sync_data().while_trying(Operation::Sync, &self.draft)?;
         let to = file_of(&self.dir, &self.name);
         // The file must be durable before it gets its name, or a crash could leave a damaged checkpoint.
         self.disk
             .rename(&self.draft, &to)
-            .while_trying("rename", &self.draft)?;
-        self.disk.sync_dir(&self.dir).while_trying("sync", &self.dir)
+            .while_trying(Operation::Rename, &self.draft)?;
+        self.disk
+            .sync_dir(&self.dir)
+            .while_trying(Operation::Sync, &self.dir)
     }
 
     /// Removes the unfinished file.
     pub fn abandon(self) -> Result<(), CheckpointError> {
         // Not synced: if a crash undoes this, `remove_unfinished_checkpoints` does it again.
-        self.disk.remove(&self.draft).while_trying("remove", &self.draft)
+        self.disk
+            .remove(&self.draft)
+            .while_trying(Operation::Remove, &self.draft)
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
@@ -212,10 +220,10 @@ impl CheckpointWriter {
         let written = self
             .file
             .write_at(self.offset, bytes)
-            .while_trying("write", &self.draft);
+            .while_trying(Operation::Write, &self.draft);
         // In pieces: one sync of a large file would hold up those of the log, and its pages would fill the memory.
         let written = match self.offset / SYNC_EVERY < (self.offset + bytes.len() as u64) / SYNC_EVERY {
-            true => written.and_then(|()| self.file.sync_data().while_trying("sync", &self.draft)),
+            true => written.and_then(|()| self.file.sync_data().while_trying(Operation::Sync, &self.draft)),
             false => written,
         };
         // It is unknown how much a failed write has left, so the file cannot be continued.
@@ -259,7 +267,7 @@ impl CheckpointReader {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 return Err(CheckpointError::NotFound { file: path });
             }
-            opened => opened.while_trying("open", &path)?,
+            opened => opened.while_trying(Operation::Open, &path)?,
         };
         let parts = Parts {
             path: &path,
@@ -307,11 +315,17 @@ impl CheckpointReader {
             chunks: self.chunks(),
         })?;
         let mut bytes = vec![0; size(u64::from(place.length))];
-        read_exact_at(&*self.file, place.offset, &mut bytes).while_trying("read", &self.path)?;
+        read_exact_at(&*self.file, place.offset, &mut bytes).while_trying(Operation::Read, &self.path)?;
         if chunk_crc(self.header_crc, index, &bytes) != place.crc {
             return Err(self.damaged(place.offset, "the checksum of a chunk is wrong"));
         }
         Ok(Bytes::from(bytes))
+    }
+
+    /// Reads one chunk as it is, for a caller that has checksums of its own. Bytes that cannot be read are zero.
+    pub fn unchecked_chunk(&self, index: u32) -> Option<Bytes> {
+        let place = self.chunks.get(usize::try_from(index).ok()?)?;
+        Some(crate::salvage::readable(&*self.file, place.offset, size(place.length.into())).into())
     }
 
     /// Reads and checks every chunk, one at a time, then the checksum of all together.
@@ -354,10 +368,10 @@ pub fn remove_checkpoint(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), 
     let file = file_of(dir, name);
     match disk.remove(&file) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Err(CheckpointError::NotFound { file }),
-        removed => removed.while_trying("remove", &file),
+        removed => removed.while_trying(Operation::Remove, &file),
     }?;
     // Otherwise a crash could bring the checkpoint back.
-    disk.sync_dir(dir).while_trying("sync", dir)
+    disk.sync_dir(dir).while_trying(Operation::Sync, dir)
 }
 
 /// Removes the files of writers that never finished. No writer may be active in `dir`, so this is for the start of
@@ -368,7 +382,7 @@ pub fn remove_unfinished_checkpoints(disk: &dyn Disk, dir: &Path) -> Result<(), 
         .filter(|name| name.ends_with(DRAFT_SUFFIX))
     {
         let file = dir.join(name);
-        disk.remove(&file).while_trying("remove", &file)?;
+        disk.remove(&file).while_trying(Operation::Remove, &file)?;
     }
     Ok(())
 }
@@ -376,16 +390,16 @@ pub fn remove_unfinished_checkpoints(disk: &dyn Disk, dir: &Path) -> Result<(), 
 fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, CheckpointError> {
     match disk.list(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        names => names.while_trying("list", dir),
+        names => names.while_trying(Operation::List, dir),
     }
 }
 
 /// Creates `dir`, and makes the names of all its parents durable.
 fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<(), CheckpointError> {
-    disk.create_dir(dir).while_trying("create", dir)?;
+    disk.create_dir(dir).while_trying(Operation::Create, dir)?;
     // Even if `dir` exists, because a crash may have come between its creation and this sync.
     for parent in dir.ancestors().skip(1) {
-        disk.sync_dir(parent).while_trying("sync", parent)?;
+        disk.sync_dir(parent).while_trying(Operation::Sync, parent)?;
     }
     Ok(())
 }
@@ -394,9 +408,10 @@ fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<(), CheckpointError> {
 fn create_anew(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, CheckpointError> {
     match disk.remove(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.while_trying("remove", path),
+        removed => removed.while_trying(Operation::Remove, path),
     }?;
-    disk.open(path, OpenMode::CreateNew).while_trying("create", path)
+    disk.open(path, OpenMode::CreateNew)
+        .while_trying(Operation::Create, path)
 }
 
 /// The parts of a checkpoint file that are read when it is opened.
@@ -429,7 +444,7 @@ impl Parts<'_> {
 
     /// Reads the trailer. Returns it with the offset of the index of chunks before it.
     fn read_trailer(&self, header_crc: u32, data_start: u64) -> Result<(Trailer, u64), CheckpointError> {
-        let length = self.file.len().while_trying("read", self.path)?;
+        let length = self.file.len().while_trying(Operation::Read, self.path)?;
         let Some(at) = length.checked_sub(TRAILER as u64).filter(|at| *at >= data_start) else {
             return Err(self.damaged(length, "the file is too short"));
         };
@@ -472,12 +487,12 @@ impl Parts<'_> {
     /// Reads `len` bytes. The file's length is checked first, so that a damaged length cannot allocate more than
     /// the file has.
     fn read(&self, offset: u64, len: u64) -> Result<Vec<u8>, CheckpointError> {
-        let length = self.file.len().while_trying("read", self.path)?;
+        let length = self.file.len().while_trying(Operation::Read, self.path)?;
         if length.saturating_sub(offset) < len {
             return Err(self.damaged(length, "the file is too short"));
         }
         let mut bytes = vec![0; size(len)];
-        read_exact_at(self.file, offset, &mut bytes).while_trying("read", self.path)?;
+        read_exact_at(self.file, offset, &mut bytes).while_trying(Operation::Read, self.path)?;
         Ok(bytes)
     }
 
@@ -510,16 +525,28 @@ fn check_limit(what: &'static str, size: u64, limit: u64) -> Result<(), Checkpoi
     }
 }
 
-trait IoContext<T> {
-    fn while_trying(self, action: &'static str, file: &Path) -> Result<T, CheckpointError>;
+trait DiskContext<T> {
+    fn while_trying(self, operation: Operation, file: &Path) -> Result<T, CheckpointError>;
 }
 
-impl<T> IoContext<T> for io::Result<T> {
-    fn while_trying(self, action: &'static str, file: &Path) -> Result<T, CheckpointError> {
-        self.map_err(|source| CheckpointError::Io {
-            action,
-            file: file.to_owned(),
-            source,
+impl<T> DiskContext<T> for io::Result<T> {
+    fn while_trying(self, operation: Operation, file: &Path) -> Result<T, CheckpointError> {
+        self.map_err(|source| {
+            let file = file.to_owned();
+            let error = DiskError {
+                operation,
+                file,
+                source,
+            };
+            let (is_damage, (action, file, source)) = (error.is_damage(), error.into_parts());
+            match is_damage {
+                true => CheckpointError::Damaged {
+                    file,
+                    offset: 0,
+                    what: "the disk cannot read it",
+                },
+                false => CheckpointError::Io { action, file, source },
+            }
         })
     }
 }

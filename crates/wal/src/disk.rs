@@ -43,6 +43,13 @@ pub fn is_full(error: &io::Error) -> bool {
     )
 }
 
+/// True if the error of a read means that the bytes are lost: the medium cannot give them back, or the file system
+/// has found them damaged. Such bytes count as damaged ones.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    // EIO, and Linux's EBADMSG and EUCLEAN. The standard library has no kinds for them.
+    matches!(error.raw_os_error(), Some(5 | 74 | 117))
+}
+
 /// The way in which [`Disk::open`] opens a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
@@ -97,4 +104,29 @@ pub(crate) fn read_exact_at(file: &dyn DiskFile, offset: u64, buf: &mut [u8]) ->
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     Ok(())
+}
+
+/// The pace at which an [`OsDisk`](crate::OsDisk) frees the space of removed files.
+#[derive(Clone, Copy, Debug)]
+pub struct FreeingPace {
+    /// The bytes that one step frees. A file that is no larger is freed at once.
+    pub step_bytes: u64,
+    /// Without a backlog, a pause is this many times as long as its step.
+    pub slowdown: f64,
+    /// The backlog in bytes from which a pause is no longer than its step. From twice as many, further files are freed
+    /// at once.
+    pub urgent_backlog: u64,
+    /// Files are freed at once unless the disk has more free bytes than this.
+    pub spare_bytes: u64,
+}
+
+impl Default for FreeingPace {
+    fn default() -> FreeingPace {
+        FreeingPace {
+            step_bytes: 1 << 20,
+            slowdown: 200.0,
+            urgent_backlog: 1 << 30,
+            spare_bytes: 4 << 30,
+        }
+    }
 }

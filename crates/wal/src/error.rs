@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::io_failure::IoFailure;
+use crate::disk_error::{DiskError, Operation};
 use crate::record::LogId;
 
 /// The reason why a log could not be opened. Nothing on the disk was changed. The exception is [`OpenError::Io`],
@@ -48,9 +48,13 @@ pub enum OpenError {
     BadOptions(&'static str),
 }
 
-impl From<IoFailure> for OpenError {
-    fn from(refused: IoFailure) -> OpenError {
-        let IoFailure { action, file, source } = refused;
+impl From<DiskError> for OpenError {
+    fn from(refused: DiskError) -> OpenError {
+        let is_damage = refused.operation == Operation::Read && refused.is_damage();
+        let (action, file, source) = refused.into_parts();
+        if is_damage {
+            return damaged(file, 0, format!("the disk cannot read it: {source}"));
+        }
         OpenError::Io { action, file, source }
     }
 }

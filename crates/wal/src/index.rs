@@ -122,15 +122,15 @@ pub(crate) struct Gap {
 /// The log of one group.
 #[derive(Default)]
 pub(crate) struct Group {
-    state: Option<(Bytes, SegmentId)>,
+    pub(crate) state: Option<(Bytes, SegmentId)>,
     base: LogId,
     /// The segment in which the base was last written. `None` for a fresh log, which begins at the default base.
-    base_segment: Option<SegmentId>,
+    pub(crate) base_segment: Option<SegmentId>,
     /// The index of the first entry in `entries`.
-    first: u64,
-    entries: VecDeque<Location>,
+    pub(crate) first: u64,
+    pub(crate) entries: VecDeque<Location>,
     /// The first entry of each run of equal terms.
-    terms: VecDeque<LogId>,
+    pub(crate) terms: VecDeque<LogId>,
 }
 
 impl Group {
@@ -153,6 +153,19 @@ impl Group {
         let run = self.terms.partition_point(|run| run.index <= index);
         // `terms` begins with the first entry, so at least one run begins at or before this one.
         Some((self.terms[run - 1].term, *location))
+    }
+
+    /// The index of the last entry in a segment, with the locations of the first and the last one.
+    pub(crate) fn entries_in(&self, segment: SegmentId) -> Option<(u64, Location, Location)> {
+        let start = self.entries.partition_point(|entry| entry.segment < segment);
+        let end = self.entries.partition_point(|entry| entry.segment <= segment);
+        (start < end).then(|| {
+            (
+                self.first + (end - 1) as u64,
+                self.entries[start],
+                self.entries[end - 1],
+            )
+        })
     }
 
     pub(crate) fn recovered(&self) -> RecoveredGroup {

@@ -16,7 +16,8 @@
 //! Reading order: [`disk`] (the operations of a disk), [`record`] (the vocabulary), `layout` and `frame` (the
 //! encoding), `segment` and `open_segment` (the files), `index`, `admit` (the check of a batch), [`wal`]
 //! (writing), [`reader`], `tail` and `tail_scan` (the end of a log after a crash), `recovery` (the decision table),
-//! [`read_only`] (reading a log without changing it), and apart from all these [`checkpoint`]. Other crates that keep
+//! [`read_only`] (reading a log without changing it), [`flipped`] and [`salvage`] (what damage leaves of it), and
+//! apart from all these [`checkpoint`]. Other crates that keep
 //! files on a [`Disk`] share [`io_failure`], [`numbers`] and [`locks`].
 //! `docs/internals/formats/wal.md` describes the formats.
 //!
@@ -27,17 +28,22 @@
 mod admit;
 pub mod checkpoint;
 mod checkpoint_layout;
+mod compat;
 pub mod disk;
+pub mod disk_error;
 pub mod error;
+pub mod flipped;
 mod frame;
 mod index;
-pub mod io_failure;
+pub mod invariants;
 mod layout;
 pub mod locks;
 pub mod mem_disk;
 mod mem_file;
 pub mod numbers;
 mod open_segment;
+#[cfg(not(target_family = "wasm"))]
+mod os_descriptors;
 #[cfg(not(target_family = "wasm"))]
 pub mod os_disk;
 #[cfg(not(target_family = "wasm"))]
@@ -46,6 +52,7 @@ pub mod read_only;
 pub mod reader;
 pub mod record;
 mod recovery;
+pub mod salvage;
 mod segment;
 mod tail;
 mod tail_scan;
@@ -55,12 +62,13 @@ pub use checkpoint::{
     CheckpointError, CheckpointReader, CheckpointWriter, list_checkpoints, remove_checkpoint,
     remove_unfinished_checkpoints,
 };
-pub use disk::{Disk, DiskFile, OpenMode, is_full};
+pub use compat::io_failure;
+pub use disk::{Disk, DiskFile, FreeingPace, OpenMode, is_full, is_unreadable};
 pub use error::{LockError, OpenError, ReadError, WalError};
 pub use mem_disk::{DiskOp, MemDisk};
 #[cfg(not(target_family = "wasm"))]
 pub use os_disk::{DirLock, OsDisk};
 pub use read_only::{ReadOnlyDisk, StoredLog, read_log};
-pub use reader::{ReadEntry, Reader};
+pub use reader::{LogFile, ReadEntry, Reader};
 pub use record::{Cut, LogId, Record, Recovered, RecoveredGroup};
 pub use wal::{Options, Stats, Wal};

@@ -113,12 +113,6 @@ impl MemDisk {
         self.state.lock().capacity = Some(bytes);
     }
 
-    /// The old name of [`Self::clear_faults`].
-    #[deprecated(since = "0.2.0", note = "renamed to `clear_faults`")]
-    pub fn mend(&self) {
-        self.clear_faults();
-    }
-
     /// Removes the limit on space and all failures that are still to come.
     pub fn clear_faults(&self) {
         let mut state = self.state.lock();

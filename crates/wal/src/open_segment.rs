@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::disk::{DiskFile, OpenMode, read_exact_at};
+use crate::disk_error::{DiskContext, Operation};
 use crate::error::{OpenError, damaged};
-use crate::io_failure::IoContext;
 use crate::layout::{BadHeader, DATA_START, SEGMENT_HEADER, SegmentHeader, SegmentId, VERSION};
 use crate::segment::SegmentDir;
 use crate::tail::Window;
@@ -27,13 +27,13 @@ impl OpenSegment {
         let file = dir
             .disk
             .open(&path, OpenMode::ReadWrite)
-            .while_trying("open", &path)?;
-        let length = file.len().while_trying("read", &path)?;
+            .while_trying(Operation::Open, &path)?;
+        let length = file.len().while_trying(Operation::Read, &path)?;
         let mut bytes = [0; SEGMENT_HEADER];
         if length < DATA_START {
             return Err(damaged(path, length, "the file ends inside its first block"));
         }
-        read_exact_at(&*file, 0, &mut bytes).while_trying("read", &path)?;
+        read_exact_at(&*file, 0, &mut bytes).while_trying(Operation::Read, &path)?;
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
             Err(BadHeader::Newer(found)) => {

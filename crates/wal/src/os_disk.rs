@@ -6,6 +6,7 @@
 //!   middle of writing one. File systems that copy on write (btrfs, ZFS) may need new blocks even for overwriting.
 //!   There, only free space is a reserve.
 //! - The space of a large file is freed in the background, unless the disk is nearly full.
+//! - The files take at most an eighth of the descriptors that the process may have, and never fail for lack of one.
 //! - A call that was interrupted by a signal is repeated. The standard library does that for reads, writes, syncs
 //!   and opening files; the rest is done here.
 
@@ -22,24 +23,28 @@ use rustix::fs::Advice;
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, retry_on_intr};
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, FreeingPace, OpenMode};
 pub use crate::error::LockError;
 use crate::layout::size;
-use crate::os_reclaim::{Reclaimer, protect};
+use crate::os_descriptors::{Access, Descriptors, Handle, process_limit};
+use crate::os_reclaim::Reclaimer;
 
 /// A directory of the file system. Every path given to it must stay inside the directory.
 #[derive(Debug)]
 pub struct OsDisk {
     root: PathBuf,
+    descriptors: Arc<Descriptors>,
     reclaimer: Reclaimer,
 }
 
 impl OsDisk {
     /// Opens `root`. If it does not exist, it is created with its parents, durably.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<OsDisk> {
+        let (root, limit) = (root.into(), process_limit());
         let disk = OsDisk {
-            root: root.into(),
-            reclaimer: Reclaimer::default(),
+            descriptors: Descriptors::new(&root, (limit / 8).max(LEAST_OPEN_FILES)),
+            reclaimer: Reclaimer::new(limit / 32),
+            root,
         };
         // Before the directories are created, because it looks for those that are missing.
         let parents = parents_to_sync(&disk.root);
@@ -48,6 +53,13 @@ impl OsDisk {
             .iter()
             .try_for_each(|parent| sync_names(parent, &disk.root))?;
         Ok(disk)
+    }
+
+    /// Sets the pace at which the space of removed files is freed. Call it before any file is removed.
+    #[must_use]
+    pub fn with_freeing_pace(mut self, pace: FreeingPace) -> OsDisk {
+        self.reclaimer.pace = pace;
+        self
     }
 
     /// The directory that all paths are relative to.
@@ -74,7 +86,7 @@ impl Disk for OsDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(self.at(dir))? {
+        for entry in self.descriptors.with_one_more(|| fs::read_dir(self.at(dir)))? {
             // All names that we write are UTF-8, so this file belongs to somebody else.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
@@ -85,33 +97,33 @@ impl Disk for OsDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true).mode(0o600);
-        match mode {
-            OpenMode::Read => &mut options,
-            OpenMode::ReadWrite => options.write(true),
-            OpenMode::CreateNew => options.write(true).create_new(true),
-        };
-        let path = self.at(path);
-        let file = options.open(&path)?;
-        protect(&file, &path)?;
-        Ok(Arc::new(OsFile(file)))
+        Ok(Arc::new(OsFile(self.descriptors.open(self.at(path), mode)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(self.at(from), self.at(to))
+        let (from, to) = (self.at(from), self.at(to));
+        self.descriptors
+            .change_name(&from, Some(&to), || fs::rename(&from, &to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.reclaimer.remove(&self.at(path))
+        let path = self.at(path);
+        self.descriptors
+            .change_name(&path, None, || self.reclaimer.remove(&path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(self.at(dir))?.sync_all()
+        self.descriptors
+            .with_one_more(|| File::open(self.at(dir)))?
+            .sync_all()
     }
 
     fn free(&self) -> io::Result<u64> {
         let system = retry_on_intr(|| rustix::fs::statvfs(&self.root))?;
+        // Some file systems report no size at all, such as ramfs and many over FUSE.
+        if system.f_blocks == 0 {
+            return Ok(u64::MAX);
+        }
         // `f_bavail` leaves out the blocks that only root may use.
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
@@ -165,17 +177,17 @@ fn sync_around(_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-struct OsFile(File);
+struct OsFile(Arc<Handle>);
 
 impl DiskFile for OsFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.0.file(Access::Read)?.metadata()?.len())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        let mut done = 0;
+        let (file, mut done) = (self.0.file(Access::Read)?, 0);
         while done < buf.len() {
-            match self.0.read_at(&mut buf[done..], offset + done as u64) {
+            match file.read_at(&mut buf[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(read) => done += read,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -188,11 +200,13 @@ impl DiskFile for OsFile {
     #[cfg(target_os = "linux")]
     fn will_need(&self, offset: u64, len: u64) {
         // Advice that is not taken changes nothing but the time of the read.
-        let _ = rustix::fs::fadvise(&self.0, offset, NonZeroU64::new(len), Advice::WillNeed);
+        if let Ok(file) = self.0.file(Access::Read) {
+            let _ = rustix::fs::fadvise(&file, offset, NonZeroU64::new(len), Advice::WillNeed);
+        }
     }
 
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(buf, offset)
+        self.0.file(Access::Write)?.write_all_at(buf, offset)
     }
 
     fn write_before_unused(&self, offset: u64, buf: &[u8], unused: u64) -> io::Result<()> {
@@ -203,8 +217,9 @@ impl DiskFile for OsFile {
         }
         let zeros = &ZEROS[..size(unused.min(end.next_multiple_of(PAGE) - end))];
         let parts = [IoSlice::new(buf), IoSlice::new(zeros)];
-        let written = retry_on_intr(|| rustix::io::pwritev(&self.0, &parts, offset))?.min(buf.len());
-        self.write_at(offset + written as u64, &buf[written..])
+        let file = self.0.file(Access::Write)?;
+        let written = retry_on_intr(|| rustix::io::pwritev(&file, &parts, offset))?.min(buf.len());
+        file.write_all_at(&buf[written..], offset + written as u64)
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -212,20 +227,21 @@ impl DiskFile for OsFile {
         if len == 0 {
             return self.set_len(0);
         }
-        match retry_on_intr(|| rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, len)) {
+        let file = self.0.file(Access::Write)?;
+        match retry_on_intr(|| rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)) {
             // `fallocate` lengthens a file if necessary, but never shortens it.
             Ok(()) => self.set_len(len),
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&self.0, len),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, len),
             Err(e) => Err(e.into()),
         }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.0.file(Access::Write)?.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.0.file(Access::Sync)?.sync_data()
     }
 }
 
@@ -282,6 +298,7 @@ impl DirLock {
     }
 }
 
+const LEAST_OPEN_FILES: usize = 16;
 /// The unit in which most systems cache files, in bytes.
 const PAGE: u64 = 4096;
 const ZEROS: &[u8] = &[0; 1 << 16];
@@ -302,7 +319,9 @@ mod tests {
             (3584, 1024, 512, 512),
         ];
         for (offset, length, unused, zeros) in cases {
-            let file = OsFile(tempfile::tempfile().unwrap());
+            let directory = tempfile::tempdir().unwrap();
+            let disk = OsDisk::open(directory.path()).unwrap();
+            let file = disk.open(Path::new("file"), OpenMode::CreateNew).unwrap();
             let (mut expected, mut found) = (vec![1; 12_288], vec![0; 12_288]);
             file.write_at(0, &expected).unwrap();
             file.write_before_unused(offset as u64, &vec![2; length], unused)

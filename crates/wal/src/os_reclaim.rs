@@ -17,9 +17,13 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::disk::FreeingPace;
+
 /// The queue of removed files. Its thread starts with the first one, and ends after the queue is dropped.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Reclaimer {
+    pub(crate) pace: FreeingPace,
+    most_files: u64,
     queue: OnceLock<Sender<Removed>>,
     /// The sum of the weights of the files that are not freed yet.
     backlog: Arc<AtomicU64>,
@@ -28,7 +32,7 @@ pub(crate) struct Reclaimer {
 /// A file without a name. It counts in the backlog until it is dropped.
 struct Removed {
     file: File,
-    /// Its length in bytes, but at least [`LEAST_WEIGHT`].
+    /// Its length in bytes, but at least its share of the largest backlog. That bounds the number of open files.
     weight: u64,
     backlog: Arc<AtomicU64>,
 }
@@ -40,27 +44,38 @@ impl Drop for Removed {
 }
 
 impl Reclaimer {
+    /// Creates a queue that keeps about `most_files` open at most.
+    pub(crate) fn new(most_files: usize) -> Reclaimer {
+        Reclaimer {
+            pace: FreeingPace::default(),
+            most_files: most_files.clamp(1, MOST_FILES) as u64,
+            queue: OnceLock::new(),
+            backlog: Arc::default(),
+        }
+    }
+
     /// Removes the name of a file. Its space is freed now or soon.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        let large = open_if_large(path).filter(has_room_to_spare);
+        let large = open_if_large(path, self.pace).filter(|file| has_room_to_spare(file, self.pace));
         fs::remove_file(path)?;
         if let Some(removed) = large.and_then(|file| self.admit(file)) {
             // If the queue has no thread, the file is closed here.
-            let _ = self.queue.get_or_init(start).send(removed);
+            let _ = self.queue.get_or_init(|| start(self.pace)).send(removed);
         }
         Ok(())
     }
 
     /// Counts a file in the backlog, or closes it if that is full.
     fn admit(&self, file: File) -> Option<Removed> {
-        let weight = file.metadata().ok()?.len().max(LEAST_WEIGHT);
+        let most = self.pace.urgent_backlog.saturating_mul(2);
+        let weight = file.metadata().ok()?.len().max(most / self.most_files);
         let before = self.backlog.fetch_add(weight, Ordering::Relaxed);
         let removed = Removed {
             file,
             weight,
             backlog: Arc::clone(&self.backlog),
         };
-        (before < MAX_BACKLOG).then_some(removed)
+        (before < most).then_some(removed)
     }
 }
 
@@ -71,21 +86,21 @@ pub(crate) fn protect(file: &File, path: &Path) -> io::Result<()> {
     fs::metadata(path).map(drop)
 }
 
-fn open_if_large(path: &Path) -> Option<File> {
+fn open_if_large(path: &Path, pace: FreeingPace) -> Option<File> {
     let found = fs::symlink_metadata(path).ok()?;
-    if !found.is_file() || found.len() <= STEP_BYTES {
+    if !found.is_file() || found.len() <= pace.step_bytes {
         return None;
     }
     File::options().write(true).open(path).ok()
 }
 
-fn start() -> Sender<Removed> {
+fn start(pace: FreeingPace) -> Sender<Removed> {
     let (sender, files) = channel::<Removed>();
     let _ = thread::Builder::new().name("reclaim".to_owned()).spawn(move || {
         for removed in files {
-            let _ = shrink(&removed.file, |step| {
-                thread::sleep(pause_after(step, removed.backlog.load(Ordering::Relaxed)));
-                has_room_to_spare(&removed.file)
+            let _ = shrink(&removed.file, pace.step_bytes.max(1), |step| {
+                thread::sleep(pause_after(step, removed.backlog.load(Ordering::Relaxed), pace));
+                has_room_to_spare(&removed.file, pace)
             });
         }
     });
@@ -93,7 +108,7 @@ fn start() -> Sender<Removed> {
 }
 
 /// Shortens a file that nobody else uses, until `pause` returns false. `pause` receives the duration of each step.
-fn shrink(file: &File, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()> {
+fn shrink(file: &File, step_bytes: u64, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()> {
     if file.try_lock().is_err() {
         // The owner of a file often closes it just after removing it.
         thread::sleep(CLOSING_TIME);
@@ -104,7 +119,7 @@ fn shrink(file: &File, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()
     // The last step needs its pause too, because the next file follows.
     while found.nlink() == 0 && pause(step) && length > 0 {
         let begun = Instant::now();
-        length = length.saturating_sub(STEP_BYTES);
+        length = length.saturating_sub(step_bytes);
         file.set_len(length)?;
         step = begun.elapsed();
     }
@@ -112,35 +127,28 @@ fn shrink(file: &File, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()
 }
 
 /// The pause after a step. It shrinks as the backlog grows.
-fn pause_after(step: Duration, backlog: u64) -> Duration {
-    let room = URGENT_BACKLOG.saturating_sub(backlog) as f64 / URGENT_BACKLOG as f64;
+fn pause_after(step: Duration, backlog: u64, pace: FreeingPace) -> Duration {
+    let room = pace.urgent_backlog.saturating_sub(backlog) as f64 / pace.urgent_backlog as f64;
     step.min(LONGEST_COUNTED_STEP)
-        .mul_f64(1.0 + PAUSE_PER_STEP * room * room)
+        .mul_f64(1.0 + pace.slowdown * room * room)
 }
 
-fn has_room_to_spare(file: &File) -> bool {
+fn has_room_to_spare(file: &File, pace: FreeingPace) -> bool {
     rustix::fs::fstatvfs(file)
-        .is_ok_and(|system| system.f_bavail.saturating_mul(system.f_frsize) > SPARE_BYTES)
+        .is_ok_and(|system| system.f_bavail.saturating_mul(system.f_frsize) > pace.spare_bytes)
 }
 
-const STEP_BYTES: u64 = 1 << 20;
-/// Without a backlog, a pause is this many times as long as its step.
-const PAUSE_PER_STEP: f64 = 200.0;
 /// A longer step has probably waited for something else.
 const LONGEST_COUNTED_STEP: Duration = Duration::from_millis(2);
 const CLOSING_TIME: Duration = Duration::from_millis(20);
-/// The backlog in bytes from which a pause is no longer than its step.
-const URGENT_BACKLOG: u64 = 1 << 30;
-/// The backlog in bytes from which further files are freed at once.
-const MAX_BACKLOG: u64 = 2 * URGENT_BACKLOG;
-/// The weight of a small file. It bounds the open files to 128.
-const LEAST_WEIGHT: u64 = MAX_BACKLOG / 128;
-const SPARE_BYTES: u64 = 4 << 30;
+const MOST_FILES: usize = 128;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{Disk, OpenMode, OsDisk};
+
+    const STEP_BYTES: u64 = 1 << 20;
 
     /// Removes and shrinks a file of three steps, while the result of `other_use` lives. Returns the steps left.
     fn steps_left<T>(other_use: impl FnOnce(&OsDisk, &Path) -> T, allowed_steps: usize) -> u64 {
@@ -151,17 +159,17 @@ mod tests {
         );
         File::create(&path).unwrap().set_len(3 * STEP_BYTES).unwrap();
         let _kept = other_use(&disk, &path);
-        let file = open_if_large(&path).unwrap();
+        let file = open_if_large(&path, FreeingPace::default()).unwrap();
         fs::remove_file(&path).unwrap();
         let mut steps = 0..allowed_steps;
-        let _ = shrink(&file, |_| steps.next().is_some());
+        let _ = shrink(&file, STEP_BYTES, |_| steps.next().is_some());
         file.metadata().unwrap().len() / STEP_BYTES
     }
 
     #[test]
     fn the_backlog_is_bounded_and_shortens_the_pauses() {
-        let (reclaimer, step) = (Reclaimer::default(), Duration::from_millis(1));
-        let pause = || pause_after(step, reclaimer.backlog.load(Ordering::Relaxed));
+        let (reclaimer, step) = (Reclaimer::new(usize::MAX), Duration::from_millis(1));
+        let pause = || pause_after(step, reclaimer.backlog.load(Ordering::Relaxed), reclaimer.pace);
         let waiting = Vec::from_iter((0..200).filter_map(|_| reclaimer.admit(tempfile::tempfile().unwrap())));
         assert_eq!((waiting.len(), pause()), (128, step));
         drop(waiting);

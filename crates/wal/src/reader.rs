@@ -31,6 +31,16 @@ pub struct ReadEntry {
     pub body: Bytes,
 }
 
+/// The entries of a group that are in one file of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogFile {
+    /// The index of the last of them.
+    pub last: u64,
+    /// The bytes from the first to the end of the last.
+    pub bytes: u64,
+}
+
 /// Reads the entries of the [`crate::Wal`] that created it. It is cheap to clone, and can be used from any thread.
 #[derive(Clone)]
 pub struct Reader {
@@ -79,6 +89,22 @@ impl Reader {
             .groups
             .get(&group)
             .map_or_else(Default::default, |group| (group.base(), group.last()))
+    }
+
+    /// The files before the one that is being written, oldest first, as far as they have entries of `group`. A file
+    /// is freed once its last entry is compacted.
+    pub fn finished_files(&self, group: u64) -> Vec<LogFile> {
+        let index = self.index.read();
+        let Some(group) = index.groups.get(&group) else {
+            return Vec::new();
+        };
+        let finished = index.segments.keys().take(index.segments.len().saturating_sub(1));
+        let file = |segment: &SegmentId| {
+            let (last, first_location, last_location) = group.entries_in(*segment)?;
+            let bytes = last_location.end().1 - first_location.start().1;
+            Some(LogFile { last, bytes })
+        };
+        finished.filter_map(file).collect()
     }
 
     fn carry_out(&self, group: u64, plan: &Plan) -> Result<Vec<ReadEntry>, ReadError> {

@@ -23,10 +23,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use crate::disk_error::{DiskContext, Operation};
 use crate::error::{OpenError, damaged};
 use crate::frame::{Cause, DecodedRecord, decode_frame};
 use crate::index::{Index, IndexUpdate, Location};
-use crate::io_failure::IoContext;
 use crate::layout::{
     DATA_START, FilePosition, Footer, FrameHeader, Kind, SECTOR, SegmentHeader, SegmentId, size,
 };
@@ -229,8 +229,8 @@ impl Replay<'_> {
                 NextFrame::Broken(broken) => break broken,
             }
         };
-        let traces =
-            TailScan::find(self.place(segment, end), &mut window).while_trying("read", &segment.path)?;
+        let traces = TailScan::find(self.place(segment, end), &mut window)
+            .while_trying(Operation::Read, &segment.path)?;
         let cut = self.classify_tail(segment, end, &broken, &traces)?;
         let rewrite_from = self.unsynced.front().map_or(end, |(_, offset)| *offset);
         let (id, file, path) = (segment.id, segment.file.clone(), segment.path.clone());
@@ -289,7 +289,10 @@ impl Replay<'_> {
         offset: u64,
     ) -> Result<NextFrame, OpenError> {
         let place = self.place(segment, offset);
-        let Some(sector) = window.get(offset, SECTOR).while_trying("read", &segment.path)? else {
+        let Some(sector) = window
+            .get(offset, SECTOR)
+            .while_trying(Operation::Read, &segment.path)?
+        else {
             return Ok(NextFrame::Broken(Broken::torn("a frame is missing", offset)));
         };
         let Some(header) = FrameHeader::decode(place, sector) else {
@@ -302,7 +305,7 @@ impl Replay<'_> {
         let length = u64::from(header.length);
         let Some(frame) = window
             .get(offset, size(length))
-            .while_trying("read", &segment.path)?
+            .while_trying(Operation::Read, &segment.path)?
         else {
             return Ok(NextFrame::Broken(Broken::torn(
                 "the file ends inside a frame",

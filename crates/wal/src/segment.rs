@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_full};
-use crate::io_failure::{IoContext, IoFailure};
+use crate::disk_error::{DiskContext, DiskError, Operation};
 use crate::layout::{DATA_START, SEGMENT_HEADER, SegmentHeader, SegmentId, size};
 
 /// The directory of a log.
@@ -58,11 +58,11 @@ impl SegmentDir {
         path: &Path,
         max_spares: usize,
         segment_bytes: u64,
-    ) -> Result<SegmentDir, IoFailure> {
-        disk.create_dir(path).while_trying("create", path)?;
+    ) -> Result<SegmentDir, DiskError> {
+        disk.create_dir(path).while_trying(Operation::Create, path)?;
         // Even if `path` exists, because a crash may have come between its creation and this sync.
         for dir in path.ancestors().skip(1) {
-            disk.sync_dir(dir).while_trying("sync", dir)?;
+            disk.sync_dir(dir).while_trying(Operation::Sync, dir)?;
         }
         Ok(SegmentDir {
             disk,
@@ -74,9 +74,13 @@ impl SegmentDir {
     }
 
     /// Lists the files of the log. Files with other names are ignored, and nothing is changed.
-    pub(crate) fn list(&self) -> Result<Listing, IoFailure> {
+    pub(crate) fn list(&self) -> Result<Listing, DiskError> {
         let mut listing = Listing::default();
-        for name in self.disk.list(&self.path).while_trying("list", &self.path)? {
+        for name in self
+            .disk
+            .list(&self.path)
+            .while_trying(Operation::List, &self.path)?
+        {
             if let Some(segment) = parse_name(&name, "") {
                 listing.segments.push(segment);
             } else if parse_name(&name, SPARE_PREFIX).is_some() {
@@ -90,12 +94,12 @@ impl SegmentDir {
     }
 
     /// Takes over the spare files after a recovery, and removes an unfinished one.
-    pub(crate) fn adopt(&mut self, listing: Listing) -> Result<(), IoFailure> {
+    pub(crate) fn adopt(&mut self, listing: Listing) -> Result<(), DiskError> {
         for spare in listing.spares {
             self.keep_spare(spare)?;
         }
         if let Some(file) = listing.unfinished {
-            self.disk.remove(&file).while_trying("remove", &file)?;
+            self.disk.remove(&file).while_trying(Operation::Remove, &file)?;
         }
         self.drop_surplus(self.max_spares)?;
         self.sync()
@@ -110,29 +114,34 @@ impl SegmentDir {
     }
 
     /// Creates a segment. Everything in the log before it must be durable.
-    pub(crate) fn create(&mut self, header: &SegmentHeader) -> Result<Arc<dyn DiskFile>, IoFailure> {
+    pub(crate) fn create(&mut self, header: &SegmentHeader) -> Result<Arc<dyn DiskFile>, DiskError> {
         let (draft, mode) = match self.spares.pop() {
             Some(spare) => (spare, OpenMode::ReadWrite),
             None => (self.path.join(UNFINISHED), OpenMode::CreateNew),
         };
-        let file = self.disk.open(&draft, mode).while_trying("open", &draft)?;
+        let file = self
+            .disk
+            .open(&draft, mode)
+            .while_trying(Operation::Open, &draft)?;
         if let Err(error) = fill(&*file, header) {
             if is_full(&error) {
                 // The file may take up all the space that is left. If removing it fails too, the first error says
                 // more.
                 let _ = self.disk.remove(&draft);
             }
-            return Err(error).while_trying("write", &draft);
+            return Err(error).while_trying(Operation::Write, &draft);
         }
         // Only a complete file gets the name of a segment, so recovery never meets half a header.
         let to = self.file_of(header.segment);
-        self.disk.rename(&draft, &to).while_trying("rename", &draft)?;
+        self.disk
+            .rename(&draft, &to)
+            .while_trying(Operation::Rename, &draft)?;
         self.sync()?;
         Ok(file)
     }
 
     /// Creates a spare file of this length. Returns false if the disk has no space for it.
-    pub(crate) fn make_spare(&mut self, length: u64) -> Result<bool, IoFailure> {
+    pub(crate) fn make_spare(&mut self, length: u64) -> Result<bool, DiskError> {
         let draft = self.path.join(UNFINISHED);
         let made = self.disk.open(&draft, OpenMode::CreateNew).and_then(|file| {
             file.allocate(length)?;
@@ -142,14 +151,16 @@ impl SegmentDir {
             // The file may be missing: a full disk can refuse even its creation.
             Err(error) if is_full(&error) => match self.disk.remove(&draft) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    Err(error).while_trying("remove", &draft)
+                    Err(error).while_trying(Operation::Remove, &draft)
                 }
                 Ok(()) | Err(_) => Ok(false),
             },
             made => {
-                made.while_trying("write", &draft)?;
+                made.while_trying(Operation::Write, &draft)?;
                 let spare = self.new_spare();
-                self.disk.rename(&draft, &spare).while_trying("rename", &draft)?;
+                self.disk
+                    .rename(&draft, &spare)
+                    .while_trying(Operation::Rename, &draft)?;
                 self.sync()?;
                 self.spares.push(spare);
                 Ok(true)
@@ -158,7 +169,7 @@ impl SegmentDir {
     }
 
     /// Removes all spare files but `kept`. Returns true if there were more.
-    pub(crate) fn release(&mut self, kept: usize) -> Result<bool, IoFailure> {
+    pub(crate) fn release(&mut self, kept: usize) -> Result<bool, DiskError> {
         let is_more = self.spares.len() > kept;
         if is_more {
             self.drop_surplus(kept)?;
@@ -180,11 +191,13 @@ impl SegmentDir {
 
     /// Takes segments out of use, lowest first. Nothing in them may still be needed. A crash may undo some of the
     /// renames. That leaves a gap in the numbers, which [`Listing::split_at_gap`] handles.
-    pub(crate) fn retire(&mut self, segments: &[SegmentId]) -> Result<(), IoFailure> {
+    pub(crate) fn retire(&mut self, segments: &[SegmentId]) -> Result<(), DiskError> {
         for segment in segments {
             let from = self.file_of(*segment);
             let to = self.path.join(name(*segment, SPARE_PREFIX));
-            self.disk.rename(&from, &to).while_trying("rename", &from)?;
+            self.disk
+                .rename(&from, &to)
+                .while_trying(Operation::Rename, &from)?;
             self.keep_spare(to)?;
         }
         self.drop_surplus(self.max_spares)?;
@@ -192,27 +205,31 @@ impl SegmentDir {
     }
 
     /// Keeps a file as a spare if it is long enough, and deletes it otherwise.
-    fn keep_spare(&mut self, file: PathBuf) -> Result<(), IoFailure> {
+    fn keep_spare(&mut self, file: PathBuf) -> Result<(), DiskError> {
         let opened = self.disk.open(&file, OpenMode::Read);
-        let length = opened.and_then(|file| file.len()).while_trying("open", &file)?;
+        let length = opened
+            .and_then(|file| file.len())
+            .while_trying(Operation::Open, &file)?;
         // A recovery has shortened it, or it is from a time of smaller segments.
         if length < self.segment_bytes {
-            return self.disk.remove(&file).while_trying("remove", &file);
+            return self.disk.remove(&file).while_trying(Operation::Remove, &file);
         }
         self.spares.push(file);
         Ok(())
     }
 
-    fn drop_surplus(&mut self, kept: usize) -> Result<(), IoFailure> {
+    fn drop_surplus(&mut self, kept: usize) -> Result<(), DiskError> {
         while self.spares.len() > kept {
             let file = self.spares.remove(0);
-            self.disk.remove(&file).while_trying("remove", &file)?;
+            self.disk.remove(&file).while_trying(Operation::Remove, &file)?;
         }
         Ok(())
     }
 
-    fn sync(&self) -> Result<(), IoFailure> {
-        self.disk.sync_dir(&self.path).while_trying("sync", &self.path)
+    fn sync(&self) -> Result<(), DiskError> {
+        self.disk
+            .sync_dir(&self.path)
+            .while_trying(Operation::Sync, &self.path)
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::disk::{DiskFile, is_full, read_exact_at};
-use crate::io_failure::{IoContext, IoFailure};
+use crate::disk_error::{DiskContext, DiskError, Operation};
 use crate::layout::{DATA_START, SegmentHeader, SegmentId, size};
 use crate::recovery::Recovery;
 use crate::segment::SegmentDir;
@@ -125,7 +125,7 @@ impl Recovery {
         &mut self,
         dir: &mut SegmentDir,
         segment_bytes: u64,
-    ) -> Result<Active, IoFailure> {
+    ) -> Result<Active, DiskError> {
         // First, because they become spares, and on a full disk the new segment needs one.
         if !self.leftovers.is_empty() {
             dir.retire(&self.leftovers)?;
@@ -134,7 +134,7 @@ impl Recovery {
             return self.begin(dir, SegmentId::FIRST, segment_bytes);
         };
         // Before a segment is begun, because its header says that everything before it is durable.
-        tail.rewrite().while_trying("write", &tail.path)?;
+        tail.rewrite().while_trying(Operation::Write, &tail.path)?;
         if tail.blank {
             return Ok(tail.into_active());
         }
@@ -143,17 +143,17 @@ impl Recovery {
             // A new segment needs space. On a full disk the old one is cleared and used further instead, unless the
             // new one has its name already: its header says where the old one ends.
             Err(refused) if is_full(&refused.source) && !dir.list()?.segments.contains(&next) => {
-                tail.clear().while_trying("clear the end of", &tail.path)?;
+                tail.clear().while_trying(Operation::ClearEnd, &tail.path)?;
                 return Ok(tail.into_active());
             }
             begun => begun?,
         };
         // Only now: a shortened segment without a successor would count as damaged.
-        tail.shorten().while_trying("shorten", &tail.path)?;
+        tail.shorten().while_trying(Operation::Shorten, &tail.path)?;
         Ok(active)
     }
 
-    fn begin(&mut self, dir: &mut SegmentDir, segment: SegmentId, length: u64) -> Result<Active, IoFailure> {
+    fn begin(&mut self, dir: &mut SegmentDir, segment: SegmentId, length: u64) -> Result<Active, DiskError> {
         let header = SegmentHeader {
             wal_id: self.wal_id,
             segment,

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use crate::admit::BatchCheck;
 use crate::disk::{Disk, DiskFile};
+use crate::disk_error::{DiskContext, DiskError, Operation};
 use crate::error::{OpenError, WalError};
 use crate::frame::{FrameBuilder, Stamp, frame_len};
 use crate::index::{Index, IndexUpdate, Location};
-use crate::io_failure::{IoContext, IoFailure};
 use crate::layout::{
     DATA_START, FilePosition, MAX_BODY, MAX_SEGMENT, MIN_SEGMENT, RECORD_HEADER, SECTOR, SegmentHeader,
     SegmentId, body,
@@ -94,24 +94,24 @@ pub struct Wal {
     dir: SegmentDir,
     options: Options,
     id: u128,
-    index: Arc<RwLock<Index>>,
-    active: Active,
+    pub(crate) index: Arc<RwLock<Index>>,
+    pub(crate) active: Active,
     /// The number of the next frame.
-    next_frame: u64,
+    pub(crate) next_frame: u64,
     /// The chain value for the next frame.
     chain: u32,
     /// The number of the last frame that is durable.
-    synced: u64,
+    pub(crate) synced: u64,
     /// The lowest segment in use.
-    floor: SegmentId,
-    builder: FrameBuilder,
+    pub(crate) floor: SegmentId,
+    pub(crate) builder: FrameBuilder,
     /// The effects on the index of the records in the frame that is being built.
-    effects: Vec<IndexUpdate>,
+    pub(crate) effects: Vec<IndexUpdate>,
     /// True if a base has moved or a segment was begun since segments were last freed. Only then can there be more
     /// to free.
     compacted: bool,
     /// The text of the first error.
-    failed: Option<String>,
+    pub(crate) failed: Option<String>,
     stats: Stats,
 }
 
@@ -191,7 +191,7 @@ impl Wal {
         }
     }
 
-    fn start(mut dir: SegmentDir, options: Options, mut recovery: Recovery) -> Result<Wal, IoFailure> {
+    fn start(mut dir: SegmentDir, options: Options, mut recovery: Recovery) -> Result<Wal, DiskError> {
         let active = recovery.make_durable(&mut dir, options.segment_bytes)?;
         let place = FilePosition {
             wal_id: recovery.wal_id,
@@ -231,17 +231,21 @@ impl Wal {
         }
     }
 
-    fn fail(&mut self, refused: IoFailure) -> WalError {
-        let IoFailure { action, file, source } = refused;
+    fn fail(&mut self, refused: DiskError) -> WalError {
+        let (action, file, source) = refused.into_parts();
         // Kept as text, because the system's error goes to the caller and cannot be cloned.
         self.failed = Some(format!("cannot {action} {}: {source}", file.display()));
         WalError::Io { action, file, source }
     }
 
     /// A failure in the active segment. Its path is made only now, and not for each write.
-    fn failure(&self, action: &'static str, source: std::io::Error) -> IoFailure {
+    fn failure(&self, operation: Operation, source: std::io::Error) -> DiskError {
         let file = self.dir.file_of(self.active.segment);
-        IoFailure { action, file, source }
+        DiskError {
+            operation,
+            file,
+            source,
+        }
     }
 
     fn admit(&self, records: &[Record]) -> Result<(), WalError> {
@@ -250,7 +254,7 @@ impl Wal {
         records.iter().try_for_each(|record| admission.admit(record))
     }
 
-    fn write(&mut self, records: &[Record]) -> Result<(), IoFailure> {
+    fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
         for record in records {
             self.make_room(body(record).len())?;
             self.place(record);
@@ -264,7 +268,7 @@ impl Wal {
 
     /// Makes room for a record whose body has this size. If it does not fit, the frame is finished, and if
     /// necessary a new segment is begun.
-    fn make_room(&mut self, body_len: usize) -> Result<(), IoFailure> {
+    fn make_room(&mut self, body_len: usize) -> Result<(), DiskError> {
         if self.fits(body_len) {
             return Ok(());
         }
@@ -308,7 +312,7 @@ impl Wal {
     }
 
     /// Writes the frame that was built. Readers see its records only after the write has succeeded.
-    fn write_frame(&mut self) -> Result<(), IoFailure> {
+    fn write_frame(&mut self) -> Result<(), DiskError> {
         let stamp = Stamp {
             frame: self.next_frame,
             // If one of these frames is missing later, recovery reports damage instead of cutting off a tail.
@@ -325,7 +329,7 @@ impl Wal {
         );
         let unused = active.length - active.offset - len;
         let written = active.file.write_before_unused(active.offset, bytes, unused);
-        written.map_err(|source| self.failure("write", source))?;
+        written.map_err(|source| self.failure(Operation::Write, source))?;
         self.stats.records += self.effects.len() as u64;
         self.stats.bytes += len;
         self.active.offset += len;
@@ -355,7 +359,12 @@ impl Wal {
         }
     }
 
-    fn next_segment(&mut self) -> Result<(), IoFailure> {
+    fn next_segment(&mut self) -> Result<(), DiskError> {
+        assert!(
+            self.builder.is_empty(),
+            "a frame is left behind in {:?}: it must be written first",
+            self.active.segment
+        );
         // The header of a segment says that everything before it is durable, so that must be true first.
         self.flush()?;
         let segment = next_id(self.active.segment, &self.dir)?;
@@ -383,21 +392,21 @@ impl Wal {
     }
 
     /// Makes all written frames durable.
-    fn flush(&mut self) -> Result<(), IoFailure> {
+    fn flush(&mut self) -> Result<(), DiskError> {
         if self.synced + 1 == self.next_frame {
             return Ok(());
         }
         self.active
             .file
             .sync_data()
-            .map_err(|source| self.failure("sync", source))?;
+            .map_err(|source| self.failure(Operation::Sync, source))?;
         self.synced = self.next_frame - 1;
         self.stats.syncs += 1;
         Ok(())
     }
 
     /// Frees the segments before the first one that has an entry still needed.
-    fn reclaim(&mut self) -> Result<(), IoFailure> {
+    fn reclaim(&mut self) -> Result<(), DiskError> {
         if !std::mem::take(&mut self.compacted) {
             return Ok(());
         }
@@ -421,7 +430,14 @@ impl Wal {
         self.retire_below(floor)
     }
 
-    fn retire_below(&mut self, floor: SegmentId) -> Result<(), IoFailure> {
+    fn retire_below(&mut self, floor: SegmentId) -> Result<(), DiskError> {
+        assert!(
+            floor <= self.active.segment && self.synced + 1 == self.next_frame,
+            "the files below {floor:?} are freed while {:?} is active and frame {} of {} is synced: the new floor must be durable first",
+            self.active.segment,
+            self.synced,
+            self.next_frame - 1
+        );
         // Readers may still have these files open. They check each record, so reusing a file does no harm.
         let retired: Vec<SegmentId> = {
             let mut index = self.index.write();
@@ -434,10 +450,10 @@ impl Wal {
 }
 
 /// The number of the next segment. Fails if all numbers have been used.
-pub(crate) fn next_id(segment: SegmentId, dir: &SegmentDir) -> Result<SegmentId, IoFailure> {
+pub(crate) fn next_id(segment: SegmentId, dir: &SegmentDir) -> Result<SegmentId, DiskError> {
     let none_left = || std::io::Error::other("all segment numbers have been used");
     segment
         .next()
         .ok_or_else(none_left)
-        .while_trying("begin a segment in", &dir.path)
+        .while_trying(Operation::BeginSegment, &dir.path)
 }

@@ -1,13 +1,9 @@
 //! Checkpoints are complete or absent, and every changed byte is noticed.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{Numbers, body};
+use crate::common::{Numbers, body};
 use quorate_wal::{
     CheckpointError, CheckpointReader, CheckpointWriter, Disk, DiskOp, MemDisk, OpenMode, list_checkpoints,
     remove_checkpoint, remove_unfinished_checkpoints,
@@ -245,4 +241,22 @@ fn a_newer_version_is_named() {
             ..
         })
     ));
+}
+
+#[test]
+fn any_flipped_bit_is_found_and_two_are_not() {
+    let whole = MemDisk::new();
+    write_all(&whole, "a");
+    let file = dir().join("a.ckpt");
+    for offset in 0..whole.contents(&file).unwrap().len() as u64 {
+        let disk = whole.fork();
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        let find = || quorate_wal::checkpoint::flipped_bit(&shared, dir(), "a");
+        disk.flip(&file, offset, 1 << (offset % 8)).unwrap();
+        find().unwrap().correct(&disk).unwrap();
+        assert_eq!(read_all(&disk, "a").unwrap(), chunks(), "byte {offset}");
+        assert_eq!(find(), None);
+        disk.flip(&file, offset, 0x11).unwrap();
+        assert_eq!(find(), None, "byte {offset}");
+    }
 }

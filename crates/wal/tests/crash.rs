@@ -3,14 +3,10 @@
 //! The rule is always the same. The recovered log is a prefix of the appended records, with at least everything
 //! that was synced. What was recovered once is recovered ever after.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::*;
+use crate::common::*;
 use proptest::prelude::*;
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode, Record, Wal, read_log};
 
@@ -157,6 +153,7 @@ fn every_outcome(scenario: &Scenario) -> std::collections::BTreeSet<usize> {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn every_prefix_of_the_bytes_leaves_a_prefix_of_the_batches() {
     let scenario = Scenario::new(MemDisk::new(), small_batches(), 0);
     scenario.disk.kill_process();
@@ -438,7 +435,7 @@ fn run_against_twin(steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn it_is_its_naive_twin_through_crashes(steps in prop::collection::vec(step(), 1..120)) {

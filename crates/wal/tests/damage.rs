@@ -1,14 +1,11 @@
 //! Damaged, missing and foreign files. They are reported with file and offset, or do no harm. Wrong data is never
 //! returned, and nothing on the disk is changed.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::*;
+use crate::common::*;
+use quorate_wal::salvage::{flipped_bits, salvage_log};
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, OpenMode, Options, ReadError, Record, Wal, read_log};
 
 /// Creates a log and syncs each of the batches.
@@ -75,6 +72,7 @@ fn a_damaged_log_is_read_up_to_the_damage_and_left_as_it_is() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_flipped_byte_before_the_last_batch_is_damage_or_harmless() {
     let batches = batches();
     let disk = synced(&batches);
@@ -449,4 +447,70 @@ fn random_bytes_are_refused_without_a_panic() {
     let bytes: Vec<u8> = (0..20_000).map(|_| numbers.next().to_le_bytes()[0]).collect();
     file.write_at(0, &bytes).unwrap();
     assert_eq!(damaged_at(open(&disk)), (FIRST.into(), 0));
+}
+
+/// The bytes of the first segment that its header and its frames take.
+fn written_bytes(disk: &MemDisk) -> impl Iterator<Item = u64> + use<> {
+    let bytes = disk.contents(Path::new(FIRST)).unwrap();
+    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64;
+    (0..128).chain(DATA..=end)
+}
+
+#[test]
+fn any_flipped_bit_is_found_and_corrected() {
+    let batches = batches();
+    let whole = synced(&batches);
+    let mut corrected = 0;
+    for offset in written_bytes(&whole) {
+        let disk = whole.fork();
+        disk.flip(Path::new(FIRST), offset, 1 << (offset % 8)).unwrap();
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        for bit in flipped_bits(&shared, Path::new(DIR), usize::MAX) {
+            bit.correct(&disk).unwrap();
+            corrected += 1;
+        }
+        disk.lose_unsynced();
+        let (wal, recovered) = open(&disk).unwrap_or_else(|error| panic!("byte {offset}: {error}"));
+        assert_eq!(
+            contents(&wal, &recovered),
+            Model::of(batches.iter().flatten()),
+            "byte {offset}"
+        );
+    }
+    assert!(corrected > 2500, "{corrected}");
+}
+
+#[test]
+fn two_flipped_bits_or_one_in_a_large_record_are_left_alone() {
+    let whole = synced(&batches());
+    let bytes = whole.contents(Path::new(FIRST)).unwrap();
+    let at = bytes
+        .windows(700)
+        .position(|window| window == body(1, 700))
+        .unwrap() as u64;
+    let found = |mask, largest| {
+        let disk = whole.fork();
+        disk.flip(Path::new(FIRST), at + 9, mask).unwrap();
+        flipped_bits(&(Arc::new(disk) as Arc<dyn Disk>), Path::new(DIR), largest).len()
+    };
+    assert_eq!([found(1, 700), found(1, 699), found(3, 700)], [1, 0, 0]);
+}
+
+#[test]
+fn any_overwritten_byte_costs_a_salvaged_log_one_entry_at_most() {
+    let batches = batches();
+    let (whole, model) = (synced(&batches), Model::of(batches.iter().flatten()));
+    for offset in written_bytes(&whole).step_by(11) {
+        let disk = whole.fork();
+        disk.flip(Path::new(FIRST), offset, 0xff).unwrap();
+        let log = salvage_log(Arc::new(disk), Path::new(DIR), WAL_ID).unwrap();
+        let mut lost = 0;
+        for (index, (_, body)) in &model.0[&1].entries {
+            match log.reader.read(1, *index, *index, 0) {
+                Ok(read) => assert_eq!(read[0].body, body, "byte {offset}"),
+                Err(_) => lost += 1,
+            }
+        }
+        assert!(lost <= 1, "byte {offset} costs {lost} entries");
+    }
 }

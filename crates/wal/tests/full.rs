@@ -1,15 +1,11 @@
 //! A full disk. The log is asked for space before each append, and continues when there is some.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::*;
+use crate::common::*;
 use quorate_wal::{Disk, DiskFile, DiskOp, MemDisk, OpenMode, Record, Wal};
 
 /// Takes all the space that is left.

@@ -2,16 +2,12 @@
 //!
 //! The test also writes the same content again and compares, so that no change to the format goes unnoticed. After
 //! a deliberate change of version, write new files under new names with `QUORATE_WRITE_GOLDEN=1 cargo test -p
-//! quorate-wal --test golden`.
-
-#![allow(clippy::unwrap_used)]
-
-mod common;
+//! quorate-wal golden::`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::*;
+use crate::common::*;
 use quorate_wal::{CheckpointReader, CheckpointWriter, Disk, MemDisk, OpenMode, Record};
 
 fn records() -> Vec<Record> {

@@ -1,12 +1,8 @@
 //! Appending, reading, compacting and refusing records, without any fault of the disk.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::Path;
 
-use common::*;
+use crate::common::*;
 use quorate_wal::{Disk, LogId, MemDisk, OpenError, Options, ReadError, Record, WalError};
 
 #[test]

@@ -1,15 +1,11 @@
 //! The same log over real files, and the lock on the directory.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use common::*;
+use crate::common::*;
 use quorate_wal::{DirLock, Disk, LockError, OpenMode, Options, OsDisk, Record, Wal};
 
 fn real_disk() -> (tempfile::TempDir, Arc<OsDisk>) {
@@ -120,7 +116,7 @@ fn child_that_holds_the_lock() {
 fn a_lock_is_free_again_when_its_process_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child_that_holds_the_lock"])
+        .args(["--exact", "os_disk::child_that_holds_the_lock"])
         .env("QUORATE_TEST_LOCK_DIR", dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -159,7 +155,7 @@ fn an_allocation_that_a_signal_interrupts_goes_on() {
     // In a file system in memory, any signal interrupts an allocation.
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child_that_allocates"])
+        .args(["--exact", "os_disk::child_that_allocates"])
         .env("QUORATE_TEST_ALLOCATE_DIR", dir.path().join("data"))
         .stdout(Stdio::null())
         .spawn()

@@ -1,12 +1,8 @@
 //! After the first error of the disk nothing more is written, whatever the error was.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::path::Path;
 
-use common::*;
+use crate::common::*;
 use quorate_wal::{DiskOp, MemDisk, OpenError, Wal, WalError};
 
 /// Returns the number of calls that change the disk.

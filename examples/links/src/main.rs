@@ -69,9 +69,12 @@ async fn follow(State(node): Node, Path(name): Path<String>) -> Result<Redirect,
     }
 }
 
-/// Healthy means that a read is answered, which takes a majority.
+/// Healthy means that a read is answered, which takes a majority, and that nothing keeps writes from going on.
 async fn health(State(node): Node) -> (StatusCode, String) {
-    match tokio::time::timeout(Duration::from_secs(1), node.read(String::new())).await {
+    let read = tokio::time::timeout(Duration::from_secs(1), node.read(String::new())).await;
+    let verdict = node.health();
+    match read {
+        _ if !verdict.serves() => (StatusCode::SERVICE_UNAVAILABLE, format!("{verdict}\n")),
         Ok(Ok(_)) => (StatusCode::OK, "ok\n".to_owned()),
         Ok(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no majority answers\n".to_owned()),

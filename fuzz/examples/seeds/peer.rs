@@ -7,9 +7,19 @@ use quorate_raft::{
     Session, Stored, Ticket,
 };
 
-/// A life for each seed.
+/// A life for each seed, and a report of health.
 pub fn seeds() -> Vec<Vec<u8>> {
-    (1..=12).map(life).collect()
+    (1..=12).map(life).chain([report()]).collect()
+}
+
+fn report() -> Vec<u8> {
+    let hex = include_str!("../../../crates/node/tests/golden/health-report-v1.txt").trim_end();
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("the file is hexadecimal");
+    let count = u8::try_from(hex.len() / 2).expect("the report is short");
+    [0, count]
+        .into_iter()
+        .chain((0..hex.len()).step_by(2).map(byte))
+        .collect()
 }
 
 /// The steps of member 1, in the format of the target.

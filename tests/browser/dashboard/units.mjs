@@ -11,40 +11,41 @@ const metadata = field(1, field(1, "web-0"), field(3, "default"), field(11, fiel
 export const POD = `k8s\0${field(1, field(1, "v1"), field(2, "Pod"))}${field(2, metadata, field(2, container))}`;
 
 export async function checkUnits(page) {
-  await check("a lagging member is named with its slow disk", async () => {
-    const members = [null, 40_000, 0].map((lag, place) => ({
-      id: place + 1,
-      name: `n${place + 1}`,
-      voter: true,
-      connected: true,
-      lag,
-    }));
-    const reports = [1, 90, 1].map((syncMillis, place) => ({
-      id: place + 1,
-      leader: 1,
-      term: 2,
-      members,
-      alarms: [],
-      bytes: 1,
-      quota: 9,
-      syncMillis,
-    }));
-    const health = await page.evaluate(async (reports) => (await import("./health.js")).assess(reports), reports);
-    assert.equal(health.headline, "Writes are safe; one more failure stops them.");
+  await check("the verdict is the server's, also if the browser reaches one member only", async () => {
+    const shown = (state, states, findings) => {
+      const ids = [1, 2, 3];
+      const status = {
+        id: 1,
+        leader: 1,
+        term: 2,
+        alarms: [],
+        members: ids.map((id) => ({ id, name: `n${id}`, voter: true, lag: 0 })),
+        health: { state, findings, members: ids.map((id) => ({ id, state: states[id - 1] })) },
+      };
+      return page.evaluate(async (status) => (await import("./health.js")).present(status, [status]), status);
+    };
+    const hung = { member: 2, cause: "disk_hung", effect: "not_storing", text: "n2 hangs", advice: "Look." };
+    const degraded = await shown("degraded", ["well", "failing", "well"], [hung]);
+    assert.equal(degraded.headline, "Writes are safe; one more failure stops them.");
+    assert.deepEqual(degraded.findings, [{ text: "n2 hangs.", advice: "Look." }]);
     assert.deepEqual(
-      health.findings.map(({ text }) => text),
-      ["n2 is 40,000 entries behind: its disk takes 90 ms a sync."],
+      degraded.members.map(({ level }) => level),
+      ["good", "bad", "good"],
     );
+    const unknown = await shown("unknown", ["well", "well", "unknown"], []);
+    assert.equal(unknown.headline, "The health of n3 is not known.");
+    const failing = await shown("failing", ["failing", "well", "well"], [{ ...hung, member: 1 }]);
+    assert.equal(failing.headline, "Writes through n1 fail.");
   });
 
   await check("mangled Kubernetes objects are decoded or refused", async () => {
     const decoded = await page.evaluate(async (pod) => {
-      const { decodeKubernetes } = await import("./kubernetes.js");
+      const { kubernetesYaml } = await import("./kubernetes.js");
       let seed = 1;
       const random = (bound) => (seed = (seed * 48271) % 2147483647) % bound;
       const mangle = () =>
         pod.replace(/[^]/g, (byte) => (random(40) ? byte : String.fromCharCode(random(256)).repeat(random(3))));
-      return Array.from({ length: 5000 }, () => JSON.parse(decodeKubernetes(mangle()))).filter(Boolean).length;
+      return Array.from({ length: 5000 }, () => kubernetesYaml(mangle())).filter(Boolean).length;
     }, POD);
     assert.ok(decoded > 100 && decoded < 4900, String(decoded));
   });

@@ -93,7 +93,7 @@ alarms() {
     local id
     check "alarm list" "" "$(ctl alarm list)"
     if ! command -v curl >/dev/null; then
-        echo "SKIPPED alarms: curl raises them"
+        echo "skipped: alarms, because curl is not installed"
         ctl alarm disarm >out
         return
     fi
@@ -105,6 +105,7 @@ alarms() {
     check_like "endpoint status under it" "NOSPACE" "$(at 1 endpoint status)"
     check "alarm disarm" "memberID:$id alarm:NOSPACE " "$(ctl alarm disarm)"
     check "alarm list after it" "" "$(ctl alarm list)"
+    catch_up
     check "put after it" "OK" "$(ctl put a 1)"
 }
 
@@ -112,6 +113,7 @@ snapshots() {
     local hash keys size at_revision
     ctl put snapshot x >out
     at_revision=$(revision)
+    catch_up
     check_like "snapshot save" "Snapshot saved at saved.db" "$(at 2 snapshot save saved.db)"
     check_like "snapshot save of many endpoints" "snapshot must be requested to one selected node" "$(ctl snapshot save no.db)"
     IFS=', ' read -r hash _ keys size < <(ctl snapshot status saved.db | tail -1)

@@ -46,6 +46,7 @@ ranges() {
     check "get --from-key" "range/c" "$(ctl get --keys-only --from-key --limit=1 range/c | xargs)"
     check "get of a count" '"Count" : 4' "$(ctl get --prefix range/ --write-out=fields --limit=1 | grep Count)"
     is_34 || check "get --count-only" '"Count" : 4' "$(ctl get --prefix range/ --count-only -w fields | grep Count)"
+    catch_up
     check "get --consistency=s" "aa" "$(ctl get --consistency=s --print-value-only range/a)"
     check "get --prefix of all" "range/a" "$(ctl get --prefix --keys-only "" | grep range/a)"
     check "del of a range" "2" "$(ctl del range/a range/c)"
@@ -94,8 +95,18 @@ watches() {
         sh -c 'echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE'
     interactive_watch "$from"
     check_like "watch -w json" '"kv":\{"key":"d2F0Y2gvYg==","create_revision":[0-9]+,"mod_revision":[0-9]+,"version":1,"value":"Mg=="\}' \
-        "$(timeout 2 "$etcdctl" --endpoints "$asked" watch --rev="$from" watch/b -w json)"
-    check_like "watch -w fields" '"Key" : "watch/b"' "$(timeout 2 "$etcdctl" --endpoints "$asked" watch --rev="$from" watch/b -w fields)"
+        "$(watch_until 'Mg==' --rev="$from" watch/b -w json)"
+    check_like "watch -w fields" '"Key" : "watch/b"' "$(watch_until '"Value"' --rev="$from" watch/b -w fields)"
+}
+
+# watch_until TEXT ARGUMENT...: what etcdctl watch has printed by the time it prints this text.
+watch_until() {
+    local text=$1
+    shift
+    launch_ctl watcher watch "$@"
+    await 1 grep -cFm1 "$text" "$scratch/watcher"
+    finish watcher TERM
+    cat "$scratch/watcher"
 }
 
 # interactive_watch REVISION: what is typed starts watchers on one stream, and asks for progress.

@@ -1,7 +1,10 @@
 # For etcdctl.sh: members that come, vote, move, and go. Sourced, not run.
 
 # member_line ID: what the list says of a member.
-member_line() { ctl member list | grep "^$1"; }
+member_line() {
+    catch_up
+    ctl member list | grep "^$1"
+}
 
 # until_like PATTERN COMMAND...: the first of its outputs that matches, or the last. etcd takes no change before its
 # members have been connected for five seconds.

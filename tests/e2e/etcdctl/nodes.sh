@@ -50,6 +50,12 @@ stop_cluster() {
     check "no node has panicked" "" "$(grep -i -A5 '^panic\|panicked' "$scratch"/n?.log)"
 }
 
+# Waits until the three nodes have applied all that was acknowledged. etcdctl asks any of them, and some calls are
+# answered from what that node knows.
+catch_up() {
+    await_service "$(endpoint 1)" "$(endpoint 2)" "$(endpoint 3)"
+}
+
 # at N ARGUMENT...: etcdctl that asks this node only.
 at() {
     local n=$1

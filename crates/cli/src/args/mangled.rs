@@ -138,7 +138,7 @@ proptest! {
                 flag => words.extend(flag.map(OsString::from).into_iter().chain([value])),
             }
         }
-        let words = with_two_dashes(&words);
+        let words = for_clap(&words);
         if let Some(message) = refusal(read(&words, |_| None)) {
             let is_about_more = ["--config-file", "etcd's", "No such file", "--user NAME:PASSWORD"];
             let is_whole = message.ends_with("--help`)") || is_about_more.iter().any(|part| message.contains(part));

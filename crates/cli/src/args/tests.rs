@@ -52,6 +52,11 @@ fn a_flag_wins_over_our_variable_which_wins_over_etcds() {
     assert_eq!(start_name("quorate start", &[]), "default");
     assert_eq!(start_name("quorate start", &[etcd]), "etcd");
     assert_eq!(start_name("quorate start", &[etcd, ours]), "ours");
+    let notes = start_options("quorate start", &[etcd, ours]).notes;
+    assert_eq!(
+        notes,
+        ["ETCD_NAME has no effect: QUORATE_NAME is set too, and wins"]
+    );
     assert_eq!(start_name("quorate start --name flag", &[etcd, ours]), "flag");
     assert_eq!(start_name("quorate start", &[("QUORATE_NAME", ""), etcd]), "etcd");
 }
@@ -155,6 +160,8 @@ pub(super) fn with_file(
         | Command::Member(_)
         | Command::Snapshot(_)
         | Command::Ctl(_)
+        | Command::Dashboard(_)
+        | Command::Utl(_)
         | Command::Bench(_)
         | Command::Sim(_)
         | Command::Lab(_)
@@ -226,9 +233,9 @@ fn etcds_own_sample_is_read() {
 }
 
 #[test]
-fn a_size_with_a_unit_is_refused_with_the_right_form() {
+fn a_size_with_an_unknown_unit_is_refused_with_the_right_form() {
     for flag in ["quota-backend-bytes", "memory-limit", "max-request-bytes"] {
-        let message = parse_with(&format!("quorate start --{flag} 2G"), &[]);
+        let message = parse_with(&format!("quorate start --{flag} 2X"), &[]);
         let message = message.err().unwrap();
         assert!(
             message.contains(flag) && message.contains("2147483648"),
@@ -294,7 +301,7 @@ fn outcomes(flags: &[(&str, &str)]) -> [Result<Command, String>; 4] {
             .chain(words)
             .map(OsString::from)
             .collect();
-        read(&with_two_dashes(&words), |_| None).map_err(said)
+        read(&for_clap(&words), |_| None).map_err(said)
     };
     let lookup = |name: &str| {
         let is_it = |(flag, _): &&(&str, &str)| format!("ETCD_{}", etcd_flags::suffix(flag)) == name;
@@ -390,19 +397,61 @@ fn true_and_false_are_what_go_takes_for_them() {
 fn one_dash_is_enough_for_a_flag_of_start_and_for_no_value() {
     let dashed = |line: &str| {
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        with_two_dashes(&words)
-            .join(&OsString::from(" "))
-            .into_string()
-            .unwrap()
+        for_clap(&words).join(&OsString::from(" ")).into_string().unwrap()
     };
     assert_eq!(
         dashed("quorate start -name a -data-dir=d -x -h --name=-b"),
-        "quorate start --name a --data-dir=d -x -h --name=-b"
+        "quorate start --name=a --data-dir=d -x -h --name=-b"
+    );
+    assert_eq!(
+        dashed("quorate start --initial-cluster-token -x1 --name -data-dir d --auto-tls -v"),
+        "quorate start --initial-cluster-token=-x1 --name --data-dir=d --auto-tls --v"
     );
     assert_eq!(
         dashed("quorate ctl get -w json -name"),
         "quorate ctl get -w json -name"
     );
+}
+
+#[test]
+fn an_empty_text_is_unset_and_an_empty_boolean_a_mistake() {
+    let read = |flags: &[&str]| {
+        let words: Vec<OsString> = ["quorate", "start"]
+            .iter()
+            .chain(flags)
+            .map(OsString::from)
+            .collect();
+        read(&for_clap(&words), |_| None).map_err(said)
+    };
+    let texts = "cert-file peer-key-file data-dir config-file auto-compaction-mode auto-compaction-retention \
+                 auth-token log-level log-rotation-config-json tls-min-version";
+    for flag in texts.split_whitespace() {
+        for flags in [&[&*format!("--{flag}=")][..], &[&format!("--{flag}"), ""]] {
+            let Ok(Command::Start(options)) = read(flags) else {
+                panic!("{flags:?}: {:?}", read(flags).err())
+            };
+            assert!(options.into_config().unwrap().check().is_ok(), "{flags:?}");
+        }
+    }
+    for flag in [
+        "--client-cert-auth=",
+        "--snapshot-count=",
+        "--grpc-keepalive-timeout=",
+    ] {
+        assert!(read(&[flag]).is_err(), "{flag}");
+    }
+}
+
+#[test]
+fn clients_take_what_etcdctl_takes() {
+    for line in [
+        "quorate ctl -w json -w simple get a --prefix --prefix=false",
+        "quorate ctl --dial-timeout=0 --keepalive-time=-1s --command-timeout=+5s get a",
+        "quorate ctl --user a --password -secret get a",
+        "quorate snapshot restore f --skip-hash-check=true --name a --name b",
+    ] {
+        assert_eq!(parse_with(line, &[]).err(), None, "{line}");
+    }
 }
 
 #[test]
@@ -438,6 +487,11 @@ fn a_text_in_a_file_has_the_characters_that_stand_there() {
         "Off",
         "+5",
         "1_0",
+        "12e4567",
+        "-1e999",
+        ".inf",
+        ".NaN",
+        "123456789012345678901234567890",
     ] {
         let config = configured_by(&format!("name: {token}\ninitial-cluster-token: {token} # ours\n"));
         assert_eq!(
@@ -461,7 +515,36 @@ const PEERS: &str =
 
 /// Odd settings, and settings that contradict others: the lines before, the setting, and the check of the
 /// result.
-const ODD: [(&str, &str, Arrives); 17] = [
+const ODD: [(&str, &str, Arrives); 26] = [
+    (
+        "client-transport-security:\n  cert-file:\n",
+        "  ca-file:",
+        |config| config.client_tls.is_none(),
+    ),
+    ("x-common: &none ''\n", "of-another-version: *none", |_| true),
+    ("name: default\n", "name: default\nSnapshot-Count: 7", |config| {
+        config.snapshot_count == 7
+    }),
+    ("", "snapshot-count: '0x1_0'", |config| {
+        config.snapshot_count == 16
+    }),
+    ("", "memory-limit: 1G", |config| {
+        config.limits.memory_bytes == Some(1 << 30)
+    }),
+    ("", "max-txn-ops: 0\nmax-request-bytes: 0", |config| {
+        (config.limits.max_txn_ops, config.limits.max_request_bytes) == (128, 1_572_864)
+    }),
+    ("", "bcrypt-cost: 0", |config| {
+        Some(config.auth.bcrypt_cost) == quorate_server::BcryptCost::new(10)
+    }),
+    ("", "grpc-keepalive-interval: -1s", |config| {
+        config.keep_alive.interval > Duration::from_secs(1_000_000)
+    }),
+    (
+        "auto-compaction-mode: revision\n",
+        "auto-compaction-retention: 1h",
+        |config| config.auto_compaction.is_none(),
+    ),
     ("", "grpc-keepalive-interval: 60", |config| {
         config.keep_alive.interval == Duration::from_secs(1)
     }),

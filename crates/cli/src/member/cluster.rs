@@ -240,7 +240,7 @@ impl Cluster {
         {
             None => error,
             Some(member) => anyhow!(
-                "{} was added, and no voter leaves before it has caught up: start it, or give it up with \
+                "no voter can be removed until the new member {} has caught up: start it, or remove it with \
                  `quorate member remove {:016x}` ({text})",
                 unstarted.describe(member),
                 member.id

@@ -66,8 +66,8 @@ Examples:
   quorate member replace --dead c --name d --peer-url http://10.0.0.4:2380
   quorate member replace --dead c --name c --peer-url http://10.0.0.3:2380
 
-The second is for a member that has lost its data, or whose data is damaged: it comes back where it was, with an
-empty directory.")]
+The second example is for a member whose data is lost or damaged. That member rejoins at its old
+address, with an empty data directory.")]
     Replace {
         #[command(flatten)]
         common: Common,

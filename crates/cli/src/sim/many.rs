@@ -5,7 +5,7 @@ use super::{Output, describe};
 use anyhow::{anyhow, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ctl::output;
-use quorate_sim::{Failure, Fault, Marks, Report, Time, soak};
+use quorate_sim::{Failure, Fault, Marks, Report, Time, soak_with};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -110,7 +110,7 @@ pub(super) fn run(seeds: &Seeds, shape: &RunFlags, format: Output) -> anyhow::Re
     let Seeds { first, count } = *seeds;
     ensure!(
         first.checked_add(count - 1).is_some(),
-        "--seed {first} leaves no room for {count} seeds: the last seed can be {} at most",
+        "--seed {first} is too large for {count} seeds: the last seed can be {} at most",
         u64::MAX,
     );
     let started = Instant::now();
@@ -136,7 +136,7 @@ fn failed(failure: &Failure, format: Output) -> anyhow::Error {
             "{}\n",
             json!({
                 "seed": failure.seed,
-                "invariant": failure.invariant.to_string(),
+                "invariant": failure.broken(),
                 "detail": failure.detail,
                 "virtual_seconds": failure.time.since(Time::START).as_secs_f64(),
                 "replay": replay,
@@ -157,9 +157,9 @@ fn collect(seeds: &Seeds, shape: &RunFlags) -> Result<Totals, Box<Failure>> {
     let mut progress = Progress::new(count);
     let mut totals = Totals::default();
     let mut failure = None;
-    soak(
+    soak_with(
         first..=first + (count - 1),
-        |seed| shape.simulation(seed),
+        |seed| shape.scenario(seed).run(seed, &shape.simulation(seed)),
         |verdict| {
             match verdict {
                 Ok(report) => totals.add(&report),

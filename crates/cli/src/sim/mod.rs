@@ -13,7 +13,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
 use many::Seeds;
 use quorate_ctl::output;
-use quorate_sim::{Failure, Options as Simulation, shrink};
+use quorate_sim::{Failure, Options as Simulation};
 use shape::RunFlags;
 use std::io::{self, Write};
 use std::num::NonZeroU64;
@@ -66,7 +66,7 @@ enum Action {
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Name the command that looks for deliberate bugs, which are not in this program
+    /// Print the command that tests the simulator with deliberate bugs; it needs the sources
     #[command(after_help = "Example:\n  quorate sim mutants --only M17 --seeds 200")]
     Mutants(mutants::Options),
 }
@@ -116,7 +116,7 @@ fn replay(seed: u64, trace: bool, shape: &RunFlags) -> anyhow::Result<()> {
         trace_lines,
         ..shape.simulation(seed)
     };
-    let (lines, verdict) = match quorate_sim::run(seed, &simulation) {
+    let (lines, verdict) = match shape.scenario(seed).run(seed, &simulation) {
         Ok(report) => (report.lines.clone(), Ok(report)),
         Err(failure) => (failure.lines.clone(), Err(failure)),
     };
@@ -151,7 +151,7 @@ fn shrink_one(seed: u64, runs: u64, shape: &RunFlags) -> anyhow::Result<()> {
             failure.replay
         );
     };
-    let Some(smallest) = shrink(seed, &simulation, runs, &mut show) else {
+    let Some(smallest) = shape.scenario(seed).shrink(seed, &simulation, runs, &mut show) else {
         bail!("seed {seed} does not fail with these flags");
     };
     let failure = smallest.failure;
@@ -163,10 +163,17 @@ fn shrink_one(seed: u64, runs: u64, shape: &RunFlags) -> anyhow::Result<()> {
 }
 
 fn describe(failure: &Failure) -> String {
-    format!(
-        "seed {} fails at {}: {}: {}",
-        failure.seed, failure.time, failure.invariant, failure.detail
-    )
+    let Failure {
+        seed,
+        time,
+        invariant,
+        detail,
+        ..
+    } = failure;
+    match failure.rule() {
+        Some(_) => format!("seed {seed} fails at {time}: {detail}"),
+        None => format!("seed {seed} fails at {time}: {invariant}: {detail}"),
+    }
 }
 
 /// The number of trace lines that are shown of a run that fails, without `--trace`.

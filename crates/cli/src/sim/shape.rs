@@ -1,7 +1,9 @@
 //! The flags that change the run of a seed.
 
 use clap::Args;
-use quorate_sim::{Edits, Fault, Incident, Kept, Kind, NoIncident, Options as Simulation, Size, UnknownName};
+use quorate_sim::{
+    Edits, Fault, Incident, Kept, Kind, NoIncident, Options as Simulation, Scenario, Size, UnknownName,
+};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ pub(super) struct RunFlags {
     /// Seconds, in virtual time, during which faults happen, 1 to 86400
     #[arg(long, value_name = "SECONDS", default_value_t = FAULTS_FOR, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     faults_for: u64,
-    /// Kind of runs: swarm, calm, lite, one-fault, partial, membership, disk, clock or performance; all takes
-    /// them in turn
+    /// Kind of faults: swarm, calm, lite, one-fault, partial, membership, disk, clock, performance, forgetting,
+    /// limping, fetch, keyspace or filling. With all, the seeds take turns with all but the last three
     #[arg(long, value_name = "P", default_value = "all")]
     profile: Profile,
     /// Names of faults to leave out, separated by commas
@@ -24,7 +26,7 @@ pub(super) struct RunFlags {
     /// Incidents to keep, as `quorate sim shrink` prints them; or none
     #[arg(long, value_name = "INCIDENTS")]
     only: Option<Only>,
-    /// Maximum number of clients, and of steady readers
+    /// Maximum number of clients, and of clients that only read
     #[arg(long, value_name = "N")]
     clients: Option<u64>,
     /// Number of operations after which clients begin no new ones
@@ -36,19 +38,27 @@ pub(super) struct RunFlags {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Profile {
     All,
-    Only(Kind),
+    Only(Scenario, Kind),
 }
 
 #[derive(Clone)]
 struct Only(Kept);
 
 impl RunFlags {
+    /// The scenario in which `seed` is run.
+    pub(super) fn scenario(&self, seed: u64) -> Scenario {
+        match self.profile {
+            Profile::All => Scenario::of_seed(seed),
+            Profile::Only(scenario, _) => scenario,
+        }
+    }
+
     /// The options with which `seed` is run.
     pub(super) fn simulation(&self, seed: u64) -> Simulation {
         Simulation {
             kind: match self.profile {
                 Profile::All => Kind::of_seed(seed),
-                Profile::Only(kind) => kind,
+                Profile::Only(_, kind) => kind,
             },
             size: self.nodes.map_or(Size::Drawn, Size::Exactly),
             duration: Duration::from_secs(self.faults_for),
@@ -82,7 +92,7 @@ impl FromStr for Profile {
         if text == "all" {
             return Ok(Self::All);
         }
-        text.parse().map(Self::Only)
+        Scenario::of_profile(text).map(|(scenario, kind)| Self::Only(scenario, kind))
     }
 }
 

@@ -58,10 +58,14 @@ Examples:
     },
     /// Create the data directory of a member of a new cluster from a backup of Quorate or etcd
     Restore(Box<restore::Options>),
-    /// Rewrite the data directory of a stopped member so that release 0.1.0 can start there
+    /// Rewrite a stopped member's data directory for release 0.1.0; later releases need no rewrite
     #[command(after_help = "\
 Examples:
-  quorate snapshot downgrade --data-dir /var/lib/quorate")]
+  quorate snapshot downgrade --data-dir /var/lib/quorate
+
+Release 0.1.0 cannot read the files in which later releases keep values, and needs memory for all
+values and their history. You do not need this command to go back to release 0.1.1, although that
+release also prints 0.1.0 as its version. You can recognize 0.1.1 by its command `quorate lab`.")]
     Downgrade {
         /// Data directory of the member
         #[arg(long, value_name = "DIR")]
@@ -113,7 +117,14 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 ///
 /// If it is not a backup, or cannot be read.
 pub(crate) async fn print_status(file: PathBuf, output: StatusOutput) -> anyhow::Result<()> {
-    let summed_up = move || Backup::open(&file, HashCheck::IfThere)?.status();
+    let summed_up = move || {
+        let backup = Backup::open(&file, HashCheck::IfThere)?;
+        // The summary of an incomplete file is true all the same.
+        if let Err(error) = backup.check_complete() {
+            output::print_error(&error.to_string());
+        }
+        backup.status()
+    };
     let status = tokio::task::spawn_blocking(summed_up)
         .await
         .context("cannot wait")??;

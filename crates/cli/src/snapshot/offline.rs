@@ -19,7 +19,7 @@ pub(super) struct Flags {
     /// Leave out the last log entries if they are not known to be committed; some may have been acknowledged
     #[arg(long, requires = "data_dir")]
     committed_only: bool,
-    /// Use what can be read of a damaged directory; newer writes are then missing
+    /// Save what can be read of a damaged directory; some writes may then be missing
     #[arg(long, requires = "data_dir")]
     partial: bool,
 }

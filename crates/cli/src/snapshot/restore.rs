@@ -5,10 +5,11 @@ use crate::member::{certificate_flags, guessed_client_url};
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
-use quorate_ctl::output;
-use quorate_server::{HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
+use quorate_ctl::{interrupt, output};
+use quorate_server::{CheckedRestore, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
 use serde_json::json;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -17,9 +18,9 @@ Examples:
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Each member is restored on its own machine, from the same file and with the same flags but --name,
---initial-advertise-peer-urls and --data-dir. The result is a new cluster: its
-members and those of the old one cannot be mixed.";
+Restore each member on its own machine, from the same file. Use the same flags for all, except for
+--name, --initial-advertise-peer-urls and --data-dir. The result is a new cluster, which members of
+the old cluster cannot join.";
 
 /// The arguments of `quorate snapshot restore`.
 #[derive(Args)]
@@ -30,7 +31,7 @@ pub(crate) struct Options {
     /// Name of the member
     #[arg(long, value_name = "NAME", default_value = "default")]
     name: String,
-    /// Directory to create; it must be missing or empty [default: NAME.quorate]
+    /// Data directory; it must be missing or empty, and may be a mount point or a link [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// All members, as name=URL,name=URL [default: this member alone]
@@ -58,18 +59,21 @@ pub(crate) struct Options {
     /// Distinguishes clusters that are restored from the same backup with the same members
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Accept a file with a wrong hash or none, such as a copy out of etcd's data directory
+    /// Accept a file with a wrong hash or none, such as member/snap/db of an etcd that was shut down cleanly
     #[arg(long)]
     skip_hash_check: bool,
-    /// Number of revisions to skip after the newest one, because clients have seen later ones
+    /// Raise the revision by this number, so that clients do not see it go backward
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Mark all revisions before that as compacted, so that watchers start again
+    /// Mark all revisions before the raised one as compacted, so that watchers read the keys again
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
     /// Accepted for compatibility with etcdctl, without effect: the log is in the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    /// Accepted for compatibility with etcdutl, without effect
+    #[arg(long, value_name = "BYTES", hide = true)]
+    initial_memory_map_size: Option<u64>,
     /// Format of the result
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
@@ -87,9 +91,34 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     }
     let restore = options.into_restore();
     let member = restore.member.clone();
-    let restoring = tokio::task::spawn_blocking(move || restore.run());
-    let restored = restoring.await.context("cannot wait for the directory")??;
-    output::print(&shown(&restored, &member, output))
+    let checking = tokio::task::spawn_blocking(move || restore.check());
+    let checked = checking.await.context("cannot wait for the backup")??;
+    if let Some(warning) = checked.warning() {
+        output::print_error(warning);
+    }
+    output::print(&shown(&write(checked).await?, &member, output))
+}
+
+/// Writes the directory. A signal ends the process only after what was written has been removed.
+async fn write(checked: CheckedRestore) -> anyhow::Result<Restored> {
+    static STOP: AtomicBool = AtomicBool::new(false);
+    let caught = interrupt::catch();
+    let mut writing = tokio::task::spawn_blocking(move || checked.write(&STOP));
+    let code = tokio::select! {
+        written = &mut writing => return Ok(written.context("cannot wait for the directory")??),
+        code = caught => code,
+    };
+    STOP.store(true, Ordering::Relaxed);
+    tokio::select! {
+        // It may have been too late to stop it.
+        written = writing => if let Ok(Ok(restored)) = written {
+            return Ok(restored);
+        },
+        // A second signal does not wait for a disk that hangs.
+        _ = interrupt::catch() => {}
+    }
+    output::print_with_timeout(|| output::print_error("interrupted: nothing was restored"));
+    std::process::exit(code)
 }
 
 impl Options {

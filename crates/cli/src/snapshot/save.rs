@@ -12,6 +12,7 @@ use clap::{Arg, Args};
 use futures::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ctl::endpoint::{Target, reason, staggered};
+use quorate_ctl::interrupt::RemovalOnSignal;
 use quorate_ctl::{ClusterFlags, login, output};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -165,12 +166,13 @@ fn shown(options: &Options, status: &BackupStatus, address: &str) -> String {
     }
 }
 
-/// A file that is being written under a temporary name. It is removed unless it is finished.
+/// A file that is being written under a temporary name. It is removed unless it is finished, also by Ctrl-C.
 pub(super) struct TemporaryFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
     is_finished: bool,
+    _removal: RemovalOnSignal,
 }
 
 impl TemporaryFile {
@@ -207,6 +209,7 @@ impl TemporaryFile {
             }
         }
         let partial = Self {
+            _removal: RemovalOnSignal::of(&path),
             file,
             path,
             target: target.to_path_buf(),

@@ -4,13 +4,13 @@
 //!   that values are checked in one place.
 //! - An error names the file, the line and the key. For an unknown key it also names the most similar known
 //!   one.
-//! - As in etcd, an empty value counts as unset, and a duration may be a number of nanoseconds.
+//! - As in etcd, the case of a key does not matter, and a duration may be a number of nanoseconds.
+//! - An empty value counts as unset, whatever its key. Keys that begin with `x-` are ignored: they hold YAML anchors.
 //! - A setting that is text keeps the characters of the file, even if YAML reads them as a number or a date.
 
 use super::config_blocks::{BLOCKS, Block};
 use super::config_value::{self, Pair, Value};
 use clap::Arg;
-use quorate_server::BcryptCost;
 use std::any::TypeId;
 use std::fmt;
 use std::fs::File;
@@ -55,8 +55,9 @@ pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
         }
     };
     let mut settings = Vec::new();
-    for pair in pairs {
-        match BLOCKS.iter().find(|block| block.key == pair.key) {
+    let is_setting = |pair: &Pair| !pair.value.is_empty() && !pair.key.starts_with("x-");
+    for pair in pairs.into_iter().filter(is_setting) {
+        match BLOCKS.iter().find(|block| pair.is_for(block.key)) {
             Some(block) => read_block(block, pair, flags, &mut settings),
             None => read_setting(pair, "", flags, &mut settings),
         }
@@ -85,18 +86,24 @@ fn read_block(block: &Block, pair: Pair, flags: &[Arg], into: &mut Vec<Setting>)
             ));
         }
     };
-    let has_authorities = inner.iter().any(|pair| pair.key == "trusted-ca-file");
+    let is_set = |key: &str| {
+        inner
+            .iter()
+            .any(|pair| pair.is_for(key) && !pair.value.is_empty())
+    };
+    // etcd 2 called it `ca-file`, and many files have both. Alone, it promises a check that nobody would make.
+    let is_misleading = is_set("ca-file") && !is_set("trusted-ca-file");
     for mut pair in inner {
-        if pair.key == "ca-file" && has_authorities {
-            continue; // etcd 2 called it so: many files have both.
+        if pair.value.is_empty() || (pair.is_for("ca-file") && !is_misleading) {
+            continue;
         }
-        if pair.key == "ca-file" {
+        if pair.is_for("ca-file") {
             return Err(format!(
                 "line {}: {}.ca-file is etcd 2's name, and ignored by etcd 3: call it trusted-ca-file, or leave it out",
                 pair.line, block.key
             ));
         }
-        let Some((_, flag)) = block.keys.iter().find(|(key, _)| *key == pair.key) else {
+        let Some((_, flag)) = block.keys.iter().find(|(key, _)| pair.is_for(key)) else {
             let known = block.keys.iter().map(|(key, _)| *key);
             return Err(unknown(&pair, block.key, known));
         };
@@ -108,13 +115,7 @@ fn read_block(block: &Block, pair: Pair, flags: &[Arg], into: &mut Vec<Setting>)
 
 /// Reads a setting whose key is a flag's name. `shown` is its name in the file, if that is another.
 fn read_setting(pair: Pair, shown: &str, flags: &[Arg], into: &mut Vec<Setting>) -> Result<(), String> {
-    let is_it = |flag: &&Arg| {
-        flag.get_long_and_visible_aliases()
-            .is_some_and(|names| names.contains(&pair.key.as_str()))
-            || flag
-                .get_all_aliases()
-                .is_some_and(|names| names.contains(&pair.key.as_str()))
-    };
+    let is_it = |flag: &&Arg| super::names(flag).into_iter().any(|name| pair.is_for(name));
     let Some(flag) = flags.iter().find(is_it) else {
         let blocks = BLOCKS.iter().map(|block| block.key);
         let known = flags.iter().filter_map(Arg::get_long).chain(blocks);
@@ -144,7 +145,6 @@ fn read_setting(pair: Pair, shown: &str, flags: &[Arg], into: &mut Vec<Setting>)
 /// The value of a flag for a value in the file, or `None` for a block, which no flag takes.
 fn value_for(flag: &Arg, value: Value) -> Option<String> {
     let kind = flag.get_value_parser().type_id();
-    let stands_alone = flag.get_num_args().is_some_and(|range| range.min_values() == 0);
     match value {
         Value::Nothing => Some(String::new()),
         Value::Text(text) => Some(text),
@@ -152,9 +152,7 @@ fn value_for(flag: &Arg, value: Value) -> Option<String> {
             Ok(nanos) => format!("{nanos}ns"),
             Err(_) => meant,
         }),
-        Value::Plain { meant, .. } if stands_alone || NUMBERS.iter().any(|number| kind == number()) => {
-            Some(meant)
-        }
+        Value::Plain { meant, .. } if !takes_text(flag) => Some(meant),
         Value::Plain { written, .. } => Some(written),
         Value::List(values) => {
             let texts: Option<Vec<String>> = values.into_iter().map(|value| value_for(flag, value)).collect();
@@ -164,10 +162,16 @@ fn value_for(flag: &Arg, value: Value) -> Option<String> {
     }
 }
 
+/// True unless the flag takes a number, a duration or a boolean.
+pub(crate) fn takes_text(flag: &Arg) -> bool {
+    let kind = flag.get_value_parser().type_id();
+    let stands_alone = flag.get_num_args().is_some_and(|range| range.min_values() == 0);
+    !stands_alone && kind != TypeId::of::<Duration>() && NUMBERS.iter().all(|number| kind != number())
+}
+
 /// The types of flags that take numbers or booleans as YAML reads them.
-const NUMBERS: [fn() -> TypeId; 8] = [
+const NUMBERS: [fn() -> TypeId; 7] = [
     TypeId::of::<NonZeroU64>,
-    TypeId::of::<BcryptCost>,
     TypeId::of::<u8>,
     TypeId::of::<u32>,
     TypeId::of::<u64>,

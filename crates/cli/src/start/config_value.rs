@@ -2,7 +2,8 @@
 
 use quorate_ctl::usage_error::one_line;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{Location, Options, Spanned};
+use serde_saphyr::{DuplicateKeyPolicy, Location, NonFiniteFloatPolicy, Options, Spanned};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The value of a key, or an item of a list.
@@ -28,6 +29,26 @@ pub(super) struct Pair {
     pub(super) value: Value,
 }
 
+impl Value {
+    /// True if it says nothing, as the value of a template's line that was not filled in.
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Value::Nothing => true,
+            Value::Text(text) => text.is_empty(),
+            Value::Plain { .. } => false,
+            Value::List(values) => values.iter().all(Value::is_empty),
+            Value::Block(pairs) => pairs.iter().all(|pair| pair.value.is_empty()),
+        }
+    }
+}
+
+impl Pair {
+    /// True if its key is this one.
+    pub(super) fn is_for(&self, key: &str) -> bool {
+        self.key.eq_ignore_ascii_case(key)
+    }
+}
+
 /// Reads a file, which is in UTF-8, or in UTF-16 if its first two bytes say so.
 ///
 /// # Errors
@@ -40,7 +61,7 @@ pub(super) fn read(bytes: Vec<u8>) -> Result<Value, String> {
     let mut documents = documents.into_iter();
     match (documents.next(), documents.next()) {
         (None, _) => Ok(Value::Nothing),
-        (Some(document), None) => Ok(kept(document, &text)),
+        (Some(document), None) => kept(document, &text),
         (Some(_), Some(second)) => Err(format!(
             "line {}: a second document begins here: only one is allowed",
             second.defined.line()
@@ -54,6 +75,10 @@ fn options() -> Options {
     serde_saphyr::options! {
         legacy_octal_numbers: true,
         with_snippet: false,
+        // Both are passed on, and compared in `kept`.
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        // `12e4567` is too large for a number, but a good token.
+        non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         budget: serde_saphyr::budget! { max_depth: 20 },
     }
 }
@@ -125,25 +150,38 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
     }
 }
 
-/// Adds the characters of the file to the values that were parsed.
-fn kept(parsed: Spanned<Parsed>, text: &str) -> Value {
-    match parsed.value {
+/// Adds the characters of the file to the values that were parsed. A key may be repeated with the same value only.
+fn kept(parsed: Spanned<Parsed>, text: &str) -> Result<Value, String> {
+    Ok(match parsed.value {
         Parsed::Nothing => Value::Nothing,
         Parsed::Text(text) => Value::Text(text),
         Parsed::Plain(meant) => Value::Plain {
             written: characters(text, &parsed.defined).unwrap_or(&meant).to_owned(),
             meant,
         },
-        Parsed::List(values) => Value::List(values.into_iter().map(|value| kept(value, text)).collect()),
-        Parsed::Block(pairs) => {
-            let pairs = pairs.into_iter().map(|(key, value)| Pair {
-                line: key.defined.line(),
-                key: key.value,
-                value: kept(value, text),
-            });
-            Value::Block(pairs.collect())
+        Parsed::List(values) => {
+            let values = values.into_iter().map(|value| kept(value, text));
+            Value::List(values.collect::<Result<_, _>>()?)
         }
-    }
+        Parsed::Block(parsed) => {
+            let (mut pairs, mut places) = (Vec::<Pair>::new(), BTreeMap::new());
+            for (key, value) in parsed {
+                let (line, key, value) = (key.defined.line(), key.value, kept(value, text)?);
+                let place = *places.entry(key.to_ascii_lowercase()).or_insert(pairs.len());
+                match pairs.get(place) {
+                    None => pairs.push(Pair { key, line, value }),
+                    Some(first) if first.value == value => {}
+                    Some(first) => {
+                        return Err(format!(
+                            "line {line}: duplicate key {key:?}, with another value than in line {}: remove one",
+                            first.line
+                        ));
+                    }
+                }
+            }
+            Value::Block(pairs)
+        }
+    })
 }
 
 fn characters<'a>(text: &'a str, place: &Location) -> Option<&'a str> {
@@ -264,7 +302,8 @@ mod tests {
     #[test]
     fn what_is_no_yaml_is_told_in_a_line() {
         let said = |text: &str| read(text.as_bytes().to_vec()).unwrap_err();
-        assert_eq!(said("a: 1\na: 2\n"), "line 2: duplicate mapping key: a");
+        let twice = "line 2: duplicate key \"a\", with another value than in line 1: remove one";
+        assert_eq!(said("a: 1\na: 2\n"), twice);
         assert!(said("a:\u{a0}1\nb: 2\n").contains("line 1 has a no-break space"));
         assert!(said("a: 1\n---\nb: 2\n").contains("second document"));
         let tab = "line 3: it begins with a tab: indent it with spaces";

@@ -9,8 +9,8 @@ use std::time::Duration;
 #[derive(Args)]
 #[command(next_help_heading = "Corruption")]
 pub(super) struct Corruption {
-    /// Time between two comparisons of the members' data while this one leads. Data that differ from the
-    /// majority's raise the alarm CORRUPT. 0 means never
+    /// Time between two comparisons of the members' data while this member is the leader. A member whose data
+    /// differs from the majority's gets the alarm CORRUPT. 0 means never
     #[arg(
         long,
         alias = "experimental-corrupt-check-time",
@@ -19,8 +19,8 @@ pub(super) struct Corruption {
         value_parser = duration
     )]
     corrupt_check_time: Duration,
-    /// Compare this member's data with the others' before it serves, and exit if they differ from the
-    /// majority's. The same as --feature-gates=InitialCorruptCheck=true
+    /// Compare this member's data with the others' before it serves, and exit if it differs from the majority's.
+    /// The same as --feature-gates=InitialCorruptCheck=true
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     experimental_initial_corrupt_check: bool,
@@ -64,7 +64,8 @@ impl Corruption {
     /// Notes for the log about feature gates without effect.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let gates = self.feature_gates.0.iter().map(|(name, _)| name);
-        let unserved = gates.filter(|name| !SERVED.contains(&name.as_str()));
+        let unserved =
+            gates.filter(|name| !SERVED.contains(&name.as_str()) && !ALWAYS_ON.contains(&name.as_str()));
         unserved.map(|name| {
             let served = SERVED.join(", ");
             format!("--feature-gates: {name} has no effect; only {served} have one")
@@ -109,6 +110,8 @@ impl FromStr for FeatureGates {
 
 const ALL: &str = "AllAlpha";
 const SERVED: [&str; 3] = ["InitialCorruptCheck", "CompactHashCheck", ALL];
+/// Gates for what Quorate always does.
+const ALWAYS_ON: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
 
 #[cfg(test)]
 mod tests {

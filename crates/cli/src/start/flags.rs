@@ -2,7 +2,7 @@
 //!
 //! Names and meanings are etcd's, except some, which docs/configuration.md marks.
 
-use super::values::{self, bcrypt_cost, bytes, duration, or_default, streams};
+use super::values::{self, bytes, duration, duration_or_off, or_default, streams};
 use super::{DEFAULT_TOKEN, State};
 use crate::args::positive;
 use crate::logging::{self, Rotation};
@@ -10,7 +10,7 @@ use anyhow::ensure;
 use clap::Args;
 use quorate_ctl::list::{List, list};
 use quorate_server::{
-    AutoCompaction, BcryptCost, DashboardMode, InitialCluster, KeepAlive, TokenKind, Url, WarnAfter, Web,
+    AutoCompaction, DashboardMode, InitialCluster, KeepAlive, TokenKind, Url, WarnAfter, Web,
 };
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -41,17 +41,17 @@ pub(super) struct Member {
         default_value = "http://localhost:2379"
     )]
     pub(super) listen_client_urls: List<Url>,
-    /// More URLs to listen on for clients, which serve the same as --listen-client-urls
+    /// Additional URLs to listen on for clients. They serve the same API as --listen-client-urls
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) listen_client_http_urls: List<Url>,
-    /// More URLs to listen on, which serve only metrics and health
+    /// Additional URLs to listen on. They serve only metrics and health endpoints
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) listen_metrics_urls: List<Url>,
     /// URLs at which clients reach this member [default: --listen-client-urls]
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) advertise_client_urls: List<Url>,
-    /// Read all settings from this YAML file with etcd's keys. Other flags are refused beside it, and
-    /// variables ignored
+    /// Read all settings from this YAML file with etcd's keys. Other flags are then refused, and environment
+    /// variables are ignored
     #[arg(long, value_name = "FILE")]
     pub(super) config_file: Option<PathBuf>,
 }
@@ -65,14 +65,14 @@ pub(super) struct Cluster {
     /// All members, as name=URL,name=URL [default: this member alone]
     #[arg(long, value_name = "MEMBERS")]
     pub(super) initial_cluster: Option<InitialCluster>,
-    /// State of the cluster: new if it starts for the first time, else existing
+    /// Either new, if the cluster starts for the first time, or existing, if this member joins a running cluster
     #[arg(long, value_enum, default_value = "new")]
     pub(super) initial_cluster_state: State,
-    /// Distinguishes clusters that have the same members
+    /// Text that tells apart clusters whose members have the same names and URLs
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub(super) initial_cluster_token: String,
-    /// Names of the first members that are witnesses: they vote, but keep no data. All members of a new
-    /// cluster need the same list; one that is added later learns it from the cluster
+    /// Names of the initial members that are witnesses, which vote but keep no data. All members of a new cluster
+    /// need the same list. A member that is added later learns the list from the cluster
     #[arg(long, value_name = "NAMES", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) initial_witnesses: List<String>,
     /// Let learners vote as soon as they have caught up; if false, they must be promoted by hand
@@ -86,7 +86,7 @@ pub(super) struct Cluster {
         default_value_t = 1
     )]
     pub(super) max_learners: u32,
-    /// Refuse to add or remove a member if too few members would then answer for a majority
+    /// Refuse to add or remove a member if the members that answer would then be fewer than a majority
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) strict_reconfig_check: bool,
@@ -98,13 +98,15 @@ pub(super) struct RaftFlags {
     /// Milliseconds between two heartbeats of the leader
     #[arg(long, value_name = "MS", default_value = "100", value_parser = positive)]
     pub(super) heartbeat_interval: NonZeroU64,
-    /// Milliseconds without a leader before a member campaigns
+    /// Milliseconds without a leader before a member starts an election
     #[arg(long, value_name = "MS", default_value = "1000", value_parser = positive)]
     pub(super) election_timeout: NonZeroU64,
-    /// Commands applied between two snapshots; fewer if they are large, more if the index is large
+    /// Number of log entries between two snapshots. Snapshots come sooner if the entries are large, and later if
+    /// the index of keys is large
     #[arg(long, value_name = "N", default_value = "10000", value_parser = or_default(10_000))]
     pub(super) snapshot_count: NonZeroU64,
-    /// Commands before a snapshot that stay in the log, for followers that are a little behind
+    /// Number of entries that stay in the log although a snapshot covers them, so that a follower that is slightly
+    /// behind needs no snapshot
     #[arg(
         long,
         aliases = ["experimental-snapshot-catchup-entries", "experimental-snapshot-catch-up-entries"],
@@ -113,8 +115,8 @@ pub(super) struct RaftFlags {
         value_parser = or_default(5000)
     )]
     pub(super) snapshot_catchup_entries: NonZeroU64,
-    /// Time without a leader after which a starting node answers serializable reads, which may be old, from
-    /// its own data; at least four election timeouts
+    /// Time without a leader after which a starting node answers serializable reads from its own data, which may be
+    /// stale. It waits at least four election timeouts
     #[arg(
         long = "experimental-wait-cluster-ready-timeout",
         value_name = "DURATION",
@@ -154,26 +156,26 @@ impl History {
 #[command(next_help_heading = "Limits")]
 pub(super) struct Limits {
     /// Maximum size of a request that writes, in bytes
-    #[arg(long, value_name = "BYTES", default_value = "1572864", value_parser = bytes::<NonZeroU64>)]
-    pub(super) max_request_bytes: NonZeroU64,
+    #[arg(long, value_name = "BYTES", default_value = "1572864", value_parser = bytes::<u64>)]
+    pub(super) max_request_bytes: u64,
     /// Maximum number of comparisons in a transaction, and of operations in each of its branches
-    #[arg(long, value_name = "N", default_value = "128", value_parser = positive)]
+    #[arg(long, value_name = "N", default_value = "128", value_parser = or_default(128))]
     pub(super) max_txn_ops: NonZeroU64,
-    /// Maximum number of requests and streams at one time on one connection; more wait
+    /// Maximum number of requests and streams at one time on one connection. Further ones wait
     #[arg(long, value_name = "N", default_value = "20000", value_parser = streams)]
     pub(super) max_concurrent_streams: u32,
-    /// Maximum number of client connections from one address at one time; more are closed
+    /// Maximum number of client connections from one address. Further ones are closed
     #[arg(long, value_name = "N", default_value = "10000", value_parser = positive)]
     pub(super) max_connections_per_address: NonZeroU64,
-    /// Maximum number of TLS handshakes with clients at one time, an eighth of them from one address; more
-    /// wait
+    /// Maximum number of TLS handshakes with clients at one time. One address may use an eighth of them. Further
+    /// ones wait
     #[arg(long, value_name = "N", default_value = "1024", value_parser = positive)]
     pub(super) max_handshakes: NonZeroU64,
-    /// Maximum number of connections of other members from one address at one time; more are closed
+    /// Maximum number of connections to the peer port from one address. Further ones are closed
     #[arg(long, value_name = "N", default_value = "128", value_parser = positive)]
     pub(super) max_peer_connections_per_address: NonZeroU64,
-    /// Maximum number of connections to the peer port that have not identified their member yet, a quarter of
-    /// them from one address; more are closed
+    /// Maximum number of connections to the peer port that have not identified their member yet. One address may
+    /// use a quarter of them. Further ones are closed
     #[arg(long, value_name = "N", default_value = "128", value_parser = positive)]
     pub(super) max_pending_peer_connections: NonZeroU64,
     /// Maximum number of watchers on one stream
@@ -186,7 +188,7 @@ pub(super) struct Limits {
     #[arg(long, value_name = "N", default_value = "1000000", value_parser = positive)]
     pub(super) max_leases: NonZeroU64,
     /// Quota for keys, their history and leases, in bytes; writes that need more are refused. 0 means etcd's
-    /// default of 2 GiB, a negative number no quota [default: no quota]
+    /// default of 2 GiB, and a negative number means no quota [default: no quota]
     #[arg(long, value_name = "BYTES", allow_negative_numbers = true, value_parser = bytes::<i64>)]
     pub(super) quota_backend_bytes: Option<i64>,
     /// Memory that this member may use, in bytes. It limits the number of keys [default: the memory of the
@@ -199,10 +201,10 @@ pub(super) struct Limits {
 #[command(next_help_heading = "Connections")]
 pub(super) struct Connections {
     /// Time without activity after which a client is pinged; 0 means never
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_or_off)]
     pub(super) grpc_keepalive_interval: Duration,
-    /// Time without an answer to a ping after which the client's connection is closed
-    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
+    /// Time to wait for the answer to a ping before the client's connection is closed
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration_or_off)]
     pub(super) grpc_keepalive_timeout: Duration,
     /// Let other processes listen on the same ports (SO_REUSEPORT)
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
@@ -216,14 +218,14 @@ pub(super) struct Connections {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     enable_dashboard: bool,
-    /// Let the dashboard edit while authentication is off
+    /// Let the dashboard change data while authentication is off
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     dashboard_edits: bool,
     /// Origins of web pages that may read answers over HTTP; * means all [default: none]
     #[arg(long, value_name = "ORIGINS", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) cors: List<String>,
-    /// Host names under which HTTP requests without TLS are answered; * means all
+    /// Host names that an HTTP request without TLS may have in its Host header; * means all
     #[arg(long, value_name = "HOSTS", value_parser = list::<String>, default_value = "*")]
     pub(super) host_whitelist: List<String>,
 }
@@ -260,7 +262,8 @@ impl Connections {
 impl From<Limits> for quorate_server::Limits {
     fn from(flags: Limits) -> Self {
         Self {
-            max_request_bytes: count(flags.max_request_bytes),
+            max_request_bytes: NonZeroU64::new(flags.max_request_bytes)
+                .map_or(Self::default().max_request_bytes, count),
             max_txn_ops: count(flags.max_txn_ops),
             max_concurrent_streams: flags.max_concurrent_streams,
             max_connections_per_address: count(flags.max_connections_per_address),
@@ -295,12 +298,12 @@ pub(super) struct Auth {
     /// Kind of token for users who log in: simple, or jwt,sign-method=...,pub-key=...,priv-key=...,ttl=...
     #[arg(long, value_name = "KIND", default_value = "simple")]
     pub(super) auth_token: TokenKind,
-    /// Seconds after its last use until a simple token expires
+    /// Number of seconds without use after which a simple token expires
     #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = or_default(300))]
     pub(super) auth_token_ttl: NonZeroU64,
     /// Cost of hashing a password, from 4 to 31; each step doubles the work
-    #[arg(long, value_name = "N", default_value = "10", value_parser = bcrypt_cost)]
-    pub(super) bcrypt_cost: BcryptCost,
+    #[arg(long, value_name = "N", default_value = "10")]
+    pub(super) bcrypt_cost: u32,
     /// Minimum length of a new password, in bytes
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(super) min_password_bytes: u8,

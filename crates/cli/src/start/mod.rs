@@ -22,12 +22,12 @@ use crate::logging;
 use crate::process;
 use crate::system;
 use crate::systemd::SystemdNotifier;
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, Args, ValueEnum};
 use etcd_flags::unserved;
 use quorate_server::{
-    AuthConfig, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, Scheme, Server,
-    ServerConfig, StartError, Url,
+    AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
+    Scheme, Server, ServerConfig, StartError, Url,
 };
 use std::env;
 use std::net::Ipv4Addr;
@@ -47,9 +47,9 @@ Examples:
   quorate start --config-file /etc/quorate.yml
 
 Every flag can be given as an environment variable too: --data-dir as QUORATE_DATA_DIR or
-ETCD_DATA_DIR. A flag wins over QUORATE_, which wins over ETCD_. With --config-file, the file alone counts.
-Flags of etcd's that mean nothing here are accepted, with a note in the log; those that ask for what
-Quorate does not give are refused. docs/configuration.md lists them all.";
+ETCD_DATA_DIR. A flag overrides QUORATE_, which overrides ETCD_. With --config-file, only the file
+is read. Flags of etcd that have no effect in Quorate are accepted, with a note in the log. Those that
+would be harmful to ignore are refused. docs/configuration.md lists them all.";
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -257,7 +257,7 @@ impl Options {
         )?;
         let data_dir = member
             .data_dir
-            .unwrap_or_else(|| PathBuf::from(format!("{}.quorate", member.name)));
+            .map_or_else(|| default_data_dir(&member.name), Ok)?;
         let is_told = cluster.initial_cluster.is_some() || cluster.initial_cluster_token != DEFAULT_TOKEN;
         let state = match cluster.initial_cluster_state {
             // A node that has data knows its cluster, so it can be started again without flags about the
@@ -304,7 +304,7 @@ impl Options {
             auth: AuthConfig {
                 tokens: self.auth.auth_token,
                 simple_ttl: Duration::from_secs(self.auth.auth_token_ttl.get()),
-                bcrypt_cost: self.auth.bcrypt_cost,
+                bcrypt_cost: BcryptCost::new(self.auth.bcrypt_cost).unwrap_or_default(),
                 min_password_bytes: self.auth.min_password_bytes.into(),
                 max_failed_logins: self.auth.max_failed_logins,
             },
@@ -313,6 +313,18 @@ impl Options {
             ..ServerConfig::new(member.name, data_dir)
         }))
     }
+}
+
+/// `NAME.quorate`, unless that would be a new and empty store beside the data in etcd's default, `NAME.etcd`.
+fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
+    let (ours, etcds) = (PathBuf::from(format!("{name}.quorate")), format!("{name}.etcd"));
+    ensure!(
+        ours.exists() || !Path::new(&etcds).join("member").exists(),
+        "there is data in {etcds}, and none in {}, the default of Quorate: name the directory with --data-dir; \
+         docs/migrating.md says how to bring etcd's data along",
+        ours.display()
+    );
+    Ok(ours)
 }
 
 impl From<State> for ClusterState {
@@ -326,7 +338,7 @@ impl From<State> for ClusterState {
 
 /// The configuration without a certificate for clients if no client URL uses it. As in etcd, that is a warning and no
 /// error. If clients were to show certificates too, it stays, and the check of the configuration refuses it: the port
-/// would be open to everybody.
+/// would be open to everybody. The same holds between members, where only a self-signed certificate checks nobody.
 fn without_unused_tls(mut config: ServerConfig) -> ServerConfig {
     let mut urls = config
         .listen_client_urls
@@ -343,6 +355,18 @@ fn without_unused_tls(mut config: ServerConfig) -> ServerConfig {
              with https://"
         );
         config.client_tls = None;
+    }
+    let mut urls = config
+        .listen_peer_urls
+        .iter()
+        .chain(&config.initial_advertise_peer_urls);
+    if matches!(config.peer_tls, Some(MemberTls::Automatic(_)))
+        && urls.all(|url| url.scheme() == Scheme::Http)
+    {
+        tracing::warn!(
+            "members talk without TLS, and --peer-auto-tls has no effect: no URL in --listen-peer-urls begins with https://"
+        );
+        config.peer_tls = None;
     }
     config
 }
@@ -408,7 +432,7 @@ pub(crate) fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
 mod tests {
     use super::*;
     use clap::Parser;
-    use quorate_server::{AutoCompaction, BcryptCost};
+    use quorate_server::AutoCompaction;
 
     #[derive(Parser)]
     struct Start {
@@ -446,6 +470,7 @@ mod tests {
             let used = config(&format!("{files} {urls} https://localhost:9")).unwrap();
             assert!(used.client_tls.is_some(), "{urls}");
         }
+        assert!(config("--peer-auto-tls").unwrap().check().is_ok());
         let open = config(&format!("{files} --trusted-ca-file ca")).unwrap();
         assert!(
             open.check().is_err(),

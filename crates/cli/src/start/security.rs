@@ -17,32 +17,44 @@ use std::path::PathBuf;
 /// The flags of `quorate start` about certificates.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Certificate for clients at https:// URLs, in PEM form
+    /// Certificate that this member presents to clients at https:// URLs, in PEM form
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     cert_file: Option<PathBuf>,
     /// Key of --cert-file, in PEM form
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Authorities of clients' certificates, in PEM form. If given, clients must show a certificate
+    /// Certificate authorities for client certificates, in PEM form. If given, clients must present a certificate
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Require clients' certificates by --trusted-ca-file. With authentication on, a client without a token
-    /// acts as the user in the common name of its certificate
+    /// Require a client certificate that an authority in --trusted-ca-file has issued. With authentication on, a
+    /// client without a token acts as the user in the common name of its certificate
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     client_cert_auth: bool,
-    /// Create a self-signed certificate for clients, which they cannot verify
+    /// Create a self-signed certificate for the client port. Clients cannot verify it
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     auto_tls: bool,
-    /// Certificate of this member for the others at https:// URLs, in PEM form. It must be valid for clients
-    /// and for servers, and for the host at which the others reach this member
+    /// List of revoked certificates; clients that present one of them are refused
+    #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
+    client_crl_file: Option<PathBuf>,
+    /// Common names that clients' certificates may have; needs --trusted-ca-file
+    #[arg(long, help_heading = FOR_CLIENTS, value_name = "NAMES", value_parser = list::<String>, default_value = "",
+        hide_default_value = true)]
+    client_cert_allowed_cn: List<String>,
+    /// Host names for which clients' certificates may be issued; needs --trusted-ca-file
+    #[arg(long, help_heading = FOR_CLIENTS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
+        hide_default_value = true)]
+    client_cert_allowed_hostname: List<String>,
+    /// Certificate that this member presents to the other members, in PEM form. It must allow both client and
+    /// server authentication, and be valid for the host at which the others reach this member
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
     /// Key of --peer-cert-file, in PEM form
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// Authorities of members' certificates, in PEM form; use others than for clients
+    /// Certificate authorities for the members' certificates, in PEM form. They should differ from those for
+    /// clients
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
     /// Require members' certificates; with --peer-cert-file they are always required
@@ -54,26 +66,16 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     peer_auto_tls: bool,
-    /// Common names that members' certificates may have, instead of being valid for the member's host
+    /// Common names that members' certificates may have. This replaces the check of the member's host name
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "NAMES", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     peer_cert_allowed_cn: List<String>,
-    /// Hosts that members' certificates may be valid for, instead of each for its own
+    /// Host names for which members' certificates may be issued. This replaces the check of the member's own host
+    /// name
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     peer_cert_allowed_hostname: List<String>,
-    /// List of revoked certificates; clients that show one of them are refused
-    #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
-    client_crl_file: Option<PathBuf>,
-    /// Common names that clients' certificates may have; needs --trusted-ca-file
-    #[arg(long, help_heading = FOR_CLIENTS, value_name = "NAMES", value_parser = list::<String>, default_value = "",
-        hide_default_value = true)]
-    client_cert_allowed_cn: List<String>,
-    /// Hosts that clients' certificates may be valid for; needs --trusted-ca-file
-    #[arg(long, help_heading = FOR_CLIENTS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
-        hide_default_value = true)]
-    client_cert_allowed_hostname: List<String>,
-    /// List of revoked certificates; members that show one of them are refused
+    /// List of revoked certificates; members that present one of them are refused
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_crl_file: Option<PathBuf>,
     /// Lowest version of TLS to accept: TLS1.2 or TLS1.3

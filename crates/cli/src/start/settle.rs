@@ -1,9 +1,8 @@
 //! Settings that etcd accepts, but that cannot be meant as they stand. They become what etcd makes of them,
 //! or what is safe, and the log says so.
 
-use super::Options;
-use quorate_server::Limits;
-use std::num::NonZeroU64;
+use super::{Options, values};
+use quorate_server::{BcryptCost, Limits};
 use std::time::Duration;
 
 impl Options {
@@ -11,7 +10,7 @@ impl Options {
     pub(crate) fn settle(&mut self) {
         let notes = &mut self.notes;
         self.security.settle(notes);
-        let most = NonZeroU64::new(Limits::MOST_REQUEST_BYTES as u64).unwrap_or(NonZeroU64::MAX);
+        let most = Limits::MOST_REQUEST_BYTES as u64;
         if self.limits.max_request_bytes > most {
             notes.push(format!(
                 "--max-request-bytes is set to {most} instead of {}: larger requests are not supported",
@@ -19,6 +18,28 @@ impl Options {
             ));
             self.limits.max_request_bytes = most;
         }
+        if BcryptCost::new(self.auth.bcrypt_cost).is_none() {
+            notes.push(format!(
+                "--bcrypt-cost is set to its default instead of {}: it must be from 4 to 31",
+                self.auth.bcrypt_cost
+            ));
+        }
+        let retention = &mut self.history.auto_compaction_retention;
+        if self.history.auto_compaction_mode == "revision"
+            && retention != "0"
+            && values::duration(retention).is_ok()
+        {
+            notes.push(format!(
+                "--auto-compaction-retention {retention} is a time, but --auto-compaction-mode is revision: as in etcd, nothing \
+                 is compacted; give a number of revisions, or the mode periodic"
+            ));
+            "0".clone_into(retention);
+        }
+        self.settle_durations();
+    }
+
+    fn settle_durations(&mut self) {
+        let notes = &mut self.notes;
         if self.history.watch_progress_notify_interval.is_zero() {
             self.history.watch_progress_notify_interval = DEFAULT_PROGRESS_INTERVAL;
         }

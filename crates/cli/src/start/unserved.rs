@@ -157,7 +157,7 @@ pub(super) const GROUPS: &[Group] = &[
         &["experimental-enable-v2v3", "v2-deprecation"],
     ),
     noted(
-        "in Quorate, a new leader always knows the remaining time of a lease",
+        "Quorate always keeps the remaining time of leases, across restarts too",
         &[
             "experimental-enable-lease-checkpoint",
             "experimental-enable-lease-checkpoint-persist",

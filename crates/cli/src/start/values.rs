@@ -1,45 +1,69 @@
 //! Parsers for values of flags that have a form of their own.
 
-use crate::args::positive;
+use crate::args::{positive, whole};
 use anyhow::{Context, anyhow};
-use quorate_server::{AutoCompaction, BcryptCost};
+use quorate_server::AutoCompaction;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub(super) fn bcrypt_cost(text: &str) -> Result<BcryptCost, String> {
-    let cost = text.parse().ok().and_then(BcryptCost::new);
-    cost.ok_or_else(|| "it must be a number from 4 to 31".to_owned())
-}
-
 /// Parses a number. As in etcd, 0 means the default.
 pub(super) fn or_default(default: u64) -> impl Fn(&str) -> Result<NonZeroU64, String> + Clone {
-    move |text| match text.parse() {
-        Ok(0) => Ok(NonZeroU64::new(default).unwrap_or(NonZeroU64::MIN)),
+    move |text| match whole(text) {
+        Some(0) => Ok(NonZeroU64::new(default).unwrap_or(NonZeroU64::MIN)),
         _ => positive(text),
     }
 }
 
-/// Parses a number of bytes.
+/// Parses a number of bytes, which may have a unit: `512Mi`, `1.5G`, `8GB`, `8.589934592e+09`.
+///
+/// Units are read as by GNU's tools: `K`, `Ki` and `KiB` are 1024 bytes, `KB` is 1000.
 pub(super) fn bytes<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse()
-        .map_err(|_| "it must be a number of bytes, as in 2147483648 for 2 GiB".to_owned())
+    let exact = text.parse().ok();
+    let size = exact.or_else(|| whole(text)?.to_string().parse().ok());
+    let size = size.or_else(|| scaled(text)?.to_string().parse().ok());
+    size.ok_or_else(|| "it must be a number of bytes, as in 2147483648, 2GiB or 512M".to_owned())
+}
+
+/// The whole bytes in a number with a unit, or with a fraction.
+fn scaled(text: &str) -> Option<f64> {
+    let text = text.trim().to_ascii_lowercase();
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = &text[number.len()..];
+    let number: f64 = number.trim_end().parse().ok()?;
+    if matches!(unit, "" | "b") {
+        return (number.fract() == 0.0).then_some(number);
+    }
+    let mut prefixes = (1..).zip(['k', 'm', 'g', 't']);
+    let (power, rest) = prefixes.find_map(|(power, prefix)| Some((power, unit.strip_prefix(prefix)?)))?;
+    let base: f64 = match rest {
+        "" | "i" | "ib" => 1024.0,
+        "b" => 1000.0,
+        _ => return None,
+    };
+    Some((number * base.powi(power)).round())
 }
 
 /// Parses a number of streams. As in etcd, 0 means no limit.
 pub(super) fn streams(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(0) => Ok(u32::MAX),
-        Ok(number) => Ok(number),
-        Err(_) => Err(format!("it must be a whole number up to {}", u32::MAX)),
+    match whole(text).and_then(|number| u32::try_from(number).ok()) {
+        Some(0) => Ok(u32::MAX),
+        Some(number) => Ok(number),
+        None => Err(format!("it must be a whole number up to {}", u32::MAX)),
     }
 }
 
 /// Parses a duration as Go writes it: `1h30m`, `1.5s`, `300ms`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    quorate_ctl::duration::parse(text)
-        .map_err(|_| "it must be a duration, as in 300ms, 10s or 1h30m".to_owned())
+    quorate_ctl::duration::parse(text).map_err(|_| NO_DURATION.to_owned())
 }
+
+/// Parses a duration for which, as in etcd, a negative one means the same as 0.
+pub(super) fn duration_or_off(text: &str) -> Result<Duration, String> {
+    quorate_ctl::duration::parse_or_off(text).map_err(|_| NO_DURATION.to_owned())
+}
+
+const NO_DURATION: &str = "it must be a duration, as in 300ms, 10s or 1h30m";
 
 /// The compaction that `--auto-compaction-mode` and `--auto-compaction-retention` ask for, or `None` to keep
 /// all.
@@ -49,7 +73,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 /// If the retention is not a number. With the mode `periodic` it may be a duration too.
 pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Option<AutoCompaction>> {
     let number = retention.parse::<u64>().ok();
-    if number == Some(0) {
+    if number == Some(0) || retention.is_empty() {
         return Ok(None);
     }
     if mode == "revision" {
@@ -60,7 +84,7 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
     }
     let kept = match number {
         Some(hours) => quorate_ctl::duration::parse(&format!("{hours}h")),
-        None => quorate_ctl::duration::parse(retention),
+        None => duration(retention),
     };
     let kept = kept.map_err(|_| {
         anyhow!(
@@ -73,6 +97,38 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_may_have_a_unit() {
+        for (text, size) in [
+            ("1G", 1 << 30),
+            ("512m", 512 << 20),
+            ("1.5Gi", 3 << 29),
+            ("2 TiB", 2 << 40),
+            ("8GB", 8_000_000_000),
+            ("8.589934592e+09", 8 << 30),
+            ("100B", 100),
+            ("-1", -1),
+            ("9223372036854775807", i64::MAX),
+        ] {
+            assert_eq!(bytes::<i64>(text), Ok(size), "{text}");
+        }
+        for text in [
+            "",
+            "G",
+            "1.5",
+            "1,5G",
+            "1X",
+            "1Gbit",
+            "inf",
+            "1e999",
+            "9999999999T",
+            "-1G",
+            "0M",
+        ] {
+            assert!(bytes::<NonZeroU64>(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn retention_depends_on_the_mode() {

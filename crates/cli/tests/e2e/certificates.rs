@@ -145,11 +145,16 @@ fn an_endpoint_that_does_not_answer_costs_little_time() {
             &["member", "list"],
             &["snapshot", "save", "/dev/null/backup"],
         ] {
-            let begun = Instant::now();
-            let mut command = Command::new(binary());
-            // The last of them finds the endpoint, and then no place for its file.
-            let _ = run(command.args(words).env("ETCDCTL_ENDPOINTS", &endpoints));
-            ensure!(begun.elapsed() < Duration::from_millis(1500), "{words:?}");
+            // A client that waits for the silent endpoint is slow each time, and a busy machine only at times.
+            eventually("a quick answer", async || {
+                let begun = Instant::now();
+                let mut command = Command::new(binary());
+                // The last of them finds the endpoint, and then no place for its file.
+                let _ = run(command.args(words).env("ETCDCTL_ENDPOINTS", &endpoints));
+                ensure!(begun.elapsed() < Duration::from_millis(1500), "{words:?}");
+                Ok(())
+            })
+            .await?;
         }
         cluster.terminate(0)
     });

@@ -6,7 +6,8 @@ use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
 use crate::harness::{block_on, eventually};
 use anyhow::{Context, ensure};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 
 struct Dev {
@@ -76,6 +77,52 @@ fn dev_says_what_to_type_next() {
             ensure!(text.contains(part), "{part:?} is missing in: {text}");
         }
         ensure!(dev.process.terminate()?.success(), "it ended with a failure");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_taken_port_leaves_the_directory_as_it_was() {
+    block_on(async {
+        let dir = tempfile::tempdir()?;
+        let address = Ipv4Addr::from_bits(loopback_network());
+        for port in [32379, 32380] {
+            let _taken = TcpListener::bind((address, port))?;
+            let mut dev = Dev::start(dir.path(), address)?;
+            let has_ended =
+                || std::future::ready(dev.process.ended().and_then(|ended| ended.context("it runs")));
+            eventually("its end", has_ended).await?;
+            let said = dev.process.last_words();
+            ensure!(
+                said.contains(&format!("{address}:{port}: Address already in use")),
+                "{said}"
+            );
+            ensure!(!dir.path().join("data").exists(), "it has left a directory");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn on_loopback_only_names_of_loopback_are_served() {
+    block_on(async {
+        let dir = tempfile::tempdir()?;
+        let address = Ipv4Addr::from_bits(loopback_network());
+        let _dev = Dev::start(dir.path(), address)?;
+        eventually("the text at the start", async || greeting(dir.path())).await?;
+        for (host, status) in [
+            ("localhost", 200),
+            ("[::1]", 200),
+            (&address.to_string(), 200),
+            ("rebound.example", 421),
+        ] {
+            let mut stream = TcpStream::connect((address, 22379))?;
+            write!(stream, "GET /dashboard/ HTTP/1.0\r\nHost: {host}:22379\r\n\r\n")?;
+            let mut line = [0; 12];
+            stream.read_exact(&mut line)?;
+            let line = String::from_utf8_lossy(&line);
+            ensure!(line.ends_with(&status.to_string()), "{host}: {line}");
+        }
         Ok(())
     });
 }

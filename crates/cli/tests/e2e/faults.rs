@@ -42,6 +42,7 @@ fn acknowledged_writes_survive_kill_9_of_every_node() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn no_call_at_a_living_member_fails_when_the_leader_is_killed() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     block_on(async {
@@ -102,6 +103,7 @@ fn all_killed_at_once_find_their_data() {
 }
 
 #[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     block_on(async {

@@ -2,20 +2,23 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test says where")]
 
+mod bad_bits;
 mod bad_input;
 mod bench;
 mod certificates;
 mod corruption;
+mod dashboard;
 mod dev;
 mod faults;
 mod guides;
-#[allow(dead_code, reason = "the torture run uses the rest")]
-mod harness;
+mod health;
 mod login;
 mod members;
+mod migration;
 mod old_copies;
 mod output;
 mod secrets;
+mod slow_peers;
 mod snapshot;
 mod space;
 mod storage;
@@ -25,7 +28,14 @@ mod way_back;
 
 use std::path::Path;
 
+use quorate_harness as harness;
+
 /// The program under test.
 fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quorate"))
+}
+
+/// Says that a test cannot run on this machine. The test runner would hide what `eprintln!` prints.
+fn skip(reason: &str) {
+    std::io::Write::write_all(&mut std::io::stderr(), format!("skipped: {reason}\n").as_bytes()).unwrap();
 }

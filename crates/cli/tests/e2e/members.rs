@@ -135,7 +135,7 @@ fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
         ))?;
         let refused = run(&mut member(&cluster, &[0, 1, 2], &["remove", "n3"])).map(drop);
         let refused = refused.err().context("n3 left")?.to_string();
-        let id = between(&refused, "n4 (", ", not started) was added")?;
+        let id = between(&refused, "n4 (", ", not started)")?;
         ensure!(
             refused.contains(&format!("`quorate member remove {id}`")),
             "{refused}"

@@ -3,6 +3,7 @@
 //! The disks are small file systems in memory, which only root can mount: each test runs itself again in a mount
 //! namespace of its own, which takes them away when it ends.
 
+use crate::bad_bits::start_as_told;
 use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
@@ -24,24 +25,25 @@ fn where_disks_can_be_mounted(name: &str, test: impl Future<Output = anyhow::Res
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let may = Command::new("unshare").args(["--mount", "true"]).output();
     if !may.is_ok_and(|output| output.status.success()) {
-        // The test needs rights that this machine does not give.
-        eprintln!("skipped: a small disk can only be mounted by root, with unshare of util-linux");
-        return;
+        return crate::skip("a small disk can only be mounted by root, with unshare of util-linux");
     }
     let test = format!("space::{name}");
+    // The test cannot remove the directories on which it has mounted disks.
+    let scratch = tempfile::tempdir().unwrap();
     let inside = Command::new("unshare")
         .arg("--mount")
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", &test, "--nocapture"])
         .env(INSIDE, "1")
+        .env("TMPDIR", scratch.path())
         .status();
     assert!(inside.unwrap().success(), "see above");
 }
 
 const INSIDE: &str = "QUORATE_TEST_MAY_MOUNT";
 
-/// Moves the data of a stopped node to a disk of its own, which has so many MiB.
-fn put_on_disk(cluster: &Cluster, node: usize, megabytes: u32) -> anyhow::Result<()> {
+/// Moves the data of a stopped node to a disk of its own, which is of this kind and has so many MiB.
+fn put_on_disk(cluster: &Cluster, node: usize, kind: &str, megabytes: u32) -> anyhow::Result<()> {
     let (dir, aside) = (
         cluster.data_dir(node),
         cluster.data_dir(node).with_extension("aside"),
@@ -50,23 +52,19 @@ fn put_on_disk(cluster: &Cluster, node: usize, megabytes: u32) -> anyhow::Result
     std::fs::create_dir(&dir)?;
     let size = format!("size={megabytes}m,mode=700");
     run(Command::new("mount")
-        .args(["-t", "tmpfs", "-o", &size, "quorate-test"])
+        .args(["-t", kind, "-o", &size, "quorate-test"])
         .arg(&dir))?;
     run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(&dir))?;
     Ok(())
 }
 
-async fn cluster_on_small_disks(nodes: &[usize], megabytes: u32) -> anyhow::Result<Cluster> {
-    let flags = [
-        TIMING.as_slice(),
-        &["--snapshot-count", "300", "--snapshot-catchup-entries", "100"],
-    ]
-    .concat();
-    let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
+/// A cluster with the default flags for snapshots, of which these nodes have disks of so many MiB.
+async fn cluster_on_small_disks(size: u8, nodes: &[usize], megabytes: u32) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start(binary(), size, Place::Loopback, &TIMING)?;
     cluster.leader().await?;
     for node in nodes {
         cluster.kill(*node)?;
-        put_on_disk(&cluster, *node, megabytes)?;
+        put_on_disk(&cluster, *node, "tmpfs", megabytes)?;
         cluster.restart(*node)?;
     }
     cluster.leader().await?;
@@ -75,9 +73,8 @@ async fn cluster_on_small_disks(nodes: &[usize], megabytes: u32) -> anyhow::Resu
 
 /// Puts keys until one is refused for want of space, and returns the number of acknowledged ones.
 async fn fill(cluster: &Cluster, prefix: &str) -> anyhow::Result<usize> {
-    let client = cluster.client(1);
+    let (client, value) = (cluster.client(cluster.size() / 2), Noise(0).text(100_000));
     for count in 0..10_000 {
-        let value = Noise(count as u64).text(100_000);
         let key = format!("{prefix}{count:05}");
         let put = eventually("a put that is answered", || async {
             match client.put(&key, &value).await {
@@ -112,7 +109,9 @@ async fn holds(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result<
 
 /// Deletes keys and compacts, as a person does whose disk is full.
 fn empty(cluster: &Cluster) -> anyhow::Result<()> {
-    let endpoints: Vec<String> = (0..3).map(|node| cluster.endpoint(node).to_string()).collect();
+    let endpoints: Vec<String> = (0..cluster.size())
+        .map(|node| cluster.endpoint(node).to_string())
+        .collect();
     let ctl = |words: &[&str]| {
         let mut command = Command::new(binary());
         run(command
@@ -127,7 +126,7 @@ fn empty(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn resumes(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for node in 0..3 {
+    for node in 0..cluster.size() {
         let client = cluster.client(node);
         eventually("writes that are taken again", || client.put("again", "1")).await?;
     }
@@ -139,7 +138,7 @@ fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
     where_disks_can_be_mounted(
         "full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted",
         async {
-            let mut cluster = cluster_on_small_disks(&[0, 1, 2], 200).await?;
+            let mut cluster = cluster_on_small_disks(3, &[0, 1, 2], 200).await?;
             for round in ["a", "b"] {
                 let count = fill(&cluster, round).await?;
                 ensure!(count > 100, "{count} keys of 100 kB found room");
@@ -163,7 +162,7 @@ fn a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full() {
     where_disks_can_be_mounted(
         "a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full",
         async {
-            let mut cluster = cluster_on_small_disks(&[0], 200).await?;
+            let mut cluster = cluster_on_small_disks(3, &[0], 200).await?;
             let leader = cluster.leader().await?;
             cluster.client(leader).put("before", "1").await?;
             let others_file = cluster.data_dir(0).join("wal").join("not-of-the-log");
@@ -185,6 +184,59 @@ fn a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full() {
     );
 }
 
+#[test]
+fn a_member_alone_gives_up_its_log_and_its_dead_bytes_whoever_has_filled_the_disk() {
+    where_disks_can_be_mounted(
+        "a_member_alone_gives_up_its_log_and_its_dead_bytes_whoever_has_filled_the_disk",
+        async {
+            let mut cluster = cluster_on_small_disks(1, &[0], 270).await?;
+            let count = fill(&cluster, "a").await?;
+            // More than half of what the two files of the log leave.
+            ensure!(count > 500, "{count} keys of 100 kB found room");
+            fill_up(&cluster.data_dir(0).join("not-of-the-member"))?;
+            empty(&cluster)?;
+            resumes(&mut cluster).await?;
+            eventually("the segments go", async || {
+                let files = cluster.data_dir(0).join("segments").read_dir()?.flatten();
+                let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+                ensure!(bytes < 10 << 20, "{bytes} bytes");
+                Ok(())
+            })
+            .await
+        },
+    );
+}
+
+/// A ramfs reports a size of zero.
+#[test]
+fn a_mount_point_without_a_size_takes_writes_and_its_printed_repairs() {
+    where_disks_can_be_mounted(
+        "a_mount_point_without_a_size_takes_writes_and_its_printed_repairs",
+        async {
+            let mut cluster = cluster_on_small_disks(1, &[], 0).await?;
+            cluster.client(0).put("a", "1").await?;
+            cluster.terminate(0)?;
+            put_on_disk(&cluster, 0, "ramfs", 0)?;
+            for _ in 0..2 {
+                std::fs::write(cluster.data_dir(0).join("PROGRESS"), "")?;
+                ensure!(start_as_told(&mut cluster).await?);
+                ensure!(
+                    cluster
+                        .client(0)
+                        .get("a", Consistency::Linearizable)
+                        .await?
+                        .is_some()
+                );
+                // The member looks at its room once a second, and says so only if it is short.
+                tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+                cluster.client(0).put("b", "1").await?;
+                cluster.terminate(0)?;
+            }
+            Ok(())
+        },
+    );
+}
+
 /// Writes a file until the disk has no room.
 fn fill_up(path: &Path) -> anyhow::Result<()> {
     let mut file = File::create(path)?;
@@ -192,4 +244,29 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
         while file.write_all(&vec![1; size]).is_ok() {}
     }
     Ok(())
+}
+
+#[test]
+fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() {
+    block_on(async {
+        let flags = [TIMING.as_slice(), &["--snapshot-count", "10"]].concat();
+        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &flags)?;
+        cluster.leader().await?;
+        let (client, process) = (cluster.client(0), cluster.process_id(0)?);
+        let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
+        let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
+        run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
+        let value = Noise(0).text(5000);
+        for number in 0..300 {
+            client.put(&format!("key{number}"), &value).await?;
+        }
+        eventually("several snapshots", async || {
+            client.put("more", &value).await?;
+            ensure!(cluster.log(0)?.matches("a snapshot was saved").count() >= 12);
+            Ok(())
+        })
+        .await?;
+        ensure!(client.everything(0).await?.len() == 301);
+        cluster.terminate(0)
+    });
 }

@@ -156,7 +156,7 @@ fn a_write_after_the_preview_is_kept_unless_forced() {
             let (has_succeeded, text) =
                 member.run(&format!("undo --to 21 {words}"), "y\n", Some("put k/1999 theirs"))?;
             ensure!(
-                text.contains(said) && has_succeeded == (said == "Undone"),
+                text.contains(said) && !text.contains("--force") && has_succeeded == (said == "Undone"),
                 "{words}: {text}"
             );
             member.says("get k/1999", value)?;
@@ -184,11 +184,117 @@ fn a_key_gets_its_lease_back_only_while_that_lives() {
 #[test]
 fn a_time_is_turned_into_a_revision_if_the_member_has_seen_it() {
     check(async |member| {
+        // The cluster is younger than that.
+        eventually("a first look", async || member.ok("undo k --to 5m --dry-run")).await?;
         member.ok("put k 1")?;
-        member.refuses("undo k --to 24h", "knows the times of revisions for the last")?;
+        member.says("undo k --to 5m --dry-run", "back to revision 1:")?;
         eventually("a sample", async || {
             member.says("undo k --to 1s --dry-run", "back to revision 2:")
         })
         .await
+    });
+}
+
+/// Writes the namespace `shop` in the revisions 2 to 6, and deletes it as Kubernetes does, beside other changes.
+fn delete_shop(member: &Member) -> Result<()> {
+    let put = |path: &str, kind: &str, metadata: &str| {
+        member.ok(&format!(
+            r#"put /registry/{path} {{"kind":"{kind}","metadata":{{{metadata}}},"data":"hunter2"}}"#
+        ))
+    };
+    put("namespaces/shop", "Namespace", r#""uid":"n""#)?;
+    put("clusterrolebindings/admin", "ClusterRoleBinding", r#""uid":"b""#)?;
+    put(
+        "pods/shop/web",
+        "Pod",
+        r#""uid":"p","ownerReferences":[{"uid":"r"}]"#,
+    )?;
+    put("replicasets/shop/web", "ReplicaSet", r#""uid":"r""#)?;
+    put("secrets/shop/db", "Secret", r#""uid":"s""#)?;
+    put(
+        "namespaces/shop",
+        "Namespace",
+        r#""uid":"n","deletionTimestamp":"now""#,
+    )?;
+    for path in [
+        "pods/shop/",
+        "replicasets/shop/",
+        "secrets/shop/",
+        "namespaces/shop",
+        "clusterrolebindings/",
+    ] {
+        member.ok(&format!("del --prefix /registry/{path}"))?;
+    }
+    put("secrets/shop2/newer", "Secret", r#""uid":"t""#).map(drop)
+}
+
+#[test]
+fn a_namespace_comes_back_alone_with_one_object_in_a_revision() {
+    check(async |member| {
+        delete_shop(member)?;
+        member.refuses("undo -n shoop -y", "no namespace shoop was found")?;
+        member.says("undo -n shop --to 7 --dry-run", "already deleting Namespace shop")?;
+        member.says("undo --prefix /registry/*/shop/ --to 6", "only in --pattern")?;
+        let wide = member.ok("undo --prefix /registry/ --to 6 --dry-run")?;
+        for part in [
+            "more than one namespace",
+            "on purpose: restore ClusterRoleBinding admin",
+            "1 to delete",
+        ] {
+            ensure!(wide.contains(part), "{wide}");
+        }
+        member.says(
+            "undo --prefix /registry/ --to 6 --dry-run --deleted-only --except /registry/cluster*",
+            "4 to restore, 0 to revert, 0 to delete",
+        )?;
+        let text = member.ok("undo --pattern /registry/*/shop/ -y")?;
+        for part in [
+            "back to revision 6:",
+            "restore Pod shop/web",
+            "every five minutes",
+            "Undone at revision 17.",
+        ] {
+            ensure!(text.contains(part) && !text.contains("hunter2"), "{text}");
+        }
+        // The owner and the Secret come first, in either order.
+        for (path, revision) in [
+            ("pods/shop/web", 16),
+            ("namespaces/shop", 17),
+            ("secrets/shop2/newer", 13),
+        ] {
+            member.says(
+                &format!("get /registry/{path} -w json"),
+                &format!(r#""mod_revision":{revision},"#),
+            )?;
+        }
+        member.says("get --prefix /registry/ -w json", r#""count":5"#)?;
+        member.refuses("undo -n shop -y", "the namespace shop exists")?;
+        member.ok("compaction 17")?;
+        member.refuses("undo -n shop --to 6", "Kubernetes compacts")
+    });
+}
+
+#[test]
+fn an_object_that_is_written_after_the_preview_is_left_and_the_others_come_back() {
+    check(async |member| {
+        delete_shop(member)?;
+        let meanwhile = Some("put /registry/secrets/shop/db theirs");
+        let (has_succeeded, text) = member.run("undo -n shop", "y\n", meanwhile)?;
+        ensure!(
+            !has_succeeded && text.contains("1 had changed") && !text.contains("force"),
+            "{text}"
+        );
+        member.says("get /registry/secrets/shop/db", "theirs")?;
+        member.says("get /registry/namespaces/shop", "Namespace")
+    });
+}
+
+#[test]
+fn a_compaction_after_the_preview_does_not_stop_a_namespace() {
+    check(async |member| {
+        delete_shop(member)?;
+        let (has_succeeded, text) = member.run("undo -n shop", "y\n", Some("compaction 13"))?;
+        ensure!(has_succeeded, "{text}");
+        member.says("get --prefix /registry/ -w json", r#""count":5"#)
     });
 }

@@ -134,19 +134,19 @@ const HARMS: [(&str, Damage, Outcome); 23] = [
     ),
 ];
 
-/// Flips a bit at `percent` of the file's length.
+/// Flips two bits at `percent` of the file's length. A start would correct one.
 fn flip(file: &Path, percent: usize) -> anyhow::Result<()> {
     let mut bytes = fs::read(file)?;
     let at = bytes.len() * percent / 100;
-    bytes[at] ^= 1;
+    bytes[at] ^= 3;
     Ok(fs::write(file, bytes)?)
 }
 
-/// Flips a bit in the log entry that put the key `harmed`. It is not the last entry.
+/// Flips two bits in the log entry that put the key `harmed`. It is not the last entry.
 fn flip_entry(file: &Path) -> anyhow::Result<()> {
     let mut bytes = fs::read(file)?;
     let place = bytes.windows(6).rposition(|window| window == b"harmed");
-    bytes[place.context("there is no such key")?] ^= 1;
+    bytes[place.context("there is no such key")?] ^= 3;
     Ok(fs::write(file, bytes)?)
 }
 
@@ -155,7 +155,7 @@ fn cut(file: &Path) -> anyhow::Result<()> {
     Ok(fs::write(file, &bytes[..bytes.len() / 2])?)
 }
 
-fn newest(dir: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn newest(dir: &Path) -> anyhow::Result<PathBuf> {
     let files: Result<Vec<PathBuf>, _> = fs::read_dir(dir)?
         .map(|file| file.map(|file| file.path()))
         .collect();
@@ -168,7 +168,7 @@ fn newest(dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Runs a line for a shell in which the program is called `quorate`.
-fn shell(line: &str) -> Command {
+pub(crate) fn shell(line: &str) -> Command {
     let program = format!("quorate() {{ {} \"$@\"; }}; {line}", binary().display());
     let mut command = Command::new("sh");
     command.args(["-c", &program]).env_remove("RUST_LOG");
@@ -283,40 +283,6 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
     });
 }
 
-#[test]
-fn a_member_alone_goes_on_from_what_can_be_read() {
-    block_on(async {
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
-        for count in 0..200 {
-            cluster
-                .client(0)
-                .put(&format!("key{count}"), &"value".repeat(200))
-                .await?;
-        }
-        cluster.terminate(0)?;
-        let segment = newest(&cluster.data_dir(0).join("wal"))?;
-        let mut bytes = fs::read(&segment)?;
-        let place = bytes
-            .windows(6)
-            .position(|window| window == b"key150")
-            .context("no such key")?;
-        bytes[place] ^= 1;
-        fs::write(&segment, bytes)?;
-        cluster.restart(0)?;
-        let ended = || ready(cluster.last_words_of_ended(0));
-        let said = eventually("the node refuses its directory", ended).await?;
-        let line = between(&said, "go on from there: ", "; then start")?;
-        let scratch = tempfile::tempdir()?;
-        run(shell(line).current_dir(scratch.path())).context(said.clone())?;
-        cluster.restart(0)?;
-        cluster.leader().await?;
-        let left = cluster.client(0).everything(0).await?;
-        ensure!((100..=150).contains(&left.len()), "{} keys", left.len());
-        Ok(())
-    });
-}
-
 /// All machines but one are gone, and that one gives no backup while it runs.
 #[test]
 fn the_last_directory_is_enough_for_a_new_cluster() {
@@ -420,5 +386,21 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
             Ok(())
         })
         .await
+    });
+}
+
+#[test]
+fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() {
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &TIMING)?;
+        let file = cluster.data_dir(0).join("member");
+        for _ in 0..2 {
+            cluster.leader().await?;
+            cluster.terminate(0)?;
+            ensure!(fs::read_to_string(&file)?.contains("etcdutl snapshot restore"));
+            fs::remove_file(&file)?;
+            cluster.restart(0)?;
+        }
+        Ok(())
     });
 }

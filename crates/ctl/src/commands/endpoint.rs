@@ -1,6 +1,5 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
-use super::maintenance::alarms;
 use super::member;
 use crate::connection::{Client, Idempotency, kv, maintenance};
 use crate::failure::{Failure, code};
@@ -14,7 +13,8 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::{
-    AlarmMember, AlarmType, HashKvRequest, HashKvResponse, RangeRequest, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, RangeRequest, StatusRequest,
+    StatusResponse,
 };
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
@@ -45,13 +45,13 @@ enum EndpointCommand {
         #[arg(hide = true)]
         words: Vec<OsString>,
     },
-    /// Show a hash of each endpoint's history
+    /// Show a hash of each endpoint's data
     #[command(after_help = "Example:\n  quorate ctl endpoint hashkv --cluster")]
     Hashkv {
         /// Ignored
         #[arg(hide = true)]
         words: Vec<OsString>,
-        /// Last revision to hash; 0 means all
+        /// Revision to hash; 0 means the current one
         #[arg(
             long,
             value_name = "REVISION",
@@ -160,6 +160,8 @@ struct Health {
     took: Duration,
     /// The reason why it is unhealthy; empty if it is healthy.
     error: String,
+    /// The troubles of any member that it knows, though it is healthy. etcd tells none.
+    warnings: Vec<String>,
 }
 
 async fn health(client: &Client, endpoints: Vec<String>, printer: Printer) -> Result<(), Failure> {
@@ -180,6 +182,15 @@ async fn health(client: &Client, endpoints: Vec<String>, printer: Printer) -> Re
                 "{endpoint} is unhealthy: failed to commit proposal: {error}"
             ));
         }
+        // All endpoints tell the same troubles, with slightly different times, so one account is enough.
+        let accounts = healths.0.iter().map(|health| &health.warnings);
+        for warning in accounts
+            .max_by_key(|warnings| warnings.len())
+            .into_iter()
+            .flatten()
+        {
+            output::print_to_stderr(&format!("Warning: {warning}"));
+        }
     }
     printer.print(&healths)?;
     match unhealthy().next() {
@@ -197,17 +208,17 @@ async fn examine(client: &Client, endpoint: String) -> Health {
     let range = async |service| kv(service).range(request.clone()).await;
     let answer = client.ask(Idempotency::Idempotent, range).await;
     let took = started.elapsed();
+    let mut warnings = Vec::new();
     let error = match answer {
         // A denied permission is a healthy answer: only a cluster with a leader can give it.
         Err(failure) if failure.message() != EtcdError::PermissionDenied.message() => failure.to_string(),
         Ok(_) | Err(_) => match alarms(client).await {
-            Ok(response) if response.alarms.is_empty() => String::new(),
-            Ok(response) => {
-                let named = response
-                    .alarms
-                    .iter()
-                    .map(alarm_name)
-                    .map(|name| format!("{name} "));
+            Ok((alarms, troubles)) if alarms.is_empty() => {
+                warnings = troubles;
+                String::new()
+            }
+            Ok((alarms, _)) => {
+                let named = alarms.iter().map(alarm_name).map(|name| format!("{name} "));
                 format!("Active Alarm(s): {}", named.collect::<String>())
             }
             Err(_) => "Unable to fetch the alarm list".to_string(),
@@ -217,7 +228,23 @@ async fn examine(client: &Client, endpoint: String) -> Health {
         endpoint,
         took,
         error,
+        warnings,
     }
+}
+
+/// The alarms, and the troubles that a Quorate member sends with them.
+async fn alarms(client: &Client) -> Result<(Vec<AlarmMember>, Vec<String>), Failure> {
+    let list = async |service| {
+        // The default action is to list them.
+        let response = maintenance(service).alarm(AlarmRequest::default()).await?;
+        let lines = response.metadata().get_all_bin("quorate-health-bin").iter();
+        let lines = lines.filter_map(|line| line.to_bytes().ok());
+        let troubles = lines
+            .map(|line| String::from_utf8_lossy(&line).replace(char::is_control, " "))
+            .collect();
+        Ok(response.map(|listed| (listed.alarms, troubles)))
+    };
+    client.ask(Idempotency::Idempotent, list).await
 }
 
 /// The name of an alarm, such as `NOSPACE`.

@@ -169,7 +169,8 @@ fn defragment_directory(directory: &Path) -> Result<(), Failure> {
         let message = format!("Failed to defragment etcd data[{shown}] ({why})");
         Failure::error(message)
     };
-    if directory.join("member").exists() {
+    // In a directory of Quorate's, `member` is a file that keeps etcd out.
+    if directory.join("member").is_dir() {
         return Err(cannot("it belongs to etcd: use etcdutl defrag"));
     }
     if !directory.join("IDENTITY").exists() {

@@ -18,6 +18,7 @@ mod role;
 mod snapshot;
 mod txn;
 mod undo;
+mod usage;
 mod watch;
 
 pub use snapshot::StatusOutput;
@@ -58,7 +59,9 @@ enum Command<P: Program> {
     #[command(after_help = "Examples:\n  quorate ctl del hello\n  quorate ctl del --prefix config/")]
     Del(kv::Del),
     /// Run a transaction: compare keys, then read or write according to the result
+    // Without the alias, `t` would be the beginning of `top` too.
     #[command(
+        alias = "t",
         after_help = "Example:\n  printf 'mod(\"a\") = \"0\"\\n\\nput a first\\n\\nget a\\n\\n' | quorate ctl txn"
     )]
     Txn(txn::Txn),
@@ -95,10 +98,18 @@ enum Command<P: Program> {
     /// Show the health, the status and the hash of endpoints
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
     Endpoint(endpoint::Endpoints),
+    /// Show the busiest callers and prefixes, slow and failed requests, and the use of memory and disk
+    #[command(
+        after_help = "Examples:\n  quorate ctl top\n  quorate ctl top --last 5m -w json\n  quorate ctl top --events"
+    )]
+    Top(usage::Top),
+    /// Show the keys and bytes by prefix, live and in history
+    #[command(after_help = "Examples:\n  quorate ctl du\n  quorate ctl du /registry/ -w json")]
+    Du(usage::Du),
     /// List and clear alarms
     #[command(subcommand, after_help = "Example:\n  quorate ctl alarm list")]
     Alarm(maintenance::Alarms),
-    /// Release unused disk space
+    /// Defragment etcd's database; Quorate does not need it
     #[command(after_help = "Example:\n  quorate ctl defrag --cluster")]
     Defrag(maintenance::Defrag),
     /// Transfer the leadership to another member
@@ -176,6 +187,8 @@ impl<P: Program> Options<P> {
             Command::Elect(elect) => elect.run(&client()?, printer).await,
             Command::Member(member) => member.run(&client()?, printer).await,
             Command::Endpoint(endpoints) => endpoints.run(flags, printer).await,
+            Command::Top(top) => top.run(&client()?, printer).await,
+            Command::Du(du) => du.run(&client()?, printer).await,
             Command::Alarm(alarm) => alarm.run(&client()?, printer).await,
             Command::Defrag(defrag) => defrag.run(&client()?).await,
             Command::MoveLeader(move_leader) => move_leader.run(&client()?).await,

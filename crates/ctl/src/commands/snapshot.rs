@@ -8,6 +8,7 @@ use crate::Program;
 use crate::connection::{Client, maintenance};
 use crate::failure::{Failure, code};
 use crate::flags::Global;
+use crate::interrupt::RemovalOnSignal;
 use crate::output;
 use crate::print::{Format, Printer};
 use clap::{Subcommand, ValueEnum};
@@ -105,6 +106,7 @@ async fn save(client: &Client, file: &Path) -> Result<(), Failure> {
     let mut name = file.as_os_str().to_os_string();
     name.push(".part");
     let part = PathBuf::from(name);
+    let _removal = RemovalOnSignal::of(&part);
     let target = OpenOptions::new()
         .write(true)
         .create(true)

@@ -2,6 +2,8 @@
 //!
 //! - Every login reaches all members through the log. Using a token extends it only on the member where it is
 //!   used.
+//! - A member may apply a login long after it was made, for example when it replays its log. So the first use of a
+//!   token asks the caller whether the login is recent. The table itself compares no wall clocks.
 //! - Nothing replicated depends on this table. A member may lose it at any time; clients then log in again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +16,7 @@ use super::types::{TokenDigest, UnixSeconds, UserName};
 #[derive(Debug)]
 pub struct TokenTable {
     ttl: Duration,
+    capacity: usize,
     open: BTreeMap<TokenDigest, TokenEntry>,
     by_deadline: BTreeSet<(Duration, TokenDigest)>,
 }
@@ -22,6 +25,8 @@ pub struct TokenTable {
 struct TokenEntry {
     user: UserName,
     deadline: Duration,
+    /// The time of the login by the clock of its member. `None` after the first use.
+    unused: Option<UnixSeconds>,
 }
 
 /// The time of an event, by two clocks of this member.
@@ -39,23 +44,35 @@ impl TokenTable {
     pub fn new(ttl: Duration) -> Self {
         Self {
             ttl,
+            capacity: MAX_SESSIONS,
             open: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
         }
     }
 
-    /// Applies an event that the keyspace has reported.
+    /// Keeps only as many tokens as fit into `bytes`.
+    #[must_use]
+    pub fn with_max_bytes(self, bytes: usize) -> Self {
+        let capacity = (bytes / TOKEN_BYTES).clamp(1, MAX_SESSIONS);
+        Self { capacity, ..self }
+    }
+
+    /// As [`Self::apply`], for a program whose members share one wall clock: it drops a login that is too old by that.
     pub fn observe(&mut self, event: &TokenEvent, now: EventTime) {
-        self.forget_overdue(now.steady);
+        if let TokenEvent::Opened { issued, .. } = event
+            && Duration::from_secs(now.wall.0.saturating_sub(issued.0)) >= self.ttl
+        {
+            return;
+        }
+        self.apply(event, now.steady);
+    }
+
+    /// Applies an event that the keyspace has reported. `now` is the time since any fixed origin.
+    pub fn apply(&mut self, event: &TokenEvent, now: Duration) {
+        self.forget_overdue(now);
         match event {
             TokenEvent::Opened { digest, user, issued } => {
-                // A member replays its log after a restart. That must not revive tokens that have expired.
-                // If the clock of the member that issued the token is ahead of this one, the token counts as
-                // new.
-                let age = now.wall.0.saturating_sub(issued.0);
-                if Duration::from_secs(age) < self.ttl {
-                    self.insert(*digest, user.clone(), now.steady);
-                }
+                self.insert(*digest, user.clone(), Some(*issued), now);
             }
             TokenEvent::UserClosed { user } => self.close(user),
             TokenEvent::AllClosed => self.clear(),
@@ -64,9 +81,23 @@ impl TokenTable {
 
     /// Returns the user of a valid token, and extends the token by another `ttl`.
     pub fn find(&mut self, digest: TokenDigest, now: Duration) -> Option<UserName> {
+        self.find_recent(digest, now, |_| true)
+    }
+
+    /// As [`Self::find`], but the first use of a token succeeds only if `is_recent` says so of its login.
+    pub fn find_recent(
+        &mut self,
+        digest: TokenDigest,
+        now: Duration,
+        is_recent: impl FnOnce(UnixSeconds) -> bool,
+    ) -> Option<UserName> {
         self.forget_overdue(now);
-        let user = self.open.get(&digest)?.user.clone();
-        self.insert(digest, user.clone(), now);
+        let entry = self.open.get(&digest)?;
+        if entry.unused.is_some_and(|issued| !is_recent(issued)) {
+            return None;
+        }
+        let user = entry.user.clone();
+        self.insert(digest, user.clone(), None, now);
         Some(user)
     }
 
@@ -76,13 +107,20 @@ impl TokenTable {
         self.by_deadline.clear();
     }
 
-    fn insert(&mut self, digest: TokenDigest, user: UserName, now: Duration) {
+    fn insert(&mut self, digest: TokenDigest, user: UserName, unused: Option<UnixSeconds>, now: Duration) {
         // The old deadline has to go, or the token would still end then.
         self.remove(digest);
         let deadline = now.saturating_add(self.ttl);
-        self.open.insert(digest, TokenEntry { user, deadline });
+        self.open.insert(
+            digest,
+            TokenEntry {
+                user,
+                deadline,
+                unused,
+            },
+        );
         self.by_deadline.insert((deadline, digest));
-        if self.open.len() > MAX_SESSIONS
+        if self.open.len() > self.capacity
             && let Some(&(_, next)) = self.by_deadline.first()
         {
             self.remove(next);
@@ -112,6 +150,8 @@ impl TokenTable {
 
 /// The most tokens kept, some 100 MB. Beyond it, the token that was unused for longest is dropped.
 const MAX_SESSIONS: usize = 500_000;
+/// The memory of one token.
+const TOKEN_BYTES: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -167,6 +207,16 @@ mod tests {
     }
 
     #[test]
+    fn only_the_first_use_asks_for_the_age_of_the_login() {
+        let (mut sessions, now) = (TokenTable::new(TTL), Duration::ZERO);
+        sessions.apply(&opened(1, "alice", 7), now);
+        assert_eq!(sessions.find_recent(digest(1), now, |_| false), None);
+        let is_as_applied = |issued| issued == at(7).wall;
+        assert!(sessions.find_recent(digest(1), now, is_as_applied).is_some());
+        assert!(sessions.find_recent(digest(1), now, |_| false).is_some());
+    }
+
+    #[test]
     fn a_user_who_changes_loses_its_tokens_and_nobody_else_does() {
         let mut sessions = TokenTable::new(TTL);
         sessions.observe(&opened(1, "alice", 0), at(0));
@@ -176,5 +226,15 @@ mod tests {
         assert!(find(&mut sessions, 2, 1).is_some());
         sessions.observe(&TokenEvent::AllClosed, at(2));
         assert_eq!(find(&mut sessions, 2, 2), None);
+    }
+
+    #[test]
+    fn the_token_that_was_unused_for_longest_gives_way() {
+        let mut sessions = TokenTable::new(TTL).with_max_bytes(2 * TOKEN_BYTES);
+        for number in 1..=3 {
+            sessions.apply(&opened(number, "alice", 0), at(number.into()).steady);
+        }
+        let kept = [1, 2, 3].map(|number| sessions.find(digest(number), at(4).steady).is_some());
+        assert_eq!(kept, [false, true, true]);
     }
 }

@@ -93,11 +93,11 @@ impl<'a> Cursor<'a> {
 pub(crate) struct Keys<'a> {
     cursor: Cursor<'a>,
     end: Bound<&'a [u8]>,
-    at: Revision,
+    until: Position,
 }
 
 impl<'a> Keys<'a> {
-    pub(super) fn new(index: &'a KeyIndex, keys: &'a KeyRange, at: Revision) -> Self {
+    pub(super) fn new(index: &'a KeyIndex, keys: &'a KeyRange, until: Position) -> Self {
         let start = Bookmark {
             key: keys.start().to_vec(),
             position: Position::FIRST,
@@ -105,7 +105,7 @@ impl<'a> Keys<'a> {
         Self {
             cursor: Cursor::after(index, start),
             end: keys.bounds().1,
-            at,
+            until,
         }
     }
 
@@ -122,7 +122,7 @@ impl<'a> Keys<'a> {
         }
         let mut seen = None;
         for _ in 0..LONG_HISTORY {
-            if entry.revision() <= self.at {
+            if entry.position <= self.until {
                 seen = Some(entry);
             }
             if self.cursor.successor().is_none() {
@@ -132,7 +132,7 @@ impl<'a> Keys<'a> {
         }
         // Two searches instead of a walk, so that a key costs the same however often it was written.
         let (index, key) = (self.cursor.index, self.key().to_vec());
-        let seen = index.alive_at(&key, self.at);
+        let seen = index.version_by(&key, self.until).filter(Entry::is_put);
         self.cursor = Cursor::after(
             index,
             Bookmark {

@@ -55,7 +55,12 @@ impl KeyIndex {
 
     /// Begins a walk through the keys of a range.
     pub(crate) fn keys<'a>(&'a self, keys: &'a KeyRange, at: Revision) -> Keys<'a> {
-        Keys::new(self, keys, at)
+        self.keys_until(keys, Position::end_of(at))
+    }
+
+    /// As [`Self::keys`], with the changes up to and including a position.
+    pub(crate) fn keys_until<'a>(&'a self, keys: &'a KeyRange, until: Position) -> Keys<'a> {
+        Keys::new(self, keys, until)
     }
 
     /// Begins a walk through the versions after a bookmark.

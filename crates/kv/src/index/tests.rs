@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::LeaseId;
@@ -69,8 +68,6 @@ fn check(index: &KeyIndex, twin: &Twin, range: &KeyRange, at: Revision) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
     #[test]
     fn the_index_is_an_ordered_map_and_a_clone_keeps_what_it_saw(
         writes in prop::collection::vec((key(), 0..3i64), 0..200),

@@ -93,7 +93,7 @@ impl WatchHub {
                 index.insert(keys, *serial);
             }
         }
-        let mut events = Events::new(&batch.changes);
+        let mut events = Events::new(&batch.changes, &self.memory);
         for (serial, places) in match_watchers(&index, &batch.changes) {
             let events = places.into_iter().map(|place| events.get(place)).collect();
             self.deliver_events(serial, events, batch.through);

@@ -6,7 +6,7 @@ use super::hub::WatchHub;
 use super::index::WatchIndex;
 use super::outputs::SharedEvent;
 use super::stream::{EventResponse, Stream, Watcher, WatcherState};
-use super::{CancelCause, WatchConfig, WatcherKey};
+use super::{CancelCause, EventMemory, WatchConfig, WatcherKey};
 use crate::{Change, Event, Revision};
 
 impl WatchHub {
@@ -14,7 +14,7 @@ impl WatchHub {
     /// up to `revision`, in order.
     pub fn publish(&mut self, changes: &[Change], revision: Revision) {
         self.revision = self.revision.max(revision);
-        let mut events = Events::new(changes);
+        let mut events = Events::new(changes, &self.memory);
         for (serial, places) in match_watchers(&self.synced, changes) {
             let events = places.into_iter().map(|place| events.get(place)).collect();
             self.deliver_events(serial, events, revision);
@@ -53,6 +53,7 @@ impl WatchHub {
             watcher,
             stream,
             config: &self.config,
+            stream_bytes: self.memory.stream_bytes(self.config.stream_bytes),
             pending: Pending::default(),
         };
         if let Some(next) = responses.add_all(&events, through) {
@@ -98,20 +99,22 @@ pub(super) fn match_watchers(index: &WatchIndex, changes: &[Change]) -> Vec<(Wat
 pub(super) struct Events<'a> {
     changes: &'a [Change],
     made: Vec<Option<SharedEvent>>,
+    memory: Arc<EventMemory>,
 }
 
 impl<'a> Events<'a> {
-    pub(super) fn new(changes: &'a [Change]) -> Self {
+    pub(super) fn new(changes: &'a [Change], memory: &Arc<EventMemory>) -> Self {
         Self {
             changes,
             made: vec![None; changes.len()],
+            memory: Arc::clone(memory),
         }
     }
 
     pub(super) fn get(&mut self, place: usize) -> SharedEvent {
         let change = &self.changes[place];
         self.made[place]
-            .get_or_insert_with(|| SharedEvent::of(change))
+            .get_or_insert_with(|| SharedEvent::of(change, &self.memory))
             .clone()
     }
 }
@@ -121,6 +124,8 @@ struct Responses<'a> {
     watcher: &'a Watcher,
     stream: &'a mut Stream,
     config: &'a WatchConfig,
+    /// The bytes that the stream may queue.
+    stream_bytes: usize,
     pending: Pending,
 }
 
@@ -136,7 +141,7 @@ impl Responses<'_> {
         for change in events.chunk_by(|a, b| a.event.revision() == b.event.revision()) {
             let revision = change[0].event.revision();
             // An empty stream accepts a revision of any size. Otherwise a large one could never be delivered.
-            if self.stream.queued_bytes() + self.pending.bytes >= self.config.stream_bytes.max(1) {
+            if self.stream.queued_bytes() + self.pending.bytes >= self.stream_bytes {
                 self.flush(revision.prev());
                 return Some(revision);
             }

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::index::WatchIndex;
 use super::stream::{Stream, Watcher, WatcherState};
 use super::{
-    CancelCause, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchOutputs, WatchRefusal, WatchSpec,
-    WatchStart, WatchStats, WatcherKey,
+    CancelCause, EventMemory, StreamId, Waker, WatchConfig, WatchId, WatchOutput, WatchOutputs, WatchRefusal,
+    WatchSpec, WatchStart, WatchStats, WatcherKey,
 };
 use crate::Revision;
 use crate::reader::IN_MEMORY;
@@ -21,6 +22,7 @@ use crate::reader::IN_MEMORY;
 pub struct WatchHub {
     pub(super) config: WatchConfig,
     pub(super) max_previous_bytes: usize,
+    pub(super) memory: Arc<EventMemory>,
     /// The last revision that was published.
     pub(super) revision: Revision,
     pub(super) streams: BTreeMap<StreamId, Stream>,
@@ -48,6 +50,7 @@ impl WatchHub {
         Self {
             config,
             max_previous_bytes: usize::MAX,
+            memory: EventMemory::unlimited(),
             revision,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
@@ -73,10 +76,17 @@ impl WatchHub {
         }
     }
 
+    /// The memory of the events of this hub. It has no limit until one is set.
+    #[must_use]
+    pub fn memory(&self) -> &Arc<EventMemory> {
+        &self.memory
+    }
+
     /// Opens a stream. `waker` is called when the stream has new output, once until the next [`Self::poll`].
     pub fn open_stream(&mut self, waker: Waker) -> StreamId {
         self.last_stream.0 += 1;
-        self.streams.insert(self.last_stream, Stream::new(waker));
+        self.streams
+            .insert(self.last_stream, Stream::new(waker, &self.memory));
         self.last_stream
     }
 

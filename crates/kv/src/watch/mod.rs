@@ -16,13 +16,15 @@
 //! A watcher is *synced* when it has been given everything that was published. `index.rs` finds synced watchers by
 //! key. A watcher that starts in the past, or whose client does not read its stream fast enough, is not synced: it
 //! gets nothing until the owner reads its history, see [`WatchHub::next_catch_up`]. So a slow stream takes a
-//! bounded amount of memory and does not delay the others.
+//! bounded amount of memory and does not delay the others. [`EventMemory`] bounds the sum of all streams.
 
+mod backlog;
 mod catch_up;
 mod deliver;
 mod hub;
 mod index;
 mod interval;
+mod memory;
 mod outputs;
 mod stream;
 
@@ -36,6 +38,7 @@ use crate::{Event, KeyRange, Revision};
 
 pub use catch_up::CatchUp;
 pub use hub::WatchHub;
+pub use memory::EventMemory;
 pub use outputs::WatchOutputs;
 
 /// A callback for when there is something to do. It is called while the hub is locked: it may wake a task, but

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use super::WatchOutput;
 use super::stream::{event_size, previous_size};
+use super::{EventMemory, WatchOutput};
 
 use crate::{Change, Error, Event};
 
@@ -22,20 +22,22 @@ pub(super) struct SharedEvent {
 pub(super) struct Unread {
     change: Change,
     bytes: usize,
+    memory: Arc<EventMemory>,
     complete: OnceLock<Result<Arc<Event>, Error>>,
 }
 
 impl SharedEvent {
-    pub(super) fn of(change: &Change) -> Self {
+    pub(super) fn of(change: &Change, memory: &Arc<EventMemory>) -> Self {
         let previous = change.previous.as_ref();
         let in_memory = previous.and_then(|previous| previous.record.in_memory());
         let unread = previous.filter(|_| in_memory.is_none()).map(|previous| Unread {
             change: change.clone(),
             bytes: previous_size(change.key().len() + previous.value_bytes),
+            memory: Arc::clone(memory),
             complete: OnceLock::new(),
         });
         Self {
-            event: Arc::new(change.event_with(in_memory)),
+            event: memory.count(change.event_with(in_memory)),
             unread: unread.map(Arc::new),
         }
     }
@@ -92,7 +94,7 @@ impl WatchOutputs {
             };
             for event in events {
                 if let Some(unread) = incomplete.get(&Arc::as_ptr(event)) {
-                    let read = || unread.change.read_event().map(Arc::new);
+                    let read = || unread.change.read_event().map(|event| unread.memory.count(event));
                     *event = unread.complete.get_or_init(read).clone()?;
                 }
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::memory::{EventMemory, QueueCharge};
 use super::outputs::{Unread, WatchOutputs};
 use super::{StreamId, Waker, WatchId, WatchOutput, WatchSpec, WatchStart, WatcherKey};
 use crate::{Event, Revision};
@@ -71,14 +72,16 @@ pub(super) struct Stream {
     waker: Waker,
     woken: bool,
     next_id: WatchId,
-    queue: VecDeque<WatchOutput>,
+    pub(super) queue: VecDeque<WatchOutput>,
     queued_bytes: usize,
     /// The bytes of events in the last response of the queue, if that response has events.
     last_bytes: usize,
+    /// The memory of the queue without its events, which streams share.
+    held: QueueCharge,
 }
 
 impl Stream {
-    pub(super) fn new(waker: Waker) -> Self {
+    pub(super) fn new(waker: Waker, memory: &Arc<EventMemory>) -> Self {
         Self {
             watchers: BTreeMap::new(),
             parked: BTreeSet::new(),
@@ -91,6 +94,7 @@ impl Stream {
             queue: VecDeque::new(),
             queued_bytes: 0,
             last_bytes: 0,
+            held: QueueCharge::new(memory),
         }
     }
 
@@ -110,6 +114,7 @@ impl Stream {
 
     pub(super) fn push(&mut self, output: WatchOutput) {
         self.queued_bytes += OUTPUT_BYTES;
+        self.held.add(size_of::<WatchOutput>());
         self.queue.push_back(output);
         self.wake();
     }
@@ -117,6 +122,7 @@ impl Stream {
     /// Queues a response. It is merged with the last one if both are of the same watcher and small enough.
     pub(super) fn push_events(&mut self, response: EventResponse, response_bytes: usize) {
         self.queued_bytes += response.bytes;
+        self.held.add(size_of_val(response.events.as_slice()));
         // Nothing is added to a fragment, after which the client expects the rest of the same revision.
         if let Some(WatchOutput::Events {
             id,
@@ -148,6 +154,7 @@ impl Stream {
     pub(super) fn take(&mut self) -> WatchOutputs {
         self.woken = false;
         self.queued_bytes = 0;
+        self.held.release();
         WatchOutputs {
             outputs: std::mem::take(&mut self.queue).into(),
             incomplete: std::mem::take(&mut self.incomplete),

@@ -28,6 +28,7 @@ impl From<&Command> for Body {
             }),
             Command::LeaseRenew { ids } => Self::LeaseRenew(LeaseRenewMessage {
                 ids: ids.iter().map(|id| id.0).collect(),
+                checkpoint: None,
             }),
             Command::PublishMember(member) => Self::PublishMember(MemberMessage::of(member, None)),
             Command::Announce(announcement) => Self::PublishMember(announcement.into()),

@@ -182,6 +182,26 @@ pub(crate) struct LeaseRevokeMessage {
 pub(crate) struct LeaseRenewMessage {
     #[prost(int64, repeated, tag = "1")]
     pub(crate) ids: Vec<i64>,
+    /// A checkpoint, in a message without ids. Earlier releases ignore this field.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) checkpoint: Option<CheckpointMessage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CheckpointMessage {
+    #[prost(uint64, tag = "1")]
+    pub(crate) after: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) elapsed_millis: u64,
+}
+
+/// The whole of an entry of format 3. The two lists have the same length.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ExpiriesMessage {
+    #[prost(sfixed64, repeated, tag = "1")]
+    pub(crate) ids: Vec<i64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(crate) epochs: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 1 | commands of anonymous callers |
 //! | 2 | callers; changes of users and roles |
+//! | 3 | a batch of expired leases, and nothing else |
 //!
 //! Each proposal uses the lowest format that can express it. So a cluster that has never used authentication
 //! writes only what older programs can read.
@@ -18,12 +19,15 @@ mod convert;
 mod member;
 mod messages;
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::{Caller, Command, DecodeError, Proposal};
+use crate::log_entry::millis;
+use crate::{Caller, Command, DecodeError, LeaseCheckpoint, LeaseEpoch, LeaseId, LogEntry, Proposal};
 use auth::CallerMessage;
-use messages::{Body, CommandMessage};
+use messages::{Body, CheckpointMessage, CommandMessage, ExpiriesMessage, LeaseRenewMessage};
 
 pub(crate) use auth::PermissionMessage;
 pub(crate) use convert::{alarm_from_wire, alarm_to_wire, resource_from_wire, resource_to_wire};
@@ -31,8 +35,11 @@ pub(crate) use messages::MemberMessage;
 
 const FORMAT_WITHOUT_CALLER: u8 = 1;
 
-/// The newest format.
+/// The newest format of a proposal.
 const FORMAT: u8 = 2;
+
+/// The newest format of an entry.
+const FORMAT_OF_EXPIRIES: u8 = 3;
 
 /// The protobuf tag of the mark: field number 14, type 64 bits.
 const MARK: u8 = (14 << 3) | 1;
@@ -59,7 +66,69 @@ pub(crate) fn encode(caller: &Caller, command: &Command, nonce: Option<u64>) -> 
     bytes.freeze()
 }
 
-pub(crate) fn decode(mut bytes: Bytes) -> Result<Proposal, DecodeError> {
+pub(crate) fn encode_expiries(expired: &[(LeaseId, LeaseEpoch)]) -> Bytes {
+    let (ids, epochs) = expired.iter().map(|(id, epoch)| (id.0, epoch.0)).unzip();
+    with_format(FORMAT_OF_EXPIRIES, &ExpiriesMessage { ids, epochs })
+}
+
+pub(crate) fn encode_checkpoint(checkpoint: LeaseCheckpoint) -> Bytes {
+    let checkpoint = Some(CheckpointMessage {
+        after: checkpoint.after,
+        elapsed_millis: millis(checkpoint.elapsed),
+    });
+    let ids = Vec::new();
+    let body = Some(Body::LeaseRenew(LeaseRenewMessage { ids, checkpoint }));
+    with_format(FORMAT_WITHOUT_CALLER, &CommandMessage { body, caller: None })
+}
+
+fn with_format(format: u8, message: &impl Message) -> Bytes {
+    let mut bytes = vec![format];
+    message.encode(&mut bytes).expect("the buffer grows as needed");
+    bytes.into()
+}
+
+pub(crate) fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
+    match bytes.first() {
+        Some(&FORMAT_OF_EXPIRIES) => return decode_expiries(&bytes[1..]),
+        Some(&found) if found > FORMAT_OF_EXPIRIES => {
+            let known = FORMAT_OF_EXPIRIES;
+            return Err(DecodeError::UnknownFormat { found, known });
+        }
+        Some(_) | None => {}
+    }
+    let message = decode_message(bytes)?;
+    if let Some(Body::LeaseRenew(LeaseRenewMessage {
+        ids,
+        checkpoint: Some(checkpoint),
+    })) = &message.body
+        && ids.is_empty()
+    {
+        return Ok(LogEntry::Checkpoint(LeaseCheckpoint {
+            after: checkpoint.after,
+            elapsed: Duration::from_millis(checkpoint.elapsed_millis),
+        }));
+    }
+    proposal_of(message).map(LogEntry::Proposal)
+}
+
+fn decode_expiries(bytes: &[u8]) -> Result<LogEntry, DecodeError> {
+    let ExpiriesMessage { ids, epochs } = ExpiriesMessage::decode(bytes)?;
+    if ids.len() != epochs.len() {
+        return Err(DecodeError::Field("epochs"));
+    }
+    let expired = ids
+        .into_iter()
+        .map(LeaseId)
+        .zip(epochs.into_iter().map(LeaseEpoch));
+    Ok(LogEntry::Expiries(expired.collect()))
+}
+
+pub(crate) fn decode(bytes: Bytes) -> Result<Proposal, DecodeError> {
+    proposal_of(decode_message(bytes)?)
+}
+
+#[inline]
+fn decode_message(mut bytes: Bytes) -> Result<CommandMessage, DecodeError> {
     if !bytes.has_remaining() {
         return Err(DecodeError::Empty);
     }
@@ -72,6 +141,11 @@ pub(crate) fn decode(mut bytes: Bytes) -> Result<Proposal, DecodeError> {
         // A program that knows only format 1 would ignore the caller, and so apply the command differently.
         return Err(DecodeError::Field("format"));
     }
+    Ok(message)
+}
+
+#[inline]
+fn proposal_of(message: CommandMessage) -> Result<Proposal, DecodeError> {
     let command = message.body.ok_or(DecodeError::Field("body"))?.try_into()?;
     let caller = message.caller.map(Caller::try_from).transpose()?;
     let caller = caller

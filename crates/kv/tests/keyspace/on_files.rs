@@ -4,7 +4,6 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use quorate_kv::*;
 use quorate_wal::DiskOp;
 
@@ -299,8 +298,6 @@ fn an_index_without_its_segments_is_refused() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
     #[test]
     fn files_answer_as_memory_does(steps in prop::collection::vec((arb_command(), arb_read(), 0..8usize), 1..50)) {
         let mut files = Files::new();

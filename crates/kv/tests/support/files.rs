@@ -40,7 +40,8 @@ impl Files {
 
     /// Moves all records out of memory.
     pub fn flush(&mut self) {
-        while self.background.step(1 << 20).unwrap() {}
+        let (background, idle) = (&mut self.background, quorate_segments::Load::Idle);
+        while background.write(1 << 20).unwrap() | background.reclaim(1 << 20, idle, 0).unwrap() {}
     }
 
     /// The files as a start finds them after a snapshot and a loss of power.

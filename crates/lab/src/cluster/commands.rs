@@ -144,7 +144,7 @@ impl Cluster {
         node.ok_or_else(|| Error::new("all nodes are down: start one"))
     }
 
-    pub(super) fn required_leader(&self) -> Result<NodeId, Error> {
+    pub(crate) fn required_leader(&self) -> Result<NodeId, Error> {
         self.leader()
             .ok_or_else(|| Error::new("this needs a leader: let time run until there is one"))
     }

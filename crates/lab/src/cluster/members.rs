@@ -76,6 +76,9 @@ impl Cluster {
 
     /// The members after a change, and the new one among them.
     pub(super) fn plan(&mut self, change: Change) -> Result<(Target, Option<NodeId>), Error> {
+        if self.is_without_raft {
+            refuse!("without Raft the nodes form no cluster, so it has no members to change");
+        }
         let leader = self.required_leader()?;
         let mut target = Target::of(&self.process(leader)?.driver.status().configuration);
         let newcomer = (!matches!(change, Change::Remove(_))).then_some(NodeId(self.last_id.0 + 1));

@@ -5,6 +5,7 @@
 mod background;
 mod commands;
 mod members;
+mod observer;
 mod work;
 
 use quorate_node::DriverInput;
@@ -15,6 +16,7 @@ use crate::command::Stop;
 use crate::journal::Journal;
 use crate::network::{Content, Network, Packet};
 use crate::safety::Safety;
+use crate::script::RAFT;
 use crate::server::{Process, Server};
 use crate::{Error, Millis, Script, refuse};
 use background::Background;
@@ -27,6 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) safety: Safety,
     pub(crate) journal: Journal,
     pub(crate) background: Background,
+    /// True if each node is a cluster of its own.
+    pub(crate) is_without_raft: bool,
     /// The members of the newest configuration that was applied.
     members: Configuration,
     last_id: NodeId,
@@ -46,13 +50,22 @@ impl Cluster {
             // A lesson shows each entry in a message of its own, and a snapshot's whole effect.
             (limits.max_message_bytes, limits.retained_entries) = (1, 0);
         }
+        let is_without_raft = script.bug.as_deref() == Some(RAFT);
+        let server = |id| {
+            let voters = ids().filter(|voter| !is_without_raft || *voter == id);
+            let members = Configuration::new(voters, []).map_err(Error::new)?;
+            Ok(Server::new(id, script.seed, members))
+        };
         let mut cluster = Self {
-            servers: ids()
-                .map(|id| Server::new(id, script.seed, members.clone()))
-                .collect(),
+            servers: ids().map(server).collect::<Result<_, Error>>()?,
             network: Network::new(script.seed),
             clients: Clients::default(),
-            safety: Safety::default(),
+            safety: if is_without_raft {
+                Safety::off()
+            } else {
+                Safety::default()
+            },
+            is_without_raft,
             journal: Journal::default(),
             background: Background::new(script.seed),
             members,
@@ -86,7 +99,7 @@ impl Cluster {
 
     /// Sets the clock, at most to [`Self::next_time`], and does all that is due.
     pub(crate) fn step(&mut self, now: Millis) {
-        self.journal.now = now;
+        (self.journal.now, self.clients.now) = (now, now);
         while let Some(packet) = self.network.take_arrived(now) {
             let to = packet.to;
             let delivered = self.deliver(packet);
@@ -171,6 +184,9 @@ impl Cluster {
         if self.network.is_cut(from, to) {
             return self.lose(&packet);
         }
+        if let Content::Message(envelope) = &packet.content {
+            packet.reason = self.watch_sending(envelope);
+        }
         self.journal
             .trace(format_args!("#{} send {packet}", packet.number));
         self.network.packets.push(packet);
@@ -190,16 +206,18 @@ impl Cluster {
         self.journal
             .trace(format_args!("#{} deliver {packet}", packet.number));
         self.report_snapshot(&packet, Delivery::Delivered);
-        let process = self.process(packet.to)?;
-        let input = match packet.content {
-            Content::Message(envelope) => DriverInput::Receive(envelope),
-            Content::Closed => DriverInput::PeerGone(packet.from),
-            Content::Snapshot(request, chunks) => {
-                process.store_snapshot(&request.meta, &chunks)?;
-                DriverInput::Receive(request.announcement)
+        let (from, to) = (packet.from, packet.to);
+        match packet.content {
+            Content::Message(envelope) => {
+                let next_index = self.next_index(&envelope);
+                self.process(to)?.give(DriverInput::Receive(envelope.clone()));
+                self.watch_arrival(&envelope, next_index);
             }
-        };
-        process.give(input);
+            Content::Closed => self.process(to)?.give(DriverInput::PeerGone(from)),
+            Content::Snapshot(_, frames) => {
+                self.process(to)?.receive_snapshot(from, packet.number, frames)?
+            }
+        }
         Ok(())
     }
 

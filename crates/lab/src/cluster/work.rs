@@ -1,14 +1,16 @@
 //! Carries out the work of the drivers. Only messages and syncs take virtual time.
 
 use quorate_node::DriverInput;
+use quorate_node::codec::{Frame, frame};
+use quorate_node::transfer::Sender;
 use quorate_raft::{Delivery, Event, NodeId, Payload, SendSnapshot};
 
 use super::Cluster;
+use crate::Error;
 use crate::client::{Origin, Reply};
 use crate::network::Content;
 use crate::ports::{Task, Work};
 use crate::server::Server;
-use crate::{Error, narration};
 
 impl Cluster {
     /// Lets all nodes act on their inputs, until none has anything left to do at this moment.
@@ -50,35 +52,31 @@ impl Cluster {
 
     fn observe(&mut self, id: NodeId, event: &Event) {
         self.journal.trace(format_args!("{id} {event}"));
-        let Some(node) = self
-            .servers
-            .iter()
-            .find(|server| server.id == id)
-            .and_then(Server::node)
-        else {
-            return;
-        };
-        // Under load, commits would push all other notes out.
-        let is_routine = self.background.load > 0 && matches!(event, Event::Committed { .. });
-        if !is_routine && let Some((topic, text)) = narration::event(node, event) {
-            self.journal.note(topic, text);
-        }
-        if matches!(event, Event::BecameLeader { .. }) {
+        self.watch_event(id, event);
+        let server = self.servers.iter().find(|server| server.id == id);
+        if let (Event::BecameLeader { .. }, Some(node)) = (event, server.and_then(Server::node)) {
             self.safety.elected(&mut self.journal, node);
         }
     }
 
     fn send_snapshot(&mut self, id: NodeId, request: SendSnapshot) -> Result<(), Error> {
         let process = self.process(id)?;
-        let Ok(chunks) = process.storage.snapshots().read(request.meta.id) else {
+        let Ok(mut sender) = Sender::open(&process.storage.snapshots(), &request, 0) else {
             process.give(DriverInput::SnapshotSent(request.ended(Delivery::Failed)));
             return Ok(());
         };
-        let chunks = chunks.collect::<Result<_, _>>()?;
+        let mut frames = Vec::new();
+        let mut out = |frame| {
+            frames.push(frame);
+            Ok(())
+        };
+        // The picture shows a snapshot as one packet. That arrives whole or not at all, so no transfer is resumed.
+        sender.offer(frame::VERSION, &mut out)?;
+        sender.on_frame(Frame::SnapshotResume { next: 0 }, frame::FETCH_BYTES, &mut out)?;
         self.send(
             id,
             request.announcement.to,
-            Content::Snapshot(Box::new(request), chunks),
+            Content::Snapshot(Box::new(request), frames),
         );
         Ok(())
     }
@@ -105,7 +103,8 @@ impl Cluster {
     }
 
     pub(super) fn save_snapshot(&mut self, id: NodeId) -> Result<(), Error> {
-        if let Some(saved) = self.process(id)?.save_snapshot()? {
+        let now = self.now();
+        if let Some(saved) = self.process(id)?.save_snapshot(now)? {
             self.journal.trace(format_args!("{id} saves snapshot {saved}"));
             if self.background.load == 0 {
                 self.journal.note(

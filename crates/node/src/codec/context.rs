@@ -17,7 +17,7 @@ pub struct MemberContext {
     pub addresses: Vec<String>,
 }
 
-/// Fields may be added with new tags; none changes its meaning or type.
+/// Fields may be added with new tags; none changes its meaning or type. Tags from 100 on are left to the application.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireContext {
     #[prost(string, tag = "1")]

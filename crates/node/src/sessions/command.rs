@@ -237,6 +237,15 @@ pub(crate) fn is_unique(bytes: &[u8], within: impl FnOnce(&[u8]) -> bool) -> boo
     }
 }
 
+/// The machine's bytes in an encoded command, if it has any.
+pub(crate) fn inner(bytes: &[u8]) -> Option<&[u8]> {
+    match bytes {
+        [VERSION, PLAIN, command @ ..] => Some(command),
+        [VERSION, APPLY, rest @ ..] => rest.get(3 * FIELD_BYTES..),
+        _ => None,
+    }
+}
+
 impl Moment {
     pub(crate) fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(millis(duration)))

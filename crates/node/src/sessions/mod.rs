@@ -33,7 +33,8 @@ pub use command::{Command, Reply, Seq, SessionId};
 pub use outstanding::Outstanding;
 pub use table::{Refusal, SessionLimits, Table, TimeToLive, Usage};
 
-use crate::machine::{ApplyError, EncodeError, Machine, Repeatable, RestoreError, SnapshotError};
+use crate::machine::{ApplyError, EncodeError, Machine, Publishes, Repeatable, RestoreError, SnapshotError};
+use crate::supervisor::Supervise;
 use stored::{Chunks, TableView};
 use table::{Admission, Kept};
 
@@ -197,6 +198,18 @@ impl<M: Repeatable> Machine for Sessions<M> {
         M::export(segments, &mut chunks, out)
     }
 
+    fn kind(&self) -> Option<String> {
+        Some(format!("{} with sessions", self.machine.kind()?))
+    }
+
+    fn supervisor(&mut self) -> Option<&mut dyn Supervise> {
+        self.machine.supervisor()
+    }
+
+    fn inner_command(command: &[u8]) -> Option<&[u8]> {
+        M::inner_command(command::inner(command)?)
+    }
+
     fn batch_applied(&mut self) {
         self.machine.batch_applied();
     }
@@ -244,6 +257,10 @@ impl<M: Repeatable> Machine for Sessions<M> {
         self.table = table;
         Ok(())
     }
+}
+
+impl<M: Repeatable + Publishes> Publishes for Sessions<M> {
+    type Change = M::Change;
 }
 
 /// A view of the sessions and of the machine inside, at one index.

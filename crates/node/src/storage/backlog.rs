@@ -3,6 +3,7 @@
 //! Writes wait here until there is certainly room for them, because the log takes no further work after an append
 //! that failed.
 
+use quorate_raft::entry::weight_of;
 use quorate_raft::{EntryId, Index, Write};
 
 use super::{Storage, StorageError};
@@ -53,7 +54,25 @@ impl Backlog {
     /// # Errors
     /// If the log cannot be written. It then takes no further work.
     pub fn append(&mut self, storage: &mut Storage) -> Result<Vec<Write>, StorageError> {
-        let mut count = self.writes.len();
+        let mut appended = self.append_batch(storage)?;
+        let mut has_room = !appended.is_empty();
+        while has_room && self.has_writes() {
+            let batch = self.append_batch(storage)?;
+            has_room = !batch.is_empty();
+            appended.extend(batch);
+        }
+        Ok(appended)
+    }
+
+    /// Appends about [`BATCH_BYTES`] at most, because the log copies a batch twice.
+    fn append_batch(&mut self, storage: &mut Storage) -> Result<Vec<Write>, StorageError> {
+        let mut bytes = 0;
+        let fitting = self.writes.iter().take_while(|write| {
+            let has_room = bytes < BATCH_BYTES;
+            bytes += weight_of(&write.entries);
+            has_room
+        });
+        let mut count = fitting.count();
         // Halved each time, because each attempt may try to create files on a full disk.
         while !storage.reserve(&self.writes[..count])? {
             // There is not even room for a commit index.
@@ -104,3 +123,5 @@ impl Backlog {
         self.writes.iter().all(is_behind)
     }
 }
+
+const BATCH_BYTES: u64 = 4 << 20;

@@ -1,7 +1,8 @@
 //! Prepares a data directory whose node begins with a given state, such as one from a backup.
 //!
-//! - The state becomes a snapshot at [`RESTORED`], and the log continues after it. All members of a new group are
-//!   prepared with the same state and members. For the core this is a committed entry that all of them have.
+//! - The state becomes a snapshot, at [`RESTORED`] unless a [`Beginning`] says otherwise, and the log continues after
+//!   it. All members of a new group are prepared with the same state and members. For the core this is a committed
+//!   entry that all of them have.
 //! - The identity is written last, because no node starts in a directory without one.
 
 use std::io;
@@ -33,10 +34,11 @@ pub fn bootstrap(
     files: &[(&str, &[u8])],
     state: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), StorageError> {
-    identity::refuse_used(disk.as_ref(), &options.directory)?;
-    make_directories(disk.as_ref())?;
-    write_state(&Snapshots::open(Arc::clone(disk))?, &options, state)?;
-    complete(disk, options, files)
+    let beginning = Beginning {
+        id: RESTORED,
+        segments: None,
+    };
+    bootstrap_at(disk, options, files, beginning, |_| Ok(Box::new(state)))
 }
 
 /// The chunks of a state.
@@ -53,16 +55,49 @@ pub fn bootstrap_with_segments<'a>(
     sizes: quorate_segments::Options,
     fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
 ) -> Result<(), StorageError> {
+    let beginning = Beginning {
+        id: RESTORED,
+        segments: Some(sizes),
+    };
+    bootstrap_at(disk, options, files, beginning, fill)
+}
+
+/// The first snapshot of a group.
+#[derive(Clone, Copy, Debug)]
+pub struct Beginning {
+    /// The entry after which the log begins. Its index is not 0.
+    pub id: EntryId,
+    /// The sizes of the machine's segments, if it has any.
+    pub segments: Option<quorate_segments::Options>,
+}
+
+/// As [`bootstrap_with_segments`], for any beginning. Without segments, what `fill` appends is not kept.
+///
+/// # Errors
+/// As [`bootstrap`].
+pub fn bootstrap_at<'a>(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    files: &[(&str, &[u8])],
+    beginning: Beginning,
+    fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
+) -> Result<(), StorageError> {
     identity::refuse_used(disk.as_ref(), &options.directory)?;
     make_directories(disk.as_ref())?;
     let snapshots = Snapshots::open(Arc::clone(disk))?;
-    let records = snapshots.open_records(sizes, crate::machine::no_export)?;
-    records
-        .store()
-        .set_owner(Arc::new(Filling(Arc::downgrade(&records))));
-    let mut state = fill(records.segments()).map_err(|error| StorageError::io("the state", error))?;
-    write_state(&snapshots, &options, &mut state)?;
-    complete(disk, options, files)
+    let segments = match beginning.segments {
+        None => Segments::in_memory(),
+        Some(sizes) => {
+            let records = snapshots.open_records(sizes, crate::machine::no_export)?;
+            records
+                .store()
+                .set_owner(Arc::new(Filling(Arc::downgrade(&records))));
+            records.segments()
+        }
+    };
+    let mut state = fill(segments).map_err(|error| StorageError::io("the state", error))?;
+    write_state(&snapshots, &options, beginning.id, &mut state)?;
+    complete(disk, options, beginning.id, files)
 }
 
 /// Writes the records on the thread that appends them. A full disk ends the work, because nothing will make room.
@@ -80,15 +115,20 @@ impl Owner for Filling {
 }
 
 /// Writes everything but the state.
-fn complete(disk: &Arc<dyn Disk>, options: Options, files: &[(&str, &[u8])]) -> Result<(), StorageError> {
+fn complete(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    id: EntryId,
+    files: &[(&str, &[u8])],
+) -> Result<(), StorageError> {
     let group = options.group;
     let begun = HardState {
-        term: RESTORED.term,
+        term: id.term,
         vote: None,
     };
     let (mut wal, _) = Wal::open(Arc::clone(disk), Path::new(WAL_DIR), options.wal)?;
     wal.append(&[
-        reset_to(group, RESTORED),
+        reset_to(group, id),
         Record::State {
             group: group.0,
             body: stored::encode_hard_state(&begun),
@@ -104,10 +144,11 @@ fn complete(disk: &Arc<dyn Disk>, options: Options, files: &[(&str, &[u8])]) -> 
 fn write_state(
     snapshots: &Snapshots,
     options: &Options,
+    id: EntryId,
     state: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), StorageError> {
     let meta = SnapshotMeta {
-        id: RESTORED,
+        id,
         configuration: Arc::new(options.configuration.clone()),
     };
     let mut writer = snapshots.create_own(&meta)?;
@@ -116,7 +157,7 @@ fn write_state(
         writer.write_chunk(&chunk)?;
     }
     if let Some(records) = snapshots.records() {
-        records.cut(RESTORED)?;
+        records.cut(id)?;
     }
     writer.finish()
 }

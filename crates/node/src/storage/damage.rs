@@ -100,6 +100,9 @@ impl StorageError {
             Self::OpenSegments(error @ quorate_segments::OpenError::Damaged { .. }) => {
                 Some(error.to_string())
             }
+            Self::Read(ReadError::Io { source, .. }) if quorate_wal::is_unreadable(source) => {
+                Some(self.to_string())
+            }
             Self::List {
                 source: quorate_segments::ListError::Damaged(_),
                 ..
@@ -128,6 +131,7 @@ impl StorageError {
             | Self::OpenSegments(_)
             | Self::List { .. }
             | Self::NeedsSegments { .. }
+            | Self::OtherKind { .. }
             | Self::NoSnapshot { .. }
             | Self::Busy { .. }
             | Self::Record { .. }

@@ -14,15 +14,13 @@
 //! The incarnation distinguishes a directory from an empty one that took its place. Each node keeps the
 //! incarnations of its peers in `PEERS`, and refuses a peer that comes with another: it has forgotten its votes.
 
-use std::io;
 use std::path::Path;
 use std::str::FromStr;
 
 use quorate_raft::NodeId;
-use quorate_wal::{Disk, OpenMode};
+use quorate_wal::Disk;
 
-use super::StorageError;
-use super::damage::NEWER;
+use super::{StorageError, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
 
@@ -79,16 +77,7 @@ pub(super) fn establish(
 }
 
 fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
-    let at = |error| StorageError::io(FILE, error);
-    let file = match disk.open(Path::new(FILE), OpenMode::Read) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(at(error)),
-    };
-    let mut text = vec![0; MAX_BYTES];
-    let length = file.read_at(0, &mut text).map_err(at)?;
-    text.truncate(length);
-    Ok(Some(text))
+    whole_file::read(disk, FILE, MAX_BYTES)
 }
 
 /// Refuses a directory that has files but no identity: it is not a node's.
@@ -129,27 +118,25 @@ pub(super) fn refuse_used(disk: &dyn Disk, directory: &str) -> Result<(), Storag
 
 /// Writes the identity durably, as a whole.
 pub(super) fn write(disk: &dyn Disk, identity: Identity) -> Result<(), StorageError> {
-    let at = |error| StorageError::io(FILE, error);
-    let temporary = Path::new(TEMPORARY);
-    // A crash may have left this file behind.
-    match disk.remove(temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(error)),
-        Ok(()) | Err(_) => {}
-    }
-    let file = disk.open(temporary, OpenMode::CreateNew).map_err(at)?;
-    file.write_at(0, format(identity).as_bytes()).map_err(at)?;
-    file.sync_data().map_err(at)?;
-    disk.rename(temporary, Path::new(FILE)).map_err(at)?;
-    disk.sync_dir(Path::new("")).map_err(at)
+    whole_file::replace(disk, FILE, &format(identity))
 }
 
 fn format(identity: Identity) -> String {
-    let lines = format!(
+    whole_file::sealed(format!(
         "{TITLE}\nformat {FORMAT}\ncluster {}\nnode {}\nincarnation {}\n",
         identity.cluster, identity.node.0, identity.incarnation
-    );
-    let checksum = crc32c::crc32c(lines.as_bytes());
-    format!("{lines}crc32c {checksum:08x}\n")
+    ))
+}
+
+/// As [`parse`], for a text in which one bit may have flipped. The start of a node corrects that in the file.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_corrected(mut text: Vec<u8>) -> Result<Identity, String> {
+    if let Some(bit) = whole_file::flipped_bit(&text) {
+        bit.flip(&mut text);
+    }
+    parse(&text)
 }
 
 /// Reads the text of the file.
@@ -157,18 +144,7 @@ fn format(identity: Identity) -> String {
 /// # Errors
 /// If it is damaged, or of a newer version. The text says which of the two.
 pub fn parse(text: &[u8]) -> Result<Identity, String> {
-    let text = std::str::from_utf8(text).map_err(|_| "it is not text".to_owned())?;
-    let mut lines = text.lines();
-    if lines.next() != Some(TITLE) {
-        return Err(format!("it does not begin with the line {TITLE:?}"));
-    }
-    // The format comes first, because a newer version may have other lines and another checksum.
-    let format: u32 = field(lines.next(), "format", FromStr::from_str)?;
-    if format != FORMAT {
-        return Err(format!(
-            "its format is {format}, this program's is {FORMAT}; {NEWER}"
-        ));
-    }
+    let mut lines = whole_file::unsealed(text, TITLE, FORMAT)?.into_iter();
     let identity = Identity {
         cluster: ClusterId(field(lines.next(), "cluster", |hex| {
             u64::from_str_radix(hex, 16)
@@ -179,7 +155,7 @@ pub fn parse(text: &[u8]) -> Result<Identity, String> {
         })?),
     };
     // This compares every byte, the checksum included, and refuses anything behind it.
-    if text != self::format(identity) {
+    if text != format(identity).as_bytes() {
         return Err("its checksum does not match".to_owned());
     }
     Ok(identity)
@@ -208,5 +184,12 @@ const OWN: [&str; 4] = [
     super::peers::FILE,
 ];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
-/// interrupted.
-pub(super) const HARMLESS: [&str; 4] = [TEMPORARY, "LOCK", "lost+found", "tls"];
+/// interrupted. The server puts a file named `member` beside its data, which keeps etcd out.
+pub(super) const HARMLESS: [&str; 6] = [
+    TEMPORARY,
+    super::room::RESERVE,
+    "LOCK",
+    "lost+found",
+    "tls",
+    "member",
+];

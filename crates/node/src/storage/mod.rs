@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! IDENTITY       the owner of the directory, written once
+//! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with
 //! PROGRESS       the state that the log must have reached, kept apart from the log
+//! RESERVE        room for a snapshot on a disk that is full
 //! STARTS         the last start of each peer, and the entry that its log must have reached
 //! wal/           the log's segments (quorate-wal): terms, votes, entries
 //! snapshots/     one file a snapshot, named by index and term
@@ -21,7 +23,13 @@
 mod backlog;
 mod bootstrap;
 mod damage;
+mod error;
+mod flipped;
+mod healing;
+mod housekeeper;
 pub mod identity;
+pub mod invariants;
+pub mod kind;
 mod peers;
 mod progress;
 mod reader;
@@ -29,14 +37,12 @@ mod records;
 mod recovered;
 mod recovery;
 mod room;
-mod self_contained;
 mod snapshot_repair;
 mod snapshots;
 mod starts;
 mod whole_file;
 
 use std::fmt;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -45,8 +51,12 @@ use quorate_raft::{Configuration, Entry, EntryId, GroupId, Index, Stored, Write,
 use quorate_wal::{Cut, Disk, Record, Wal};
 
 pub use backlog::Backlog;
-pub use bootstrap::{RESTORED, StateChunks, bootstrap, bootstrap_with_segments};
+pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at, bootstrap_with_segments};
 pub use damage::{Damage, Remedy};
+pub use error::{StorageError, disk_full_advice};
+pub use flipped::{correct_log, correct_small_files, salvaged};
+pub use healing::{Healing, Starter};
+pub use housekeeper::{Allowance, Chores, Housekeeper};
 pub use identity::{FORMAT, Identity};
 pub use peers::KnownPeers;
 pub use progress::{Loss, ProgressFile, ProgressNote};
@@ -54,14 +64,17 @@ pub use reader::LogReader;
 pub use records::{DIR as SEGMENTS_DIR, RecordStore};
 pub use recovery::{Contradiction, last_after};
 pub use room::DiskRoom;
-pub use self_contained::remove_segments;
 pub use snapshot_repair::SnapshotRepair;
 pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWriter, Snapshots};
 pub use starts::{OldCopy, PeerStarts, Unsaved};
 
-use crate::codec::{DecodeError, Incarnation, stored};
+pub use crate::compat::remove_segments;
+pub(crate) use records::Export;
+pub(crate) use recovered::newest_or_first;
+
+use crate::codec::{Incarnation, stored};
 use progress::Held;
-use recovered::{newest_or_first, recover};
+use recovered::recover;
 use recovery::reconcile;
 
 /// The settings with which a node's storage is opened.
@@ -210,6 +223,12 @@ impl Storage {
     /// If it is not certain that they are durable. The log then takes no further work.
     pub fn sync(&mut self) -> Result<WriteSeq, StorageError> {
         self.wal.sync()?;
+        assert!(
+            self.durable.hard_state.term <= self.held.hard_state.term,
+            "the term on the disk went back from {:?} to {:?}",
+            self.durable,
+            self.held
+        );
         self.durable = self.held;
         Ok(self.appended)
     }
@@ -242,6 +261,11 @@ impl Storage {
     /// # Errors
     /// If the log cannot be written. It then takes no further work.
     pub fn compact(&mut self, upto: EntryId) -> Result<(), StorageError> {
+        assert!(
+            upto.index <= self.last.index,
+            "the log is compacted to {upto}, and ends at {}: the writes before must be appended first",
+            self.last
+        );
         self.records.push(Record::Compact {
             group: self.group.0,
             index: upto.index.0,
@@ -325,9 +349,9 @@ fn refuse_without_log(disk: &dyn Disk, snapshots: &Snapshots, directory: &str) -
     let files = disk
         .list(Path::new(WAL_DIR))
         .map_err(|error| StorageError::io(WAL_DIR, error))?;
-    match files.is_empty() {
-        false => Ok(()),
-        true => Err(StorageError::Recovery {
+    match files.iter().any(|name| name.ends_with(".wal")) {
+        true => Ok(()),
+        false => Err(StorageError::Recovery {
             directory: directory.to_owned(),
             source: Contradiction::NoLog { snapshot },
         }),
@@ -354,281 +378,6 @@ fn body_bytes(write: &Write) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
-/// The reason why storage cannot be opened, or cannot go on.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StorageError {
-    /// Another process uses the directory.
-    #[error(transparent)]
-    Locked(#[from] quorate_wal::LockError),
-    /// The directory belongs to another cluster or node.
-    #[error(
-        "{directory} belongs to {what} {found}, this is {what} {expected}; choose another data directory, or start with the settings of its owner"
-    )]
-    Foreign {
-        /// The directory.
-        directory: String,
-        /// "cluster" or "node".
-        what: &'static str,
-        /// The expected owner.
-        expected: String,
-        /// The owner that was found.
-        found: String,
-    },
-    /// The directory contains files that are not a node's.
-    #[error(
-        "{directory} contains {found} and is not a data directory of Quorate; choose an empty or a new one"
-    )]
-    NotEmpty {
-        /// The directory.
-        directory: String,
-        /// The name of one of these files.
-        found: String,
-    },
-    /// The directory has the layout of etcd's data.
-    #[error(
-        "{directory} looks like etcd's data (member/wal, member/snap), which cannot be opened; choose an empty directory; `quorate snapshot restore` makes one out of its file member/snap/db, or out of a backup"
-    )]
-    EtcdData {
-        /// The directory.
-        directory: String,
-    },
-    /// The path, or a part of it, is a file.
-    #[error("{directory} is not a directory; choose another path")]
-    NotADirectory {
-        /// The path.
-        directory: String,
-    },
-    /// The file with the directory's identity cannot be used.
-    #[error(
-        "{directory}/IDENTITY is not usable: {problem}{}",
-        damage::advice(
-            problem,
-            "restore it from a copy of this very directory, or replace the member by a new one"
-        )
-    )]
-    Identity {
-        /// The directory.
-        directory: String,
-        /// The problem and its remedy.
-        problem: String,
-    },
-    /// The file with the peers' directories cannot be used.
-    #[error(
-        "{directory}/PEERS is not usable: {problem}{}",
-        damage::advice(problem, "delete it: the node learns anew which directories its peers have")
-    )]
-    Peers {
-        /// The directory.
-        directory: String,
-        /// The problem and its remedy.
-        problem: String,
-    },
-    /// The file with the node's progress cannot be used.
-    #[error(
-        "{directory}/PROGRESS is not usable: {problem}. Without that file its peers would take the node for an older copy: restore it from a copy of this very directory, or replace the member by a new one"
-    )]
-    Progress {
-        /// The directory.
-        directory: String,
-        /// The problem.
-        problem: String,
-    },
-    /// The file with the peers' starts cannot be used.
-    #[error(
-        "{directory}/STARTS is not usable: {problem}. It only serves to notice older copies of other members' directories: delete that file"
-    )]
-    Starts {
-        /// The directory.
-        directory: String,
-        /// The problem.
-        problem: String,
-    },
-    /// The log lacks entries or a vote that the node is known to have had.
-    #[error(
-        "{directory}: {loss}: files of the log are missing, older or damaged. Restore the directory from a copy taken after the node last stopped, or replace the member by a new one (`quorate member replace`), which gets everything from the others"
-    )]
-    LostEnd {
-        /// The directory.
-        directory: String,
-        /// The missing part.
-        loss: Loss,
-    },
-    /// A peer has shown that the directory is an older copy.
-    #[error("{directory}: {reason}")]
-    Outdated {
-        /// The directory.
-        directory: String,
-        /// The proof and the remedy.
-        reason: String,
-    },
-    /// The number of known peers has reached its limit, so most of them must be strangers.
-    #[error("{directory}/PEERS lists {most} peers already, and no further ones are accepted")]
-    TooManyPeers {
-        /// The directory.
-        directory: String,
-        /// The limit.
-        most: usize,
-    },
-    /// The log and the snapshots contradict each other.
-    #[error(
-        "{directory}: {source}; restore the directory from a copy taken after the node last stopped, or replace the member by a new one"
-    )]
-    Recovery {
-        /// The directory.
-        directory: String,
-        /// The contradiction.
-        source: Contradiction,
-    },
-    /// The log cannot be opened.
-    #[error(transparent)]
-    Open(#[from] quorate_wal::OpenError),
-    /// The log cannot be written.
-    #[error(transparent)]
-    Wal(#[from] quorate_wal::WalError),
-    /// The log cannot be read.
-    #[error(transparent)]
-    Read(#[from] quorate_wal::ReadError),
-    /// A snapshot's file cannot be written or read.
-    #[error("snapshot {id}: {source}")]
-    Snapshot {
-        /// The id of the snapshot.
-        id: EntryId,
-        /// The cause.
-        source: quorate_wal::CheckpointError,
-    },
-    /// The snapshots cannot be listed or removed.
-    #[error(transparent)]
-    Snapshots(#[from] quorate_wal::CheckpointError),
-    /// The segments cannot be written.
-    #[error(transparent)]
-    Segments(#[from] quorate_segments::SegmentsError),
-    /// The segments of a snapshot cannot be opened.
-    #[error("{0}{advice}", advice = damage::segment_advice(.0))]
-    OpenSegments(#[from] quorate_segments::OpenError),
-    /// The list of segments in a snapshot cannot be used.
-    #[error("snapshot {id}: {source}")]
-    List {
-        /// The id of the snapshot.
-        id: EntryId,
-        /// The cause.
-        source: quorate_segments::ListError,
-    },
-    /// The snapshot lists segments, and this node's machine has none.
-    #[error(
-        "snapshot {id} keeps its records in segments, and this state machine has none; use the program that wrote it"
-    )]
-    NeedsSegments {
-        /// The id of the snapshot.
-        id: EntryId,
-    },
-    /// The snapshot does not exist.
-    #[error("there is no snapshot {id}")]
-    NoSnapshot {
-        /// The id of the snapshot.
-        id: EntryId,
-    },
-    /// The same snapshot is being written already.
-    #[error("snapshot {id} is being written already")]
-    Busy {
-        /// The id of the snapshot.
-        id: EntryId,
-    },
-    /// This program does not understand a record whose checksum is correct.
-    #[error("the {what} on disk cannot be understood: {source}; was it written by a newer version?")]
-    Record {
-        /// The kind or name of the record.
-        what: String,
-        /// The cause.
-        source: DecodeError,
-    },
-    /// An error of the disk or of the data on it, with the directory in which it occurred.
-    #[error("{directory}: {source}{advice}")]
-    In {
-        /// The data directory.
-        directory: String,
-        /// The error.
-        source: Box<StorageError>,
-        /// The remedy; empty if the error names it.
-        advice: &'static str,
-    },
-    /// The operating system refused the data directory itself.
-    #[error("{directory}: {source}")]
-    Directory {
-        /// The directory.
-        directory: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The operating system refused a file or directory in the data directory.
-    #[error("{path}: {source}")]
-    Io {
-        /// The path within the data directory.
-        path: String,
-        /// The cause.
-        source: io::Error,
-    },
-}
-
-impl StorageError {
-    /// Adds the data directory to an error that only names paths inside of it.
-    #[must_use]
-    pub fn within(self, directory: &str) -> Self {
-        match self {
-            Self::Locked(_)
-            | Self::Foreign { .. }
-            | Self::NotEmpty { .. }
-            | Self::EtcdData { .. }
-            | Self::NotADirectory { .. }
-            | Self::Identity { .. }
-            | Self::Peers { .. }
-            | Self::TooManyPeers { .. }
-            | Self::Progress { .. }
-            | Self::Starts { .. }
-            | Self::LostEnd { .. }
-            | Self::Outdated { .. }
-            | Self::Recovery { .. }
-            | Self::Directory { .. }
-            | Self::In { .. } => self,
-            Self::Open(_)
-            | Self::Wal(_)
-            | Self::Read(_)
-            | Self::Snapshot { .. }
-            | Self::Snapshots(_)
-            | Self::Segments(_)
-            | Self::OpenSegments(_)
-            | Self::List { .. }
-            | Self::NeedsSegments { .. }
-            | Self::NoSnapshot { .. }
-            | Self::Busy { .. }
-            | Self::Record { .. }
-            | Self::Io { .. } => Self::In {
-                directory: directory.to_owned(),
-                advice: disk_full_advice(&self),
-                source: Box::new(self),
-            },
-        }
-    }
-
-    fn io(path: &str, source: io::Error) -> Self {
-        Self::Io {
-            path: path.to_owned(),
-            source,
-        }
-    }
-
-    fn directory(directory: &str, source: io::Error) -> Self {
-        Self::Directory {
-            directory: directory.to_owned(),
-            source,
-        }
-    }
-
-    fn record(what: String, source: DecodeError) -> Self {
-        Self::Record { what, source }
-    }
-}
-
 impl fmt::Debug for Storage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Storage")
@@ -638,46 +387,5 @@ impl fmt::Debug for Storage {
     }
 }
 
-/// The remedy for a full disk; empty for all other errors.
-pub fn disk_full_advice(error: &(dyn std::error::Error + 'static)) -> &'static str {
-    match room::is_full(error) {
-        true => {
-            "; make room: the log reserves a whole segment at a time, which is 64 MiB unless set otherwise"
-        }
-        false => "",
-    }
-}
-
 /// The directory of the log.
 pub const WAL_DIR: &str = "wal";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_full_disk_is_reported_with_the_directory_and_what_to_do() {
-        let file = Path::new("wal/unfinished.tmp").to_owned();
-        let full = quorate_wal::OpenError::Io {
-            action: "allocate",
-            file,
-            source: io::ErrorKind::StorageFull.into(),
-        };
-        let text = StorageError::from(full).within("/data").to_string();
-        assert!(text.starts_with("/data: ") && text.contains("64 MiB"), "{text}");
-        let other = StorageError::io("wal", io::ErrorKind::PermissionDenied.into()).within("/data");
-        assert!(!other.to_string().contains("64 MiB"), "{other}");
-    }
-
-    #[test]
-    fn the_directory_is_named_whatever_it_is_called() {
-        for directory in ["wal", "/", "PEERS", "e"] {
-            let error = StorageError::io("wal/PEERS", io::ErrorKind::PermissionDenied.into());
-            let text = error.within(directory).to_string();
-            assert!(text.starts_with(&format!("{directory}: wal/PEERS: ")), "{text}");
-            let error = StorageError::directory(directory, io::ErrorKind::PermissionDenied.into());
-            let once = error.to_string();
-            assert_eq!(error.within(directory).to_string(), once);
-        }
-    }
-}

@@ -25,6 +25,7 @@ use super::{StorageError, whole_file};
 use crate::codec::Incarnation;
 
 /// The incarnation that each peer had when it was first seen, as recorded on the disk.
+#[derive(Clone)]
 pub struct KnownPeers {
     disk: Arc<dyn Disk>,
     directory: String,
@@ -102,29 +103,13 @@ fn format(known: &BTreeMap<NodeId, Incarnation>) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(lines, "peer {} {incarnation}", node.0);
     }
-    let checksum = crc32c::crc32c(lines.as_bytes());
-    let _ = writeln!(lines, "crc32c {checksum:08x}");
-    lines
+    whole_file::sealed(lines)
 }
 
 fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Incarnation>, String> {
-    let text = std::str::from_utf8(text).map_err(|_| "it is not text".to_owned())?;
-    let mut lines = text.lines();
-    if lines.next() != Some(TITLE) {
-        return Err(format!("it does not begin with the line {TITLE:?}"));
-    }
-    let format = lines.next().unwrap_or_default();
-    if format != format!("format {FORMAT}") {
-        return Err(format!(
-            "its second line is {format:?}, not \"format {FORMAT}\"; use the version of the program that wrote it"
-        ));
-    }
-    // Ends at the line with the checksum. The comparison below finds all other lines that are no peers.
-    let known = lines.map_while(peer).collect();
-    match text == self::format(&known) {
-        true => Ok(known),
-        false => Err("its checksum does not match".to_owned()),
-    }
+    let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
+    let known: Option<_> = lines.into_iter().map(peer).collect();
+    known.ok_or_else(|| "a line of it is malformed".to_owned())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Incarnation)> {

@@ -301,7 +301,7 @@ fn parse(text: &[u8]) -> Result<Progress, String> {
 
 const TITLE: &str = "quorate progress";
 const FORMAT: u32 = 1;
-const FILE: &str = "PROGRESS";
+pub(super) const FILE: &str = "PROGRESS";
 const MAX_BYTES: usize = 1 << 16;
 
 #[cfg(test)]

@@ -21,6 +21,10 @@ impl LogReader {
         Self { reader, group }
     }
 
+    pub(super) fn finished_files(&self) -> Vec<quorate_wal::LogFile> {
+        self.reader.finished_files(self.group.0)
+    }
+
     /// Carries out a read for the core.
     ///
     /// # Errors

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -24,7 +25,8 @@ pub(crate) type Export = fn(
     &mut dyn FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<()>;
 
-/// The segments of a node. Its owner calls [`Self::write`], [`Self::reclaim`] and [`Self::scrub`] again and again.
+/// The segments of a node. [`Maintenance`](crate::maintenance::Maintenance) calls [`Self::write`], [`Self::reclaim`]
+/// and [`Self::scrub`] again and again.
 ///
 /// All three return an error if the disk fails, and the node must stop then. After an error that
 /// [`is_full`](StorageError::is_full), the work goes on with a later call.
@@ -40,6 +42,8 @@ pub struct RecordStore {
     /// The factor by which snapshots are spaced more widely after a transfer. The receiver has to catch up from the
     /// log before the next snapshot trims it. Otherwise it would get one snapshot after the other, and never vote.
     spacing: Mutex<u64>,
+    is_scarce: AtomicBool,
+    load: Mutex<Load>,
 }
 
 #[derive(Clone)]
@@ -84,6 +88,8 @@ impl RecordStore {
             holds: Mutex::new(holds),
             reached: Mutex::default(),
             spacing: Mutex::new(1),
+            is_scarce: AtomicBool::new(false),
+            load: Mutex::new(Load::Idle),
         });
         records
             .store
@@ -111,7 +117,31 @@ impl RecordStore {
     /// Removes a needless file, or rewrites about `budget` bytes. Returns false if there was nothing to do.
     pub fn reclaim(&self, budget: usize, load: Load) -> Result<bool, StorageError> {
         let keep_free = self.room_for_snapshot();
-        Ok(self.background().lock().reclaim(budget, load, keep_free)?)
+        let background = self.background();
+        Ok(match self.is_scarce() {
+            true => background.lock().reclaim_all(budget, load, keep_free)?,
+            false => background.lock().reclaim(budget, load, keep_free)?,
+        })
+    }
+
+    /// True if the [`Housekeeper`](super::Housekeeper) has found the disk short of room.
+    #[must_use]
+    pub fn is_scarce(&self) -> bool {
+        self.is_scarce.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_scarce(&self, is_scarce: bool) {
+        self.is_scarce.store(is_scarce, Ordering::Relaxed);
+    }
+
+    /// The load that the [`LoadMeter`](crate::tuning::LoadMeter) has measured last.
+    #[must_use]
+    pub fn load(&self) -> Load {
+        *self.load.lock()
+    }
+
+    pub(crate) fn set_load(&self, load: Load) {
+        *self.load.lock() = load;
     }
 
     /// Checks stored records of about `budget` bytes. [`Store::repair`] fetches the damaged ones.

@@ -12,7 +12,7 @@ use crate::codec::stored;
 /// The newest snapshot that has all entries that the log knows to be committed. A new group gets one at index 0 with
 /// its first members. It is stored like any other, so that a later start cannot begin the group with different
 /// members.
-pub(super) fn newest_or_first(
+pub(crate) fn newest_or_first(
     snapshots: &Snapshots,
     log: Option<&RecoveredGroup>,
     configuration: Configuration,

@@ -2,8 +2,10 @@
 //! snapshot.
 
 use std::io;
+use std::path::Path;
 
 use quorate_raft::{Payload, Write};
+use quorate_wal::OpenMode;
 
 use super::{Snapshots, Storage, StorageError};
 
@@ -53,16 +55,48 @@ impl Storage {
         self.wal.reserved()
     }
 
-    /// Deletes spare files that the log keeps only for speed, and returns whether there were any.
+    /// Frees the files of compacted entries, and deletes the spare files that the log keeps only for speed. Returns
+    /// whether there were any. Appended writes become durable.
     ///
     /// # Errors
     /// If the log cannot be written. It then takes no further work.
     pub fn release_spares(&mut self) -> Result<bool, StorageError> {
+        // Files are freed by a sync, and a full disk may see no write that causes one.
+        self.sync()?;
         Ok(self.wal.release_spares()?)
     }
 }
 
 impl Snapshots {
+    /// Gives up the reserved room, because there is no other for a snapshot. Returns false if none was left.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn release_reserve(&self) -> Result<bool, StorageError> {
+        match self.disk().remove(Path::new(RESERVE)) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(StorageError::io(RESERVE, error)),
+        }
+    }
+
+    /// Reserves room, unless that is done or the disk is full. Nothing depends on the file, so it is not synced.
+    pub(super) fn keep_reserve(&self, bytes: u64) -> Result<(), StorageError> {
+        let open = |mode| self.disk().open(Path::new(RESERVE), mode);
+        let file = match open(OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => open(OpenMode::CreateNew),
+            opened => opened,
+        };
+        let kept = file.and_then(|file| match file.len()? == bytes {
+            true => Ok(()),
+            false => file.allocate(bytes),
+        });
+        match kept {
+            Err(error) if !quorate_wal::is_full(&error) => Err(StorageError::io(RESERVE, error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     /// The room on the disk of the snapshots.
     ///
     /// # Errors
@@ -108,5 +142,7 @@ fn bodies(write: &Write) -> impl Iterator<Item = usize> {
     reset.chain([SMALL_RECORD]).chain(entries)
 }
 
+/// The name of the file with reserved room.
+pub(super) const RESERVE: &str = "RESERVE";
 /// More than the size of a record with a term and a vote.
 const SMALL_RECORD: usize = 256;

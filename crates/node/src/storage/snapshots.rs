@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Index, SnapshotMeta, Term};
+use quorate_wal::flipped::FlippedBit;
 use quorate_wal::locks::Mutex;
 use quorate_wal::{CheckpointReader, CheckpointWriter, Disk, OpenMode};
 
@@ -36,7 +37,11 @@ struct Shared {
     /// Locked while files are removed, so that no two threads remove the same one.
     pruning: Mutex<()>,
     records: Mutex<Option<Arc<RecordStore>>>,
+    fetcher: Mutex<Option<Arc<Fetcher>>>,
 }
+
+/// Asks the other members for a snapshot that reaches an index.
+type Fetcher = dyn Fn(Index) -> bool + Send + Sync;
 
 #[derive(Default)]
 struct InUse {
@@ -47,7 +52,7 @@ struct InUse {
 
 impl Snapshots {
     /// Opens the directory of snapshots, and removes unfinished files.
-    pub(super) fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         quorate_wal::remove_unfinished_checkpoints(disk.as_ref(), Path::new(DIR))?;
         Ok(Self::of(disk))
     }
@@ -61,6 +66,7 @@ impl Snapshots {
                 in_use: Mutex::default(),
                 pruning: Mutex::default(),
                 records: Mutex::default(),
+                fetcher: Mutex::default(),
             }),
         }
     }
@@ -163,7 +169,7 @@ impl Snapshots {
     }
 
     /// The bytes that new files can take at the moment.
-    pub(super) fn free(&self) -> Result<u64, StorageError> {
+    pub(crate) fn free(&self) -> Result<u64, StorageError> {
         let free = self.shared.disk.free();
         free.map_err(|error| StorageError::io(DIR, error))
     }
@@ -186,7 +192,7 @@ impl Snapshots {
         Ok((newest_bytes, other_bytes))
     }
 
-    pub(super) fn remove(&self, ids: Vec<EntryId>) -> Result<(), StorageError> {
+    pub(crate) fn remove(&self, ids: Vec<EntryId>) -> Result<(), StorageError> {
         for id in ids {
             // Locked until the file is gone, so that no transfer of it begins in between.
             let in_use = self.shared.in_use.lock();
@@ -225,6 +231,15 @@ impl Snapshots {
         Ok(meta)
     }
 
+    /// The one bit that keeps a snapshot from being whole, if that is all that is wrong with it.
+    pub(super) fn flipped_bit(&self, id: EntryId) -> Option<FlippedBit> {
+        quorate_wal::checkpoint::flipped_bit(&self.shared.disk, Path::new(DIR), &name_of(id))
+    }
+
+    pub(super) fn disk(&self) -> &dyn Disk {
+        self.shared.disk.as_ref()
+    }
+
     fn reader(&self, id: EntryId) -> Result<Arc<CheckpointReader>, StorageError> {
         if !self.ids()?.contains(&id) {
             return Err(StorageError::NoSnapshot { id });
@@ -246,6 +261,11 @@ impl Chunks {
     fn of(id: EntryId, reader: Arc<CheckpointReader>) -> Result<Self, StorageError> {
         let end = listed::machine_chunks(id, &reader)?;
         Ok(Self { reader, next: 0, end })
+    }
+
+    /// The chunks as they are, whole or damaged, for a machine that has checksums of its own.
+    pub fn unchecked(self) -> impl Iterator<Item = Bytes> {
+        (self.next..self.end).map_while(move |number| self.reader.unchecked_chunk(number))
     }
 }
 

@@ -235,7 +235,7 @@ fn peer(line: &str) -> Option<(NodeId, Known)> {
 
 const TITLE: &str = "quorate starts of peers";
 const FORMAT: u32 = 1;
-const FILE: &str = "STARTS";
+pub(super) const FILE: &str = "STARTS";
 const MAX_BYTES: usize = 1 << 20;
 /// More members than any cluster has in its lifetime. Their lines take a third of `MAX_BYTES`.
 const MOST_PEERS: usize = 4096;

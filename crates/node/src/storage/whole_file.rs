@@ -4,24 +4,29 @@
 use std::io;
 use std::path::Path;
 
-use quorate_wal::{Disk, OpenMode};
+use quorate_wal::flipped::Bit;
+use quorate_wal::{Disk, OpenMode, is_unreadable};
 
 use super::StorageError;
+use super::damage::NEWER;
 
-/// Reads the first `most` bytes of a file. `None` if it does not exist.
+/// Reads the first `most` bytes of a file. `None` if it does not exist. One that the disk cannot read is empty, and
+/// so counts as damaged.
 pub(super) fn read(disk: &dyn Disk, name: &str, most: usize) -> Result<Option<Vec<u8>>, StorageError> {
-    let at = |error| StorageError::io(name, error);
-    let file = match disk.open(Path::new(name), OpenMode::Read) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(at(error)),
-    };
-    // A longer file loses its last line, the checksum, and is then refused.
-    let length = usize::try_from(file.len().map_err(at)?).unwrap_or(usize::MAX);
-    let mut text = vec![0; length.min(most)];
-    let length = file.read_at(0, &mut text).map_err(at)?;
-    text.truncate(length);
-    Ok(Some(text))
+    let text = disk.open(Path::new(name), OpenMode::Read).and_then(|file| {
+        // A longer file loses its last line, the checksum, and is then refused.
+        let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
+        let mut text = vec![0; length.min(most)];
+        let length = file.read_at(0, &mut text)?;
+        text.truncate(length);
+        Ok(text)
+    });
+    match text {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if is_unreadable(&error) => Ok(Some(Vec::new())),
+        Err(error) => Err(StorageError::io(name, error)),
+    }
 }
 
 /// Replaces a file durably.
@@ -48,19 +53,45 @@ pub(super) fn sealed(lines: String) -> String {
     format!("{lines}crc32c {checksum:08x}\n")
 }
 
+/// The one bit that keeps a file from agreeing with its checksum, if there is one.
+pub(super) fn flipped_bit(text: &[u8]) -> Option<Bit> {
+    const LAST_LINE: usize = "crc32c 1a2b3c4d\n".len();
+    let (lines, last) = text.split_at(text.len().checked_sub(LAST_LINE)?);
+    let right = format!("crc32c {:08x}\n", crc32c::crc32c(lines));
+    let in_lines = || {
+        let digits = std::str::from_utf8(last)
+            .ok()?
+            .strip_prefix("crc32c ")?
+            .strip_suffix('\n')?;
+        Bit::of(lines, u32::from_str_radix(digits, 16).ok()?)
+    };
+    let in_last = Bit::by_trial(last, |last| last == right.as_bytes());
+    in_last.map(|bit| bit.after(lines.len())).or_else(in_lines)
+}
+
 /// Verifies a file, and returns the lines between the first two, which name its kind and format, and the checksum.
 pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<Vec<&'a str>, String> {
+    if text.is_empty() {
+        return Err("it is empty, or the disk cannot read it".to_owned());
+    }
+    let is_flipped = flipped_bit(text).is_some();
     let text = std::str::from_utf8(text).map_err(|_| "it is not text".to_owned())?;
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.first() != Some(&title) {
         return Err(format!("it does not begin with the line {title:?}"));
     }
     // The format comes before the checksum, because a newer version may have another checksum.
-    if lines.get(1) != Some(&format!("format {format}").as_str()) {
-        let second = lines.get(1).copied().unwrap_or_default();
-        return Err(format!(
-            "its second line is {second:?}, not \"format {format}\"; use the version of the program that wrote it"
-        ));
+    let found = lines
+        .get(1)
+        .and_then(|line| line.strip_prefix("format ")?.parse::<u32>().ok());
+    match found {
+        Some(found) if found == format || is_flipped => {}
+        Some(found) if found > format => {
+            return Err(format!(
+                "its format is {found}, this program's is {format}; {NEWER}"
+            ));
+        }
+        Some(_) | None => return Err("its second line names no format".to_owned()),
     }
     let body = text.rfind("crc32c ").map(|end| text[..end].to_owned());
     if body.map(sealed).as_deref() != Some(text) {

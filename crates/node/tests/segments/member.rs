@@ -2,16 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_node::apply::{Applier, ApplyTask, Respond};
 use quorate_node::codec::Fetch;
+use quorate_node::maintenance::{Maintenance, RecordRepair};
+use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::segments::{Load, Owner, Segments, Wanted};
 use quorate_node::storage::{RecordStore, Snapshots};
+use quorate_node::tuning::{PACE, Pace};
 use quorate_node::{Machine, SnapshotPolicy};
 use quorate_raft::{Configuration, Entry, EntryId, NodeId, Payload, SnapshotMeta, Term};
 use quorate_wal::{Disk, MemDisk};
 
-use crate::shelf::{Shelf, shelf};
+use super::shelf::{Shelf, shelf};
 
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -103,28 +107,53 @@ impl Member {
     }
 
     pub(crate) fn snapshot_during(&mut self, meanwhile: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
-        let meta = self
-            .applier
-            .begin_snapshot_again()
-            .ok_or("no snapshot was begun")?;
-        let mut writer = self.snapshots.create_own(&meta)?;
-        while let Some(chunk) = self.applier.snapshot_chunk(100)? {
-            writer.write_chunk(&chunk)?;
+        let meta = self.applier.begin_snapshot_again();
+        let begin = SaveStep::Begin(meta.ok_or("no snapshot was begun")?);
+        match self.save(begin, Duration::ZERO, meanwhile)? {
+            true => Ok(()),
+            false => Err("the snapshot was not saved".into()),
         }
-        meanwhile(self)?;
-        writer.finish()?;
-        self.applier.snapshot_ended();
-        Ok(self.snapshots.prune()?)
     }
 
-    /// Does what an idle node does.
+    /// Runs applier and saver from this step on, and calls `before_finish` on the way. True if a snapshot was saved.
+    pub(crate) fn save(
+        &mut self,
+        step: SaveStep,
+        now: Duration,
+        before_finish: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome<bool> {
+        let mut saver = Saver::new(self.snapshots.clone(), None);
+        let (mut next, mut before_finish, mut is_saved) = (Some(step), Some(before_finish), false);
+        while let Some(step) = next.take() {
+            if let Some(work) = before_finish.take_if(|_| matches!(step, SaveStep::Finish)) {
+                work(self)?;
+            }
+            for output in saver.step(step, now, self.applier.applied().index)? {
+                is_saved |= matches!(output, SaverOutput::Saved { .. });
+                if let SaverOutput::Reply(reply) = output {
+                    next = self.applier.on_saver(reply, 100);
+                }
+            }
+        }
+        Ok(is_saved)
+    }
+
+    /// Does the background work of ten seconds without clients.
     pub(crate) fn idle(&mut self) -> Outcome {
-        for round in 0..8 {
-            while self.records.store().repair() || self.records.reclaim(3000, Load::Idle)? {}
-            if self.snapshots.release_garbage(Load::Idle)? {
-                assert!(round < 5, "it never comes to rest");
+        let pace = Pace {
+            reclaim_bytes: 3000,
+            ..PACE
+        };
+        let (mut now, mut repair) = (Duration::ZERO, RecordRepair::default());
+        let mut maintenance = Maintenance::new(&self.snapshots, now, &pace).unwrap();
+        while now < Duration::from_secs(10) {
+            repair.step(&self.records, &pace);
+            let done = maintenance.step(now, &pace, || (now, Duration::ZERO))?;
+            if done.wants_snapshot {
+                assert!(now < Duration::from_secs(8), "it never comes to rest");
                 self.snapshot()?;
             }
+            now = done.next;
         }
         Ok(())
     }

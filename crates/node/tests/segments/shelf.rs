@@ -9,7 +9,7 @@ use quorate_node::segments::{Options, Position, Segments};
 use quorate_raft::EntryId;
 
 /// A command `(number, kept)` appends the records up to `number`, and removes those before it that are no multiples
-/// of `kept`. To repeat it changes nothing. A query returns the segments.
+/// of `kept`. To repeat it changes nothing. If `kept` is 0, it only reads the record `number`. A query returns the segments.
 pub(crate) struct Shelf(pub(crate) Segments);
 
 pub(crate) const OPTIONS: Options = Options {
@@ -67,6 +67,13 @@ impl Machine for Shelf {
 
     fn apply(&mut self, _id: EntryId, mut command: Bytes) -> Result<(), ApplyError> {
         let (last, kept) = (command.get_u64(), command.get_u64());
+        if kept == 0 {
+            let read = self.0.place(at(last)).ok().flatten().map(|place| place.read());
+            return read
+                .transpose()
+                .map(drop)
+                .map_err(|error| ApplyError(error.to_string()));
+        }
         let appended =
             (self.0.last().main + 1..=last).try_for_each(|number| self.0.append(at(number), record(number)));
         let mut removed = (1..last).filter(|number| number % kept != 0);

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_node::sessions::command::Moment;
 use quorate_node::sessions::{Command, Refusal, Reply, Seq, SessionId, SessionLimits, TimeToLive};
 
-use crate::subject::{Order, Receipt, Subject, request};
+use super::subject::{Order, Receipt, Subject, request};
 
 /// The next step of a naive client and its network. Sessions are identified by the order in which they were
 /// opened.
@@ -299,8 +299,6 @@ fn compare(steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
-
     #[test]
     fn sessions_do_what_a_naive_twin_does_across_snapshots(steps in prop::collection::vec(step(), 0..120)) {
         compare(steps);

@@ -13,7 +13,7 @@ impl Core {
     /// True if [`Core::gather_ready`] has anything to return.
     pub(crate) fn has_ready(&mut self) -> bool {
         // Here and not at each cause, which may be a commit, a finished write, or entries that were applied.
-        if self.log.handed_index() < self.log.appliable_index() {
+        if self.log.handed_index() < self.appliable_index() {
             self.queue_apply();
         }
         self.announced.is_none()
@@ -102,7 +102,7 @@ impl Core {
     fn queue_apply(&mut self) {
         let limit = self.config.limits.max_applying_bytes;
         while self.restoring.is_none() && !self.apply.reading && self.apply.bytes < limit {
-            let (from, to) = (self.log.handed_index().next(), self.log.appliable_index());
+            let (from, to) = (self.log.handed_index().next(), self.appliable_index());
             if from > to {
                 return;
             }

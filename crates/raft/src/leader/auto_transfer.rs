@@ -84,8 +84,8 @@ impl Leader {
         Next::Stay
     }
 
-    /// A node applies only entries that are on its own disk, so with a stalled one this leader's clients get
-    /// no answers.
+    /// A leader keeps entries in memory until they are on its own disk, so with a stalled one it soon has to refuse
+    /// commands.
     fn transfer_from_stalled_disk(&mut self, core: &mut Core) -> Next {
         let able = self.able_successors(core);
         let best = able.max_by_key(|node| {

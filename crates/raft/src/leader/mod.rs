@@ -91,10 +91,7 @@ impl Leader {
     /// Thesis §6.2: a leader without a quorum can commit nothing, so it steps down and its clients look for
     /// another. Otherwise its heartbeats keep the followers from campaigning.
     pub(crate) fn on_tick(&mut self, core: &mut Core) -> Next {
-        let election_ticks = core.config.election_ticks;
-        for progress in self.progress.values_mut() {
-            progress.on_tick(SNAPSHOT_PATIENCE * election_ticks);
-        }
+        self.progress.values_mut().for_each(Progress::on_tick);
         if !self.has_active_quorum(core) {
             return Next::StepDown(StepDown::LostQuorum);
         }
@@ -207,7 +204,7 @@ impl Leader {
             });
             return;
         }
-        let seems_lost = progress.on_heartbeat_response(msg.round);
+        let seems_lost = progress.on_heartbeat_response(msg.round, msg.verified);
         if progress.is_replicating() {
             // Either an append was lost, or the follower restarted and no longer knows how far the logs
             // agree.
@@ -283,13 +280,15 @@ impl Leader {
         }
     }
 
-    /// The lowest index among the snapshots on their way to followers, which will need the entries after it
+    /// The lowest index after which a follower will need the log, because it gets or has just got a snapshot
     /// (docs/internals/scenarios.md V22).
-    pub(crate) fn keep_after(&self) -> Option<Index> {
-        self.progress
-            .values()
-            .filter_map(|progress| progress.snapshot_id().map(|id| id.index))
-            .min()
+    pub(crate) fn keep_after(&self, core: &Core) -> Option<Index> {
+        let needed = |progress: &Progress| progress.needs_log_after(core.config.election_ticks);
+        self.progress.values().filter_map(needed).min()
+    }
+
+    pub(crate) fn on_snapshot_saved(&mut self) {
+        self.progress.values_mut().for_each(Progress::on_snapshot_saved);
     }
 
     /// Sends each follower the entries and the commit index that it is due.
@@ -450,7 +449,8 @@ impl Leader {
 
     /// Ends the accounting of entries that are committed and on this leader's own disk.
     fn free_uncommitted(&mut self, core: &Core) {
-        self.uncommitted.free_to(core.log.appliable_index());
+        self.uncommitted
+            .free_to(core.log.commit_index().min(core.log.durable_index()));
     }
 
     pub(crate) fn append(&mut self, core: &mut Core, payload: Payload) -> EntryId {
@@ -531,6 +531,3 @@ fn kind_of(core: &Core, removed_members: &RemovedMembers, peer: NodeId) -> Membe
     let departure = removed_members.get(&peer);
     departure.map_or_else(|| core.configuration().kind(peer), |departure| departure.kind)
 }
-
-/// Election timeouts that a follower may take to install a snapshot that has arrived.
-const SNAPSHOT_PATIENCE: u32 = 30;

@@ -33,19 +33,27 @@ pub(crate) struct Progress {
     contradicts_itself: bool,
     /// True if the next answer to a heartbeat is to a regular one, not to one for a read.
     retry_due: bool,
+    /// The index of the snapshot that it was sent, until the leader saves one after that has arrived.
+    restored_to: Option<Index>,
 }
 
 #[derive(Clone, Debug)]
 enum Mode {
     /// The leader does not know where the logs agree, so one append is under way at a time.
-    Probe { next_index: Index, waiting: bool },
+    Probe {
+        next_index: Index,
+        waiting: bool,
+        /// The last index and the bytes of the entries that were sent. They are not sent again: on a slow link the
+        /// copies would pile up behind them.
+        sent: Option<(Index, u64)>,
+    },
     /// The logs agree up to `match_index`, so appends are sent without waiting for answers (thesis §10.2.2).
     Replicate { next_index: Index, inflight: Inflight },
-    /// The follower needs deleted entries. Nothing is sent until it has installed this snapshot.
+    /// The follower needs deleted entries. Nothing is sent until this snapshot has arrived.
     Snapshot {
         sent: EntryId,
-        /// Ticks since the data arrived there; `None` before.
-        delivered_for: Option<u32>,
+        /// True once the data has arrived there.
+        is_delivered: bool,
     },
 }
 
@@ -76,6 +84,7 @@ impl Progress {
             mode: Mode::Probe {
                 next_index: last.next(),
                 waiting: false,
+                sent: None,
             },
             told_commit: Index::ZERO,
             acked_round: Round(0),
@@ -86,6 +95,7 @@ impl Progress {
             catching_up: None,
             contradicts_itself: false,
             retry_due: false,
+            restored_to: None,
         }
     }
 
@@ -140,11 +150,19 @@ impl Progress {
         }
     }
 
+    /// True if the next append repeats a probe, and so only compares the logs.
+    pub(crate) fn repeats_probe(&self) -> bool {
+        matches!(self.mode, Mode::Probe { sent: Some(_), .. })
+    }
+
     /// An append was sent: entries up to `last`, with `bytes` in total.
     pub(crate) fn on_sent(&mut self, last: Index, bytes: u64) {
         match &mut self.mode {
-            // `next_index` stays: if this append is lost, the same one is sent again.
-            Mode::Probe { waiting, .. } => *waiting = true,
+            // `next_index` stays: if this append is lost, the logs are compared at the same place again.
+            Mode::Probe { waiting, sent, .. } => {
+                *waiting = true;
+                sent.get_or_insert((last, bytes));
+            }
             Mode::Replicate { next_index, inflight } => {
                 *next_index = last.next();
                 inflight.push(last, bytes);
@@ -239,6 +257,7 @@ impl Progress {
         self.mode = Mode::Probe {
             next_index,
             waiting: false,
+            sent: None,
         };
     }
 
@@ -247,20 +266,34 @@ impl Progress {
         self.mode = Mode::Probe {
             next_index: self.match_index.next(),
             waiting: true,
+            sent: None,
         };
     }
 
+    /// The index after which the follower needs the log, if it was sent a snapshot and has yet to get those entries.
+    pub(crate) fn needs_log_after(&self, election_ticks: u32) -> Option<Index> {
+        let is_waited_for = self.snapshot_id().is_some() || self.is_active(election_ticks);
+        let restored_to = self.restored_to.filter(|_| is_waited_for)?;
+        Some(restored_to.max(self.match_index))
+    }
+
+    /// The leader has saved a snapshot. A follower that has not caught up by now must not keep the log for ever.
+    pub(crate) fn on_snapshot_saved(&mut self) {
+        self.restored_to = self.snapshot_id().map(|id| id.index);
+    }
+
     pub(crate) fn snapshot(&mut self, sent: EntryId) {
+        self.restored_to = Some(sent.index);
         self.mode = Mode::Snapshot {
             sent,
-            delivered_for: None,
+            is_delivered: false,
         };
     }
 
     /// The data of the snapshot has arrived. The follower has yet to install it.
     pub(crate) fn on_snapshot_delivered(&mut self) {
-        if let Mode::Snapshot { delivered_for, .. } = &mut self.mode {
-            *delivered_for = Some(0);
+        if let Mode::Snapshot { is_delivered, .. } = &mut self.mode {
+            *is_delivered = true;
         }
     }
 
@@ -286,16 +319,28 @@ impl Progress {
         self.retry_due = true;
     }
 
-    /// The follower answered a heartbeat, so a probe may be sent again. Returns true if an append seems lost.
+    /// The follower answered a heartbeat, so a probe may be sent again. Its log agrees up to `verified`, whatever its
+    /// disk has. Returns true if an append seems lost.
     ///
     /// Only regular heartbeats count. Those for reads come far more often than a slow disk acknowledges, so
     /// their answers say nothing about loss.
-    pub(crate) fn on_heartbeat_response(&mut self, round: Round) -> bool {
+    pub(crate) fn on_heartbeat_response(&mut self, round: Round, verified: Index) -> bool {
         self.acked_round = self.acked_round.max(round);
         if !std::mem::take(&mut self.retry_due) {
             return false;
         }
         match &mut self.mode {
+            // The logs agree, though the acknowledgment waits for the link or the disk.
+            Mode::Probe {
+                next_index,
+                sent: Some((last, bytes)),
+                ..
+            } if verified >= next_index.prev() => {
+                let (next_index, mut inflight) = (last.next(), Inflight::default());
+                inflight.push(*last, *bytes);
+                self.mode = Mode::Replicate { next_index, inflight };
+                true
+            }
             Mode::Probe { waiting, .. } => {
                 *waiting = false;
                 false
@@ -303,13 +348,19 @@ impl Progress {
             Mode::Replicate { inflight, .. } => {
                 std::mem::replace(&mut inflight.idle, true) && !inflight.sent.is_empty()
             }
-            Mode::Snapshot { .. } => false,
+            // The follower may have restarted since the snapshot arrived, and then owes no acknowledgment.
+            Mode::Snapshot { sent, is_delivered } => {
+                if *is_delivered {
+                    let next_index = sent.index.next();
+                    self.probe(next_index);
+                }
+                false
+            }
         }
     }
 
-    /// Counts a tick. A follower that has got a snapshot and does not acknowledge it is probed after
-    /// `patience` ticks.
-    pub(crate) fn on_tick(&mut self, patience: u32) {
+    /// Counts a tick.
+    pub(crate) fn on_tick(&mut self) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         let owes = match &self.mode {
             Mode::Replicate { inflight, .. } => !inflight.sent.is_empty(),
@@ -322,17 +373,6 @@ impl Progress {
         };
         if let Some(round) = &mut self.catching_up {
             round.elapsed = round.elapsed.saturating_add(1);
-        }
-        if let Mode::Snapshot {
-            sent,
-            delivered_for: Some(ticks),
-        } = &mut self.mode
-        {
-            *ticks += 1;
-            if *ticks > patience {
-                let next_index = sent.index.next();
-                self.probe(next_index);
-            }
         }
     }
 
@@ -415,5 +455,28 @@ impl Inflight {
             self.bytes -= bytes;
             self.idle = false;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Term;
+
+    #[test]
+    fn the_log_after_a_delivered_snapshot_is_kept_until_the_next_one_is_saved_or_the_follower_is_silent() {
+        let (mut progress, index) = (Progress::new(Index(9)), Index(5));
+        progress.snapshot(EntryId { index, term: Term(1) });
+        progress.on_snapshot_saved();
+        progress.on_snapshot_delivered();
+        progress.probe(index.next());
+        assert_eq!(progress.needs_log_after(2), Some(index));
+        (0..3).for_each(|_| progress.on_tick());
+        assert_eq!(progress.needs_log_after(2), None);
+        progress.on_heard();
+        progress.on_accepted(Index(7), index);
+        assert_eq!(progress.needs_log_after(2), Some(Index(7)));
+        progress.on_snapshot_saved();
+        assert_eq!(progress.needs_log_after(2), None);
     }
 }

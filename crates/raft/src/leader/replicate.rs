@@ -34,7 +34,7 @@ pub(crate) fn send_append(core: &mut Core, to: Replica, progress: &mut Progress)
     }
     let max_bytes = core.config.limits.max_message_bytes;
     // Probing compares the logs even if there is nothing new to send.
-    if from > to.last {
+    if from > to.last || progress.repeats_probe() {
         send_entries(core, to, progress, EntryBatch::default());
         return false;
     }

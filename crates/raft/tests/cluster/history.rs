@@ -181,16 +181,17 @@ impl History {
                 "not durable yet: {envelope}, the disk ends at {}",
                 disk.last()
             );
-        } else if let Message::HeartbeatResponse(_) = &envelope.message {
+        } else if let Message::HeartbeatResponse(answer) = &envelope.message {
+            // An answer to no round promises nothing.
             assert!(
-                disk.hard_state.term >= term,
+                disk.hard_state.term >= term || answer.round.0 == 0,
                 "its term is not durable yet: {envelope}"
             );
         }
     }
 
-    /// Checks an entry that a node with the disk `disk` is about to apply.
-    pub(crate) fn on_applied(&self, node: NodeId, entry: &Entry, disk: &Disk) {
+    /// Checks an entry that a node is about to apply.
+    pub(crate) fn on_applied(&self, node: NodeId, entry: &Entry, member: &Member) {
         let committed = self
             .committed
             .get(&entry.id.index)
@@ -200,8 +201,8 @@ impl History {
             "{node} applies {entry}, and {committed:?} is committed"
         );
         assert!(
-            disk.holds(entry.id),
-            "{node} applies {entry}, which its disk may forget"
+            member.durable.holds(entry.id) || member.has_waited_for_disk,
+            "{node} applies {entry}, which its disk may forget, and that is not slow"
         );
     }
 

@@ -246,6 +246,11 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn busy(&mut self, id: NodeId, peer: NodeId) {
+        let node = member_mut(&mut self.members, id).node.as_mut();
+        node.unwrap_or_else(|| panic!("{id} is down")).peer_is_busy(peer);
+    }
+
     pub(crate) fn propose(&mut self, id: NodeId, commands: &[String]) -> Vec<Ticket> {
         let mut proposals = Vec::new();
         for command in commands {
@@ -446,6 +451,8 @@ impl Cluster {
 
     fn feed(&mut self, id: NodeId, input: Input) {
         let member = member_mut(&mut self.members, id);
+        member.has_waited_for_disk |= matches!(input, Input::Tick);
+        member.has_waited_for_disk &= !member.writes.is_empty();
         let node = member.node.as_mut().unwrap_or_else(|| panic!("{id} is down"));
         let before = node.view();
         node.step(input);
@@ -555,7 +562,7 @@ impl Cluster {
             member.handed.next(),
             "{id} is handed entries out of order"
         );
-        self.history.on_applied(id, &entry, &member.durable);
+        self.history.on_applied(id, &entry, member);
         member.handed = entry.id.index;
         member.applying.push_back(entry);
     }

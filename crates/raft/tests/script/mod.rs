@@ -209,6 +209,7 @@ fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Fa
         }
         "reconfigure" => reconfigure(cluster, args)?,
         "gone" => gone(cluster, args)?,
+        "busy" => cluster.busy(args.node()?, *args.nodes.get(1).ok_or("which peer?")?),
         "ended" => ended(cluster, args)?,
         "stabilize" => cluster.stabilize_among(&args.nodes_or(cluster.ids())),
         "crash" => cluster.crash(args.node()?, args.value("writes", 0)?),

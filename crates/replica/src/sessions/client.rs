@@ -1,42 +1,32 @@
-//! The client's end of a session: a handle that repeats each command until its outcome is known.
+//! The handle of a session on a member of the cluster.
 //!
-//! - Many requests may be under way at once. They are applied in any order.
-//! - A request that is given up, at its deadline or because its future was dropped, counts as acknowledged: it is
-//!   refused once a later one was applied.
-//! - The session lives as long as the handle, unless the node is cut off from the others for the session's time to
-//!   live. Dropping the last handle closes the session if the node can, otherwise it expires.
+//! The handle renews its session. If the session expires all the same, because the process was paused or cut off, the
+//! handle goes on with a new one. Dropping the last handle closes the session if the node can, otherwise it expires.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_raft::Rejection;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Sessions;
-use super::command::{Command, Reply, Seq, SessionId};
-use super::outstanding::Outstanding;
-use super::table::{Refusal, TimeToLive};
+use super::command::{Command, SessionId};
+use super::retrying::{Attempt, GaveUp, Link, Miss, Retrying};
+use super::table::TimeToLive;
 use crate::driver::Failure;
 use crate::error::{OpenError, SessionError, Stopped};
-use crate::machine::Repeatable;
-use crate::replica::{Replica, Retry, is_retryable};
+use crate::machine::{Repeatable, TooNew};
+use crate::replica::{Replica, is_retryable};
+use crate::threads::NoResponse;
 
-/// A session with a replicated machine, through one node. Cheap to clone.
+/// A member's handle for commands that are repeated until their outcome is known, and applied once.
+///
+/// It is cheap to clone, and works as long as its node runs. If its session expires during a pause of the process,
+/// each command whose outcome was open then fails with [`SessionError::Ended`] or [`SessionError::Unknown`]. All
+/// others go on in a new session.
 pub struct Session<M: Repeatable> {
-    open: Arc<Open<M>>,
-}
-
-/// An open session. Dropping it closes the session.
-struct Open<M: Repeatable> {
-    replica: Replica<Sessions<M>>,
-    id: SessionId,
-    ttl: TimeToLive,
-    outstanding: Mutex<Outstanding>,
-    /// Notified whenever a request ends.
-    ended: Notify,
+    session: Arc<Retrying<Member<M>>>,
 }
 
 impl<M: Repeatable> Replica<Sessions<M>> {
@@ -53,42 +43,22 @@ impl<M: Repeatable> Replica<Sessions<M>> {
     /// # Errors
     /// As [`Self::open_session`].
     pub async fn open_session_for(&self, ttl: TimeToLive) -> Result<Session<M>, OpenError> {
-        let mut attempts = Attempts::new(self, Instant::now() + self.shared.request_timeout);
-        let command = Command::Open { ttl }.encode();
-        let id = loop {
-            let miss = match attempts.next(command.clone()).await {
-                Ok(Reply::Opened(id)) => break id,
-                Ok(Reply::Refused(refusal)) => return Err(OpenError::Refused(refusal)),
-                Ok(Reply::Applied(_) | Reply::Done) => other_reply(),
-                Err(miss) => miss,
-            };
-            // An earlier attempt may have opened a session too. Nobody knows its id, so it expires.
-            if !attempts.may_repeat(&miss).await {
-                return Err(miss.into());
-            }
-        };
-        Ok(Session::new(self.clone(), id, ttl))
+        let deadline = Instant::now() + self.shared.request_timeout;
+        match Retrying::open(Member(self.clone()), ttl, deadline).await {
+            Ok(session) => Ok(Session { session }),
+            Err(GaveUp::Refused(refusal)) => Err(OpenError::Refused(refusal)),
+            Err(GaveUp::Link(MemberError::Rejected(rejection))) => Err(OpenError::Rejected(rejection)),
+            Err(GaveUp::Link(MemberError::Stopped(stopped))) => Err(OpenError::Stopped(stopped)),
+            Err(_) => Err(OpenError::TimedOut),
+        }
     }
 }
 
 impl<M: Repeatable> Session<M> {
-    fn new(replica: Replica<Sessions<M>>, id: SessionId, ttl: TimeToLive) -> Self {
-        let open = Arc::new(Open {
-            replica,
-            id,
-            ttl,
-            outstanding: Mutex::new(Outstanding::new(WINDOW)),
-            ended: Notify::new(),
-        });
-        // Weak, because this task must not keep the session open by itself.
-        tokio::spawn(keep_alive(Arc::downgrade(&open), ttl.duration() / SIGNS_OF_LIFE));
-        Self { open }
-    }
-
-    /// The id of the session in the log.
+    /// The id of the present session in the log. It changes when an expired session is replaced.
     #[must_use]
     pub fn id(&self) -> SessionId {
-        self.open.id
+        self.session.id()
     }
 
     /// Proposes a command, and repeats it until its outcome is known. It is applied at most once.
@@ -96,7 +66,7 @@ impl<M: Repeatable> Session<M> {
     /// # Errors
     /// See [`SessionError`].
     pub async fn propose(&self, command: M::Command) -> Result<M::Response, SessionError> {
-        let deadline = Instant::now() + self.open.replica.shared.request_timeout;
+        let deadline = Instant::now() + self.session.link.0.shared.request_timeout;
         self.propose_until(command, deadline).await
     }
 
@@ -109,222 +79,83 @@ impl<M: Repeatable> Session<M> {
         command: M::Command,
         deadline: Instant,
     ) -> Result<M::Response, SessionError> {
-        let command = M::encode(command)?;
-        let turn = self.open.begin(deadline).await?;
-        let mut attempts = Attempts::new(&self.open.replica, deadline);
-        loop {
-            // Encoded anew for each attempt, because more requests may have been acknowledged meanwhile.
-            let miss = match attempts.next(turn.request(&command)).await {
-                Ok(Reply::Applied(response)) => return Ok(response),
-                Ok(Reply::Refused(refusal)) => match attempts.refused(refusal) {
-                    Verdict::Later(miss) => miss,
-                    Verdict::Never(error) => return Err(error),
-                },
-                Ok(Reply::Opened(_) | Reply::Done) => other_reply(),
-                Err(miss) => miss,
-            };
-            if !attempts.may_repeat(&miss).await {
-                return Err(attempts.given_up(miss));
-            }
+        let (command, begun) = (M::encode(command)?, Instant::now());
+        let outcome = self.session.propose(command, deadline).await;
+        if let Some(metrics) = &self.session.link.0.shared.metrics {
+            metrics.proposed(begun, &outcome);
         }
+        outcome.map_err(|gave_up| match gave_up {
+            GaveUp::Link(MemberError::Rejected(rejection)) => SessionError::Rejected(rejection),
+            GaveUp::Link(MemberError::Stopped(stopped)) => SessionError::Stopped(stopped),
+            GaveUp::Link(MemberError::TooNew(reason)) => SessionError::TooNew(reason),
+            GaveUp::Refused(refusal) => SessionError::Refused(refusal),
+            GaveUp::Overloaded => SessionError::Rejected(Rejection::Overloaded),
+            GaveUp::NotOpened => SessionError::Rejected(Rejection::NoLeader),
+            GaveUp::ResponseLost => SessionError::ResponseLost,
+            GaveUp::Ended => SessionError::Ended,
+            GaveUp::Unknown => SessionError::Unknown,
+        })
     }
 }
 
-impl<M: Repeatable> Open<M> {
-    /// Begins a request once there is room in the window.
-    async fn begin(&self, deadline: Instant) -> Result<ActiveRequest<'_, M>, SessionError> {
-        loop {
-            let ended = self.ended.notified();
-            tokio::pin!(ended);
-            // Registered before the look at the window: otherwise a request could end in between without a
-            // wake-up.
-            ended.as_mut().enable();
-            if let Some(seq) = self.outstanding.lock().begin() {
-                return Ok(ActiveRequest { open: self, seq });
-            }
-            if tokio::time::timeout_at(deadline, ended).await.is_err() {
-                return Err(SessionError::Rejected(Rejection::Overloaded));
-            }
-        }
-    }
+/// The link through a node of this process.
+struct Member<M: Repeatable>(Replica<Sessions<M>>);
 
-    fn acknowledged_below(&self) -> Seq {
-        self.outstanding.lock().acknowledged_below()
-    }
-}
-
-impl<M: Repeatable> Drop for Open<M> {
-    fn drop(&mut self) {
-        // Nobody waits for the answer: if closing fails, the session expires.
-        let close = Command::Close { session: self.id };
-        drop(self.replica.shared.inbox.propose(close.encode()));
-    }
-}
-
-/// A request that is under way. Dropping it acknowledges its response, or gives it up.
-struct ActiveRequest<'a, M: Repeatable> {
-    open: &'a Open<M>,
-    seq: Seq,
-}
-
-impl<M: Repeatable> ActiveRequest<'_, M> {
-    fn request(&self, command: &Bytes) -> Bytes {
-        let request = Command::Apply {
-            session: self.open.id,
-            seq: self.seq,
-            acknowledged_below: self.open.acknowledged_below(),
-            command: command.clone(),
-        };
-        request.encode()
-    }
-}
-
-impl<M: Repeatable> Drop for ActiveRequest<'_, M> {
-    fn drop(&mut self) {
-        self.open.outstanding.lock().end(self.seq);
-        self.open.ended.notify_waiters();
-    }
-}
-
-/// Repeated attempts at one request.
-struct Attempts<'a, M: Repeatable> {
-    replica: &'a Replica<Sessions<M>>,
-    retry: Retry,
-    deadline: Instant,
-    patience: Duration,
-    certainty: Certainty,
-}
-
-/// The knowledge about earlier attempts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Certainty {
-    NotDone,
-    Unknown,
-}
-
-/// The reason why an attempt failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Miss {
+enum MemberError {
     Rejected(Rejection),
-    Refused(Refusal),
-    Unknown,
+    TooNew(TooNew),
     Stopped(Stopped),
 }
 
-/// The consequence of a refusal.
-enum Verdict {
-    /// Try again later.
-    Later(Miss),
-    /// Trying again is of no use.
-    Never(SessionError),
-}
+impl<M: Repeatable> Link for Member<M> {
+    type Response = M::Response;
+    type Error = MemberError;
 
-impl<'a, M: Repeatable> Attempts<'a, M> {
-    fn new(replica: &'a Replica<Sessions<M>>, deadline: Instant) -> Self {
-        Self {
-            replica,
-            retry: Retry::new(replica, deadline),
-            deadline,
-            patience: FIRST_PATIENCE,
-            certainty: Certainty::NotDone,
+    fn attempt(
+        &self,
+        command: Command<Bytes>,
+        patience: Duration,
+    ) -> impl Future<Output = Attempt<Self>> + Send + use<M> {
+        let proposed = self.0.begin_proposal(command.encode());
+        // Weak, so that a renewal does not keep the node running.
+        let node = Arc::downgrade(&self.0.shared);
+        async move {
+            let outcome = tokio::time::timeout(patience, proposed).await;
+            let failure = match outcome.map_err(|_elapsed| Miss::TimedOut)? {
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
+            };
+            let miss = |may_pass| if may_pass { Miss::Later } else { Miss::Never };
+            Err(match failure {
+                NoResponse::TooNew(reason) => miss(reason.may_pass_soon())(MemberError::TooNew(reason)),
+                NoResponse::Failed(Failure::Rejected(why)) => {
+                    miss(is_retryable(why))(MemberError::Rejected(why))
+                }
+                NoResponse::Failed(Failure::Unknown) => Miss::Unknown,
+                NoResponse::Failed(Failure::Stopped) => match node.upgrade() {
+                    Some(shared) => Miss::Broken(MemberError::Stopped(Replica { shared }.stopped().await)),
+                    None => Miss::Unknown,
+                },
+            })
         }
     }
 
-    /// Makes one attempt.
-    async fn next(&mut self, command: Bytes) -> Result<Reply<M::Response>, Miss> {
-        let receiver = self.replica.shared.inbox.propose(command);
-        let until = self.deadline.min(Instant::now() + self.patience);
-        let failure = match tokio::time::timeout_at(until, receiver).await {
-            Ok(Ok(Ok(reply))) => return Ok(reply),
-            Ok(Ok(Err(failure))) => failure,
-            Ok(Err(_dropped)) => Failure::Stopped,
-            Err(_elapsed) => {
-                // Wait longer each time: repetitions make a slow cluster slower.
-                self.patience *= 2;
-                Failure::Unknown
-            }
-        };
-        Err(match failure {
-            Failure::Rejected(rejection) => Miss::Rejected(rejection),
-            Failure::Unknown => {
-                self.certainty = Certainty::Unknown;
-                Miss::Unknown
-            }
-            Failure::Stopped => Miss::Stopped(self.replica.stopped().await),
-        })
+    fn send_and_forget(&self, command: Command<Bytes>) {
+        drop(self.0.shared.inbox.propose(command.encode()));
     }
 
-    /// True if another attempt is useful and in time. Waits until it is due.
-    async fn may_repeat(&mut self, miss: &Miss) -> bool {
-        match miss {
-            Miss::Stopped(_) => false,
-            Miss::Rejected(rejection) => is_retryable(*rejection) && self.retry.wait().await,
-            Miss::Refused(_) | Miss::Unknown => self.retry.wait().await,
-        }
+    async fn pause(&self, longest: Duration) {
+        let mut status = self.0.watch_status();
+        let leader = status.borrow_and_update().leader;
+        // Both ends of the wait are a reason to try again, and so is a node that has stopped.
+        let _ = tokio::time::timeout(longest, status.wait_for(|status| status.leader != leader)).await;
     }
-
-    fn refused(&self, refusal: Refusal) -> Verdict {
-        match (refusal, self.certainty) {
-            // The window moves on when earlier requests end.
-            (Refusal::BeyondWindow { .. }, _) => Verdict::Later(Miss::Refused(refusal)),
-            (Refusal::ResponseNotKept, _) => Verdict::Never(SessionError::ResponseLost),
-            // An earlier attempt may have been applied before the session ended.
-            (Refusal::UnknownSession(_), Certainty::Unknown) => Verdict::Never(SessionError::Ended),
-            (Refusal::Acknowledged { .. }, Certainty::Unknown) => Verdict::Never(SessionError::Unknown),
-            (_, _) => Verdict::Never(SessionError::Refused(refusal)),
-        }
-    }
-
-    fn given_up(&self, miss: Miss) -> SessionError {
-        match (miss, self.certainty) {
-            (Miss::Stopped(stopped), _) => SessionError::Stopped(stopped),
-            (_, Certainty::Unknown) | (Miss::Unknown, _) => SessionError::Unknown,
-            (Miss::Rejected(rejection), Certainty::NotDone) => SessionError::Rejected(rejection),
-            (Miss::Refused(refusal), Certainty::NotDone) => SessionError::Refused(refusal),
-        }
-    }
-}
-
-impl From<Miss> for OpenError {
-    fn from(miss: Miss) -> Self {
-        match miss {
-            Miss::Rejected(rejection) => Self::Rejected(rejection),
-            Miss::Refused(refusal) => Self::Refused(refusal),
-            Miss::Unknown => Self::TimedOut,
-            Miss::Stopped(stopped) => Self::Stopped(stopped),
-        }
-    }
-}
-
-/// Renews the session as long as there is a handle.
-async fn keep_alive<M: Repeatable>(session: Weak<Open<M>>, every: Duration) {
-    loop {
-        tokio::time::sleep(every).await;
-        let Some(open) = session.upgrade() else { return };
-        let sign = Command::KeepAlive {
-            session: open.id,
-            acknowledged_below: open.acknowledged_below(),
-        };
-        let receiver = open.replica.shared.inbox.propose(sign.encode());
-        // The session must not be kept open by this task while it waits for the answer.
-        drop(open);
-        let reply = tokio::time::timeout(every, receiver).await;
-        if let Ok(Ok(Ok(Reply::Refused(Refusal::UnknownSession(id))))) = reply {
-            tracing::warn!(%id, "the session has expired although its client still uses it");
-            return;
-        }
-    }
-}
-
-/// Unreachable: each command of sessions has its own kind of reply, and both are made in this process.
-fn other_reply() -> ! {
-    panic!("a command of sessions was answered as another kind of command would be: fix Sessions::apply")
 }
 
 impl<M: Repeatable> Clone for Session<M> {
     fn clone(&self) -> Self {
         Self {
-            open: Arc::clone(&self.open),
+            session: Arc::clone(&self.session),
         }
     }
 }
@@ -332,17 +163,11 @@ impl<M: Repeatable> Clone for Session<M> {
 impl<M: Repeatable> std::fmt::Debug for Session<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Session")
-            .field("id", &self.open.id)
-            .field("ttl", &self.open.ttl)
+            .field("id", &self.id())
+            .field("ttl", &self.session.ttl)
             .finish_non_exhaustive()
     }
 }
 
 /// The time after which a session without contact expires, unless its client chooses another: 30 seconds.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// The number of renewals within one time to live.
-const SIGNS_OF_LIFE: u32 = 3;
-/// The number of requests that may be under way, counted from the oldest.
-const WINDOW: u64 = 128;
-/// The time after which the first attempt is repeated.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);

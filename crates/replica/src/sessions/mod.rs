@@ -30,5 +30,7 @@
 
 pub mod client;
 
+pub(crate) mod retrying;
+
 pub use client::Session;
 pub use quorate_node::sessions::*;

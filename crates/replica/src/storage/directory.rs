@@ -1,12 +1,10 @@
-//! Checks a path before a node uses it as its data directory, without changing it, and prepares a directory for
-//! an earlier release.
+//! Checks a path before a node uses it as its data directory, without changing it.
 
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
-use quorate_wal::{DirLock, Disk, OsDisk};
+use quorate_wal::DirLock;
 
 use super::StorageError;
 use super::identity::{self, FILE, Identity};
@@ -31,37 +29,18 @@ pub fn inspect(path: &Path) -> Result<(), StorageError> {
 /// If the directory cannot be read, or its identity is damaged.
 pub fn owner(path: &Path) -> Result<Option<Identity>, StorageError> {
     let directory = path.display().to_string();
-    match fs::read(path.join(FILE)) {
-        Ok(text) => identity::parse(&text)
+    let text = fs::read(path.join(FILE)).or_else(|error| match quorate_wal::is_unreadable(&error) {
+        true => Ok(Vec::new()),
+        false => Err(error),
+    });
+    match text {
+        Ok(text) => identity::parse_corrected(text)
             .map(Some)
             .map_err(|problem| StorageError::Identity { directory, problem }),
         // A directory that this process may not read looks unused too, but may have an owner.
         Err(error) if !is_used(path) && error.kind() != io::ErrorKind::PermissionDenied => Ok(None),
         Err(error) => Err(failed(&directory, error)),
     }
-}
-
-/// Prepares the directory of a stopped node for a release without segments: its snapshot is replaced by the
-/// [`export`](crate::Machine::export). Returns false if there was nothing to do. After a crash it can be called again.
-///
-/// # Errors
-/// If it is not a data directory, is in use or damaged, or has no room for the whole state.
-pub fn make_self_contained<M: crate::Machine>(data_dir: &Path) -> Result<bool, StorageError> {
-    let directory = data_dir.display().to_string();
-    if owner(data_dir)?.is_none() {
-        let problem = "no node has used this directory; give the data directory of a member";
-        return Err(failed(
-            &directory,
-            io::Error::new(io::ErrorKind::NotFound, problem),
-        ));
-    }
-    let _lock = DirLock::acquire(data_dir)?;
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(data_dir).map_err(|error| failed(&directory, error))?);
-    let changed = super::remove_segments::<M>(&disk, crate::config::FIRST_GROUP)
-        .map_err(|error| error.within(&directory))?;
-    // The directory may be missing or a mount point. An empty one disturbs no release.
-    let _ = fs::remove_dir(data_dir.join(super::SEGMENTS_DIR));
-    Ok(changed)
 }
 
 /// True if a node has used the directory before.
@@ -90,6 +69,11 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
     {
         return Err(StorageError::EtcdData { directory });
     }
+    // Only the plain file of this name is ours.
+    if path.join("member").is_dir() {
+        let found = "member".to_owned();
+        return Err(StorageError::NotEmpty { directory, found });
+    }
     let names = names(path).map_err(|error| failed(&directory, error))?;
     match identity::used_by(names, &directory) {
         Some(refusal) => Err(refusal),
@@ -97,7 +81,7 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-fn failed(directory: &str, source: io::Error) -> StorageError {
+pub(crate) fn failed(directory: &str, source: io::Error) -> StorageError {
     let directory = directory.to_owned();
     StorageError::Directory { directory, source }
 }

@@ -7,7 +7,8 @@
 mod directory;
 mod offline;
 
-pub(crate) use directory::{examine, is_used};
-pub use directory::{inspect, make_self_contained, owner};
+pub use crate::compat::make_self_contained;
+pub(crate) use directory::{examine, failed, is_used};
+pub use directory::{inspect, owner};
 pub use offline::{OfflineDirectory, OfflineError};
 pub use quorate_node::storage::*;

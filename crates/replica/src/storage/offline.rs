@@ -12,10 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_raft::{Entry, EntryId, Index, NodeId, SnapshotMeta};
+use quorate_wal::flipped::FlippedBit;
+use quorate_wal::salvage::salvage_log;
 use quorate_wal::{Disk, OpenError, OsDisk, ReadOnlyDisk, RecoveredGroup, StoredLog};
 
 use super::{
-    Chunks, Contradiction, KnownPeers, LogReader, SNAPSHOTS_DIR, Snapshots, StorageError, WAL_DIR, last_after,
+    Chunks, Contradiction, KnownPeers, LogReader, SNAPSHOTS_DIR, Snapshots, StorageError, WAL_DIR, kind,
+    last_after,
 };
 use crate::codec::stored;
 use crate::config::FIRST_GROUP;
@@ -28,8 +31,16 @@ pub struct OfflineDirectory {
     log: Option<RecoveredGroup>,
     reader: LogReader,
     damage: Option<OpenError>,
+    /// The bits that are read as corrected. `None` unless the directory is salvaged.
+    corrected: Option<Vec<FlippedBit>>,
     /// Keeps nodes from starting in the directory. `None` if there is no file to lock, as in a copy.
     _lock: Option<File>,
+}
+
+#[derive(Clone, Copy)]
+enum Reading {
+    Strict,
+    Salvage,
 }
 
 /// The reason why a data directory cannot be read.
@@ -68,6 +79,20 @@ impl OfflineDirectory {
     /// If it is not a data directory, is in use, or cannot be read. Damage is not an error here: see
     /// [`Self::damage`].
     pub fn open(path: &Path) -> Result<Self, OfflineError> {
+        Self::open_as(path, Reading::Strict)
+    }
+
+    /// As [`Self::open`], for the last copy of damaged data. Flipped bits are read as corrected, the log goes on
+    /// behind its damage, and damaged segments give what they still have. Entries and records that are lost fail when
+    /// they are read.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn salvage(path: &Path) -> Result<Self, OfflineError> {
+        Self::open_as(path, Reading::Salvage)
+    }
+
+    fn open_as(path: &Path, reading: Reading) -> Result<Self, OfflineError> {
         if ![WAL_DIR, SNAPSHOTS_DIR]
             .iter()
             .any(|part| path.join(part).is_dir())
@@ -78,9 +103,24 @@ impl OfflineDirectory {
         let disk = OsDisk::open(path).map_err(|source| failed(path, source))?;
         let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(disk)));
         let directory = path.display().to_string();
-        let stored = match path.join(WAL_DIR).is_dir() {
-            true => quorate_wal::read_log(Arc::clone(&disk), Path::new(WAL_DIR)),
-            false => Ok(StoredLog::default()),
+        let (disk, corrected) = match reading {
+            Reading::Strict => (disk, None),
+            Reading::Salvage => {
+                let (disk, bits) = super::salvaged(&disk);
+                (disk, Some(bits))
+            }
+        };
+        let stored = match reading {
+            _ if !path.join(WAL_DIR).is_dir() => Ok(StoredLog::default()),
+            Reading::Strict => quorate_wal::read_log(Arc::clone(&disk), Path::new(WAL_DIR)),
+            Reading::Salvage => {
+                // A log is named after the directory in which it was begun.
+                let id = super::owner(path)
+                    .ok()
+                    .flatten()
+                    .map_or(0, |owner| owner.incarnation.0);
+                salvage_log(Arc::clone(&disk), Path::new(WAL_DIR), id)
+            }
         };
         let stored = stored.map_err(|error| StorageError::from(error).within(&directory))?;
         Ok(Self {
@@ -90,6 +130,7 @@ impl OfflineDirectory {
             log: stored.recovered.groups.get(&FIRST_GROUP.0).cloned(),
             reader: LogReader::new(stored.reader, FIRST_GROUP),
             damage: stored.damage,
+            corrected,
             _lock: lock,
         })
     }
@@ -120,7 +161,16 @@ impl OfflineDirectory {
     /// # Errors
     /// If the snapshot, its list or one of its segments is missing or damaged. Records may still be damaged.
     pub fn segments(&self, id: EntryId) -> Result<Option<crate::segments::Segments>, StorageError> {
-        self.snapshots.segments(id)
+        match self.corrected {
+            Some(_) => self.snapshots.salvage_segments(id),
+            None => self.snapshots.segments(id),
+        }
+    }
+
+    /// The flipped bits that [`Self::salvage`] reads as corrected.
+    #[must_use]
+    pub fn corrected(&self) -> &[FlippedBit] {
+        self.corrected.as_deref().unwrap_or_default()
     }
 
     /// The last entry that the log has after a snapshot, or the snapshot's own id if there is none.
@@ -136,17 +186,18 @@ impl OfflineDirectory {
     /// # Errors
     /// If the entries cannot be read, or do not exist.
     pub fn entries(&self, from: Index, to: Index) -> Result<Vec<Entry>, StorageError> {
-        self.reader.entries(from, to, READ_BYTES)
+        // A later entry may be the one that cannot be read.
+        self.reader
+            .entries(from, to, READ_BYTES)
+            .or_else(|_| self.reader.entries(from, from, 0))
     }
 
-    /// All entries that the log still has, whatever is missing before them. Ends at the first that cannot be read.
+    /// All entries that the log still has, whatever is missing before them. Those that cannot be read are left out.
     pub fn remaining_entries(&self) -> impl Iterator<Item = Entry> {
-        let ends = self.log.as_ref().map(|log| (log.base.index, log.last.index));
-        let (base, last) = ends.unwrap_or_default();
-        let mut next = Index(base).next();
+        let (mut next, last) = self.indexes().into_inner();
         let read = move || {
-            let entries = (next <= Index(last)).then(|| self.entries(next, Index(last)).ok())??;
-            next = entries.last()?.id.index.next();
+            let entries = (next <= last).then(|| self.entries(next, last).unwrap_or_default())?;
+            next = entries.last().map_or(next, |entry| entry.id.index).next();
             Some(entries)
         };
         std::iter::from_fn(read).flatten()
@@ -177,7 +228,35 @@ impl OfflineDirectory {
         Ok(newest.index.max(Index(log)))
     }
 
-    /// The damage that cuts the log short, or `None` if the log is complete.
+    /// The indexes of the entries that the log has.
+    #[must_use]
+    pub fn indexes(&self) -> std::ops::RangeInclusive<Index> {
+        let ends = self.log.as_ref().map(|log| (log.base.index, log.last.index));
+        let (base, last) = ends.unwrap_or_default();
+        Index(base).next()..=Index(last)
+    }
+
+    /// The kind of machine that the directory has recorded. Quorate's server records none.
+    #[must_use]
+    pub fn kind(&self) -> Option<String> {
+        kind::recorded(self.disk.as_ref()).ok().flatten()
+    }
+
+    /// Refuses a machine of another kind than the one that wrote `snapshot` and the log up to `last`.
+    pub(crate) fn check_kind(&self, own: &str, snapshot: EntryId, last: Index) -> Result<(), StorageError> {
+        if !kind::check_recorded(self.disk.as_ref(), own)? {
+            let data = kind::Data {
+                snapshots: &self.snapshots,
+                snapshot,
+                log: &self.reader,
+                last,
+            };
+            data.check(own)?;
+        }
+        Ok(())
+    }
+
+    /// The first damage in the log, or `None` if the log is complete.
     #[must_use]
     pub fn damage(&self) -> Option<&OpenError> {
         self.damage.as_ref()

@@ -8,7 +8,7 @@ use quorate_raft::{Envelope, Rejection, Status};
 use tokio::sync::oneshot;
 
 use super::mailbox::{Amount, Mailbox};
-use super::requests::{Proposer, Request, refuse};
+use super::requests::{NoResponse, Proposer, Request, refuse};
 use crate::driver::{DriverInput, Failure};
 use crate::machine::Machine;
 use crate::transport;
@@ -47,7 +47,7 @@ impl<M: Machine> Inbox<M> {
     }
 
     /// Proposes a command. The response will come through the returned channel.
-    pub(crate) fn propose(&self, command: Bytes) -> oneshot::Receiver<Result<M::Response, Failure>> {
+    pub(crate) fn propose(&self, command: Bytes) -> oneshot::Receiver<Result<M::Response, NoResponse>> {
         let (sender, receiver) = oneshot::channel();
         let proposer = Proposer(sender);
         self.submit(DriverInput::Propose { command, proposer });
@@ -139,8 +139,10 @@ fn weight<M: Machine>(request: &Request<M>) -> u64 {
         | DriverInput::Applied(_)
         | DriverInput::LogRead { .. }
         | DriverInput::SnapshotSaved(_)
+        | DriverInput::BoundLog(_)
         | DriverInput::SnapshotSent { .. }
         | DriverInput::PeerGone(_)
+        | DriverInput::PeerBusy(_)
         | DriverInput::Restored(_) => 0,
     }
 }
@@ -158,8 +160,10 @@ fn fail<M: Machine>(request: Request<M>, failure: Failure) {
         | DriverInput::Applied(_)
         | DriverInput::LogRead { .. }
         | DriverInput::SnapshotSaved(_)
+        | DriverInput::BoundLog(_)
         | DriverInput::SnapshotSent(_)
         | DriverInput::PeerGone(_)
+        | DriverInput::PeerBusy(_)
         | DriverInput::Restored(_) => {}
     }
 }

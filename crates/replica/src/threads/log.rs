@@ -108,10 +108,10 @@ impl<M: Machine> LogLoop<M> {
         let (was_held, is_held) = (self.schedule.next_try.is_some(), self.backlog.has_writes());
         if is_held && !was_held {
             tracing::error!(
-                "the disk is full, and the log has used up its reserve: this node takes part again once there is room"
+                "the disk is full, and the log has used up its reserve: this node takes part again once there is free space"
             );
         } else if was_held && !is_held {
-            tracing::info!("there is room for the log again");
+            tracing::info!("there is disk space for the log again");
         }
         self.schedule.next_try = is_held.then(|| Instant::now() + TRY_EVERY);
         Ok(())

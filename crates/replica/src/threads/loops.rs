@@ -1,245 +1,24 @@
-//! The loops that the threads of a node run.
+//! The loops of the threads that apply commands, save snapshots and read the log.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_raft::{EntryId, ReadLog, RoleKind, SnapshotMeta, Status};
-use tokio::sync::watch;
+use quorate_node::saver::{SaveReply, SaveStep, Saver, SaverOutput};
+use quorate_node::tuning::{CHUNK_BYTES, KEEP_HOUSE_EVERY};
+use quorate_raft::{Index, ReadLog};
 
-use super::batching::{Batching, Turn};
-use super::inbox::{Inbox, LoopInput};
-use super::ports::{ApplyWork, LogWork, SnapshotWork, ThreadPorts};
-use super::reactor::{Reactor, Wait};
+use super::inbox::Inbox;
+use super::ports::{ApplyWork, LogWork, SnapshotWork};
 use super::requests::Asker;
-use super::settings::SettingsCheck;
-use super::snapshot_retry::SnapshotRetry;
 use super::stop_signal::StopSignal;
+use super::supervising::Supervising;
 use crate::apply::{Applier, ApplyFailure};
-use crate::clock::read_clocks;
-use crate::config::{Config, Observer};
-use crate::driver::{Driver, DriverInput};
+use crate::config::Observer;
+use crate::driver::DriverInput;
 use crate::machine::{Machine, SnapshotError};
 use crate::queue::{Queue, Taken};
-use crate::storage::{LogReader, SnapshotWriter, Snapshots, StorageError};
-
-/// The loop that owns the driver, and with it the consensus core.
-pub(super) struct MainLoop<M: Machine> {
-    pub(super) driver: Driver<ThreadPorts<M>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    status: watch::Sender<Arc<Status>>,
-    ticker: Ticker,
-    /// The ticks by which the first election timeout is shortened. `None` once that is done.
-    head_start: Option<u32>,
-    upkeep: UpkeepTimer,
-    /// `None` once it is done.
-    settings_check: Option<SettingsCheck>,
-    apply: Arc<Queue<ApplyWork<M>>>,
-    /// The start of the node, if leaders hold leases. The core then needs the time.
-    leases_since: Option<Instant>,
-}
-
-impl<M: Machine> MainLoop<M> {
-    /// Time begins for the node.
-    pub(super) fn new(
-        config: &Config,
-        driver: Driver<ThreadPorts<M>>,
-        inbox: Arc<Inbox<M>>,
-        apply: &Arc<Queue<ApplyWork<M>>>,
-        status: watch::Sender<Arc<Status>>,
-    ) -> Self {
-        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
-        let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
-        Self {
-            head_start: may_hurry.then_some(config.election_ticks / 2),
-            driver,
-            inbox,
-            status,
-            ticker: Ticker::new(config.tick, Instant::now()),
-            upkeep: UpkeepTimer::new(M::UPKEEP_EVERY),
-            settings_check: SettingsCheck::new(config, Instant::now()),
-            apply: Arc::clone(apply),
-            leases_since: config.leases.map(|_| Instant::now()),
-        }
-    }
-
-    /// Runs until the node is to end, and then fails all waiting requests.
-    pub(super) fn run(&mut self, reactor: &mut Reactor) {
-        let (mut others, mut requests) = (Vec::new(), Vec::new());
-        let mut batching = Batching::new(Instant::now());
-        let mut delayed_until = None;
-        let mut running = true;
-        while running {
-            let wait = Wait {
-                next_tick: self.ticker.next,
-                delayed_until,
-                batch: batching.next(),
-            };
-            reactor.wait(&self.inbox, wait);
-            let left = self.inbox.take(&mut others, &mut requests);
-            let turn = Turn {
-                under_way: self.driver.under_way(),
-                taken: requests.len(),
-                left,
-            };
-            // After the inputs have arrived, and before the first is handled: see `Driver::tell_time`.
-            if let Some(since) = self.leases_since {
-                self.driver.tell_time(read_clocks(since));
-            }
-            for input in others.drain(..).chain(requests.drain(..)) {
-                match input {
-                    LoopInput::Driver(input) => self.driver.handle(input),
-                    LoopInput::Status(asker) => {
-                        // The caller may have given up.
-                        let _ = asker.send(self.driver.status());
-                    }
-                    LoopInput::Stop => running = false,
-                }
-            }
-            let now = Instant::now();
-            batching.note(turn, now);
-            // Ticks come after the messages: otherwise a node could campaign against a leader whose heartbeat is
-            // waiting here.
-            let ticks = self.ticker.due(now);
-            for _ in 0..ticks {
-                self.driver.handle(DriverInput::Tick);
-            }
-            self.shorten_first_timeout();
-            // A node that ends acknowledges nothing more: its disk may have failed.
-            if running {
-                self.flush();
-                delayed_until = self.driver.ports_mut().end_turn(now);
-                self.publish(ticks > 0);
-                if ticks > 0 {
-                    self.call_to_upkeep();
-                    self.compare_settings();
-                }
-            }
-        }
-        self.driver.stop();
-    }
-
-    /// Carries out what the core wants, including the consequences of work that is complete at once.
-    fn flush(&mut self) {
-        self.driver.flush();
-        // A log in memory finishes its work at once, and that may cause more.
-        while !self.driver.ports().done.is_empty() {
-            for input in std::mem::take(&mut self.driver.ports_mut().done) {
-                self.driver.handle(input);
-            }
-            self.driver.flush();
-        }
-    }
-
-    /// If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
-    fn shorten_first_timeout(&mut self) {
-        // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
-        let Some(ticks) = self
-            .head_start
-            .take_if(|_| self.driver.ports().has_tried_all_peers())
-        else {
-            return;
-        };
-        if self.driver.status().leader.is_none() {
-            (0..ticks).for_each(|_| self.driver.handle(DriverInput::Tick));
-        }
-    }
-
-    fn call_to_upkeep(&mut self) {
-        let role = self.status.borrow().role;
-        if let Some(passed) = self.upkeep.due(role, Instant::now()) {
-            // The queue is closed only when the node ends.
-            let _ = self.apply.push(ApplyWork::Upkeep(passed));
-        }
-    }
-
-    fn compare_settings(&mut self) {
-        if let Some(check) = self.settings_check.take_if(|check| check.is_due(Instant::now())) {
-            check.warn(&self.status.borrow().configuration);
-        }
-    }
-
-    fn publish(&mut self, ticked: bool) {
-        let role_changed = std::mem::take(&mut self.driver.ports_mut().role_changed);
-        if role_changed || ticked {
-            let status = self.driver.status();
-            self.driver.ports().note_acknowledged(&status);
-            self.status.send_if_modified(|shown| {
-                let differs = differ(shown, &status);
-                if differs {
-                    *shown = Arc::new(status);
-                }
-                differs
-            });
-        }
-    }
-}
-
-/// Decides when the leader's machine must do its upkeep.
-#[derive(Debug)]
-pub(super) struct UpkeepTimer {
-    every: Option<Duration>,
-    /// The last upkeep, or the moment when this node became the leader. `None` if it does not lead.
-    last: Option<Instant>,
-}
-
-impl UpkeepTimer {
-    pub(super) fn new(every: Option<Duration>) -> Self {
-        Self { every, last: None }
-    }
-
-    /// Returns the time since the last upkeep if the next one is due.
-    fn due(&mut self, role: RoleKind, now: Instant) -> Option<Duration> {
-        if role != RoleKind::Leader {
-            self.last = None;
-            return None;
-        }
-        let passed = now - *self.last.get_or_insert(now);
-        (passed >= self.every?).then(|| {
-            self.last = Some(now);
-            passed
-        })
-    }
-}
-
-/// True if a status has news: a quiet node wakes none of its watchers.
-fn differ(a: &Status, b: &Status) -> bool {
-    (a.term, a.role, a.leader) != (b.term, b.role, b.leader)
-        || (a.commit_index, a.applied_index, a.durable_index)
-            != (b.commit_index, b.applied_index, b.durable_index)
-        || (a.last, a.base, a.snapshot) != (b.last, b.base, b.snapshot)
-        || a.configuration != b.configuration
-        || a.configuration_index != b.configuration_index
-        || a.progress != b.progress
-        || a.refuses != b.refuses
-}
-
-/// Decides when ticks are due. After a pause of the process only a few missed ticks are made up for: the leader
-/// may have been there all the time.
-pub(super) struct Ticker {
-    tick: Duration,
-    next: Instant,
-}
-
-impl Ticker {
-    pub(super) fn new(tick: Duration, now: Instant) -> Self {
-        Self {
-            tick,
-            next: now + tick,
-        }
-    }
-
-    fn due(&mut self, now: Instant) -> u32 {
-        let mut due = 0;
-        while self.next <= now && due < MAX_CATCH_UP_TICKS {
-            due += 1;
-            self.next += self.tick;
-        }
-        if self.next <= now {
-            self.next = now + self.tick;
-        }
-        due
-    }
-}
+use crate::storage::{LogReader, Snapshots, StorageError};
 
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {
@@ -249,20 +28,20 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) writer: Arc<Queue<SnapshotWork>>,
     pub(super) snapshots: Snapshots,
     pub(super) stop_signal: Arc<StopSignal<M>>,
+    /// `None` if the machine has no supervisor.
+    pub(super) supervising: Option<Supervising>,
     /// Bytes applied since the main loop was last woken.
     pub(super) unreported: u64,
-    /// Set while a snapshot waits for room on the disk.
-    pub(super) put_off: Option<SnapshotRetry>,
+    /// The index of the last entry applied, for the [`SnapshotLoop`].
+    pub(super) applied: Arc<AtomicU64>,
+    /// The start from which the times of the applier and the saver count.
+    pub(super) epoch: Instant,
 }
 
 impl<M: Machine> ApplyLoop<M> {
     pub(super) fn run(&mut self) {
         let mut batch = Vec::new();
-        while self
-            .work
-            .take(&mut batch, self.put_off.map(SnapshotRetry::next_look))
-            == Taken::Open
-        {
+        while self.work.take(&mut batch, self.next_wake()) == Taken::Open {
             for work in batch.drain(..) {
                 if let Err(error) = self.carry_out(work) {
                     self.stop_signal.fail_on_disk(&error);
@@ -271,23 +50,32 @@ impl<M: Machine> ApplyLoop<M> {
                     return;
                 }
             }
-            if !self.applier.snapshot_due() {
-                // A received snapshot has made it unnecessary, or another one was begun: nothing waits for room.
-                self.put_off = None;
-            } else if !self.is_put_off() {
-                self.begin_snapshot();
+            if let Some(supervising) = &mut self.supervising {
+                supervising.after_batch(&mut self.applier, &self.inbox);
+            }
+            // Asked first, so that most batches need no look at the clock.
+            if self.applier.snapshot_due() {
+                let step = self.applier.poll_snapshot(self.epoch.elapsed());
+                self.save(step);
             }
         }
     }
 
-    /// True if a snapshot still waits for room.
-    fn is_put_off(&mut self) -> bool {
-        // If the disk cannot be asked, the attempt itself will show whether there is room.
-        let free = || self.snapshots.disk_room().map_or(u64::MAX, |room| room.free);
-        self.put_off = self
-            .put_off
-            .and_then(|put_off| put_off.look(Instant::now(), free));
-        self.put_off.is_some()
+    fn next_wake(&self) -> Option<Instant> {
+        let poll = self.applier.next_poll().map(|at| self.epoch + at);
+        let tick = self.supervising.as_ref().map(Supervising::next_tick);
+        poll.into_iter().chain(tick).min()
+    }
+
+    /// Saves the state after a stop in good order. The thread of the [`SnapshotLoop`] must have ended.
+    pub(super) fn save_at_stop(&mut self) {
+        if self.stop_signal.is_in_good_order()
+            && let Err(error) = self
+                .applier
+                .save_now(&mut Saver::new(self.snapshots.clone(), None))
+        {
+            tracing::warn!(%error, "no snapshot was saved at the stop: the next start applies the log again");
+        }
     }
 
     fn carry_out(&mut self, work: ApplyWork<M>) -> Result<(), ApplyFailure> {
@@ -300,25 +88,29 @@ impl<M: Machine> ApplyLoop<M> {
                     self.inbox.complete(DriverInput::Restored(id));
                     self.snapshots.prune()?;
                 }
+                self.applied.store(progress.applied.0, Ordering::Relaxed);
                 self.report(DriverInput::Applied(progress.applied));
             }
             ApplyWork::Local(reading) => self.applier.read_local(reading),
             ApplyWork::BeginSnapshot(asker) => {
-                if self.snapshots.records().is_some() {
-                    self.applier.request_snapshot();
-                }
-                let begun = self.begin_snapshot();
+                let step = self.applier.trigger_snapshot();
                 // The caller may have given up.
-                let _ = asker.send(begun.map(|meta| meta.id));
+                let _ = asker.send(step.is_some().then(|| self.applier.applied()));
+                self.save(step);
             }
-            ApplyWork::SnapshotDamaged(id) => self.replace_snapshot(id)?,
+            ApplyWork::SnapshotDamaged(damaged) => {
+                let step = self.applier.replace_snapshot(damaged)?;
+                if step.is_some() {
+                    let new = self.applier.applied();
+                    tracing::warn!(%damaged, %new, "the file of the newest snapshot is damaged: writes a new one");
+                }
+                self.save(step);
+            }
             ApplyWork::RequestSnapshot => self.applier.request_snapshot(),
             ApplyWork::Upkeep(passed) => self.upkeep(passed),
-            ApplyWork::NextChunk => self.next_chunk(),
-            ApplyWork::SnapshotEnded => self.applier.snapshot_ended(),
-            ApplyWork::SnapshotPutOff(put_off) => {
-                self.applier.snapshot_put_off();
-                self.put_off = put_off;
+            ApplyWork::Saver(reply) => {
+                let step = self.applier.on_saver(reply, CHUNK_BYTES);
+                self.save(step);
             }
         }
         Ok(())
@@ -346,179 +138,87 @@ impl<M: Machine> ApplyLoop<M> {
         }
     }
 
-    /// Writes a new snapshot to replace one with a damaged file, unless there is a newer one already.
-    fn replace_snapshot(&mut self, damaged: EntryId) -> Result<(), StorageError> {
-        if self.snapshots.ids()?.last() == Some(&damaged)
-            && let Some(meta) = self.applier.begin_snapshot_again()
-        {
-            tracing::warn!(%damaged, new = %meta.id, "the file of the newest snapshot is damaged: writes a new one");
-            self.write(SnapshotWork::Begin(meta));
+    fn save(&self, step: Option<SaveStep>) {
+        let Some(step) = step else { return };
+        if let SaveStep::GiveUp(SnapshotError(why)) = &step {
+            tracing::warn!(%why, "a snapshot was given up");
         }
-        Ok(())
-    }
-
-    fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
-        let meta = self.applier.begin_snapshot()?;
-        self.write(SnapshotWork::Begin(meta.clone()));
-        Some(meta)
-    }
-
-    fn next_chunk(&mut self) {
-        let work = match self.applier.snapshot_chunk(CHUNK_BYTES) {
-            Ok(Some(chunk)) => SnapshotWork::Chunk(chunk),
-            Ok(None) => SnapshotWork::Finish,
-            Err(SnapshotError(why)) => {
-                tracing::warn!(%why, "a snapshot was given up");
-                SnapshotWork::GiveUp
-            }
-        };
-        self.write(work);
-    }
-
-    fn write(&self, work: SnapshotWork) {
         // The writer is closed only when the node ends.
-        let _ = self.writer.push(work);
+        let _ = self.writer.push(SnapshotWork::Save(step));
     }
 }
 
-/// The loop that writes snapshots, so that the state machine never waits for their files.
+/// The loop that runs the [`Saver`], so that the state machine never waits for the files of snapshots.
 pub(super) struct SnapshotLoop<M: Machine> {
-    pub(super) snapshots: Snapshots,
+    pub(super) saver: Saver,
     pub(super) work: Arc<Queue<SnapshotWork>>,
     pub(super) apply: Arc<Queue<ApplyWork<M>>>,
     pub(super) log: Arc<Queue<LogWork>>,
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) stop_signal: Arc<StopSignal<M>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
-    pub(super) writing: Option<Writing>,
-    /// The snapshot that was tried last.
-    pub(super) attempt: Attempt,
-}
-
-/// The snapshot that is being written.
-pub(super) struct Writing {
-    meta: SnapshotMeta,
-    writer: SnapshotWriter,
-    begun: Instant,
-}
-
-/// The progress in writing a snapshot.
-#[derive(Default)]
-pub(super) struct Attempt {
-    id: EntryId,
-    bytes: u64,
+    /// The index of the last entry applied.
+    pub(super) applied: Arc<AtomicU64>,
+    /// The same as that of the [`ApplyLoop`].
+    pub(super) epoch: Instant,
 }
 
 impl<M: Machine> SnapshotLoop<M> {
     pub(super) fn run(&mut self) {
+        if let Err(error) = self.serve() {
+            self.stop_signal.fail_on_disk(&error);
+            self.work.abandon();
+        }
+    }
+
+    fn serve(&mut self) -> Result<(), StorageError> {
         let mut batch = Vec::new();
-        while self.work.take(&mut batch, None) == Taken::Open {
+        let mut next_look = Instant::now() + KEEP_HOUSE_EVERY;
+        while self.work.take(&mut batch, Some(next_look)) == Taken::Open {
             for work in batch.drain(..) {
-                if let Err(error) = self.carry_out(work) {
-                    self.stop_signal.fail_on_disk(&error);
-                    self.work.abandon();
-                    return;
+                match work {
+                    SnapshotWork::Save(step) => {
+                        let outputs = self.saver.step(step, self.epoch.elapsed(), self.applied())?;
+                        self.pass_on(outputs);
+                    }
+                    SnapshotWork::Progress(note) => note.write()?,
                 }
             }
-        }
-    }
-
-    /// Carries out one piece of work. A full disk is not a failure here: the state is in memory and in the log,
-    /// and nobody was promised a snapshot.
-    fn carry_out(&mut self, work: SnapshotWork) -> Result<(), StorageError> {
-        match self.write(work) {
-            Err(error) if error.is_full() => self.put_off(),
-            written => written,
-        }
-    }
-
-    /// Removes the unfinished snapshot and unnecessary older ones. If that frees room, the snapshot is tried again
-    /// at once, otherwise later.
-    fn put_off(&mut self) -> Result<(), StorageError> {
-        let Attempt { id, bytes } = std::mem::take(&mut self.attempt);
-        if let Some(writing) = self.writing.take() {
-            writing.writer.abandon()?;
-        }
-        let put_off = match self.snapshots.make_room_for(id)? {
-            true => None,
-            false => {
-                tracing::warn!(%id, written = bytes, "no room on the disk for a snapshot: retrying once there is");
-                // The log's spare files may take the room that is missing. Its queue is closed only when the
-                // node ends.
-                let _ = self.log.push(LogWork::ReleaseSpares);
-                Some(SnapshotRetry::new(Instant::now(), bytes))
+            if Instant::now() >= next_look {
+                let outputs = self.saver.keep_house(self.applied())?;
+                self.pass_on(outputs);
+                next_look = Instant::now() + KEEP_HOUSE_EVERY;
             }
-        };
-        self.tell(ApplyWork::SnapshotPutOff(put_off));
-        Ok(())
-    }
-
-    fn write(&mut self, work: SnapshotWork) -> Result<(), StorageError> {
-        match work {
-            SnapshotWork::Begin(meta) => self.begin(meta)?,
-            SnapshotWork::Chunk(chunk) => {
-                if let Some(writing) = &mut self.writing {
-                    writing.writer.write_chunk(&chunk)?;
-                    self.attempt.bytes += chunk.len() as u64;
-                }
-                self.tell(ApplyWork::NextChunk);
-            }
-            SnapshotWork::Finish => {
-                if let Some(writing) = self.writing.take() {
-                    self.finish(writing)?;
-                }
-                self.tell(ApplyWork::SnapshotEnded);
-            }
-            SnapshotWork::GiveUp => {
-                if let Some(writing) = self.writing.take() {
-                    writing.writer.abandon()?;
-                }
-                self.tell(ApplyWork::SnapshotEnded);
-            }
-            SnapshotWork::Progress(note) => note.write()?,
         }
         Ok(())
     }
 
-    fn begin(&mut self, meta: SnapshotMeta) -> Result<(), StorageError> {
-        self.attempt = Attempt {
-            id: meta.id,
-            bytes: 0,
-        };
-        let writer = match self.snapshots.create_own(&meta) {
-            Ok(writer) => writer,
-            // This snapshot is being received from a peer at the moment: one of the two is enough.
-            Err(StorageError::Busy { .. }) => {
-                self.tell(ApplyWork::SnapshotEnded);
-                return Ok(());
+    fn applied(&self) -> Index {
+        Index(self.applied.load(Ordering::Relaxed))
+    }
+
+    // The queues are closed only when the node ends.
+    fn pass_on(&self, outputs: Vec<SaverOutput>) {
+        for output in outputs {
+            match output {
+                SaverOutput::Reply(reply) => {
+                    if let SaveReply::PutOff(Some(retry)) = reply {
+                        let (id, needs_more_than) = (retry.id, retry.too_little);
+                        tracing::warn!(%id, needs_more_than, "the disk has no space for a snapshot: it is saved when space is free");
+                    }
+                    let _ = self.apply.push(ApplyWork::Saver(reply));
+                }
+                SaverOutput::BoundLog(bounds) => self.inbox.complete_quietly(DriverInput::BoundLog(bounds)),
+                SaverOutput::ReleaseSpares => drop(self.log.push(LogWork::ReleaseSpares)),
+                SaverOutput::Saved { meta, begun } => {
+                    tracing::info!(id = %meta.id, "a snapshot was saved");
+                    if let Some(observer) = &self.observer {
+                        observer.snapshot_saved(self.epoch.elapsed().saturating_sub(begun));
+                    }
+                    self.inbox.complete(DriverInput::SnapshotSaved(meta));
+                }
             }
-            Err(error) => return Err(error),
-        };
-        self.writing = Some(Writing {
-            meta,
-            writer,
-            begun: Instant::now(),
-        });
-        self.tell(ApplyWork::NextChunk);
-        Ok(())
-    }
-
-    fn finish(&mut self, writing: Writing) -> Result<(), StorageError> {
-        let id = writing.meta.id;
-        writing.writer.finish()?;
-        tracing::info!(%id, "a snapshot was saved");
-        if let Some(observer) = &self.observer {
-            observer.snapshot_saved(writing.begun.elapsed());
         }
-        self.snapshots.prune()?;
-        // Only now that the snapshot is durable may the core have the log before it deleted.
-        self.inbox.complete(DriverInput::SnapshotSaved(writing.meta));
-        Ok(())
-    }
-
-    fn tell(&self, work: ApplyWork<M>) {
-        // The apply thread's queue is closed only when the node ends.
-        let _ = self.apply.push(work);
     }
 }
 
@@ -548,46 +248,5 @@ impl<M: Machine> ReadLoop<M> {
     }
 }
 
-const MAX_CATCH_UP_TICKS: u32 = 2;
-/// The approximate size of a chunk of a snapshot, in bytes.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The bytes that may be applied before the main loop is woken.
 const QUIET_BYTES: u64 = 1 << 20;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_leaders_upkeep_counts_the_time_since_it_leads() {
-        let start = Instant::now();
-        let every = Duration::from_millis(500);
-        let mut timer = UpkeepTimer::new(Some(every));
-        assert_eq!(timer.due(RoleKind::Follower, start), None);
-        assert_eq!(
-            timer.due(RoleKind::Leader, start + every * 2),
-            None,
-            "it has just begun to lead"
-        );
-        assert_eq!(timer.due(RoleKind::Leader, start + every * 3), Some(every));
-        assert_eq!(timer.due(RoleKind::Leader, start + every * 3), None);
-        assert_eq!(timer.due(RoleKind::Leader, start + every * 5), Some(every * 2));
-        assert_eq!(timer.due(RoleKind::Candidate, start + every * 7), None);
-        assert_eq!(timer.due(RoleKind::Leader, start + every * 9), None);
-        let mut never = UpkeepTimer::new(None);
-        assert_eq!(never.due(RoleKind::Leader, start), None);
-        assert_eq!(never.due(RoleKind::Leader, start + every * 9), None);
-    }
-
-    #[test]
-    fn a_long_pause_is_made_up_for_by_a_few_ticks_only() {
-        let start = Instant::now();
-        let tick = Duration::from_millis(10);
-        let mut ticker = Ticker::new(tick, start);
-        assert_eq!(ticker.due(start), 0);
-        assert_eq!(ticker.due(start + tick), 1);
-        assert_eq!(ticker.due(start + tick * 1000), MAX_CATCH_UP_TICKS);
-        assert_eq!(ticker.due(start + tick * 1000), 0);
-        assert_eq!(ticker.due(start + tick * 1001), 1);
-    }
-}

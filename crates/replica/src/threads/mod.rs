@@ -6,9 +6,12 @@
 //! | log | [`Storage`] | writes | `Persisted` |
 //! | log reader | a reader of the log | requests of the core | `LogRead` |
 //! | apply | [`Applier`] with the machine | tasks, local reads | answers, `Applied`, `Restored` |
-//! | snapshots | the file being written | chunks | `SnapshotSaved` |
-//! | segments | the background work, if the machine has segments | appended records | requests for snapshots |
+//! | snapshots | the [`Saver`](quorate_node::saver::Saver) | its steps | `SnapshotSaved` |
+//! | segments | the [`Maintenance`](quorate_node::maintenance::Maintenance), if the machine has segments | appended records | requests for snapshots |
 //! | repair | nothing | damaged records | requests for their copies |
+//! | health | the monitor | measurements, reports of peers | the verdict, its own report |
+//! | care | nothing | the status, the verdict | gauges, the end of a removed node |
+//! | probe | a file without a name | nothing | a sync each second while the log is idle |
 //!
 //! - The loop never blocks on the log, a socket or the machine: while it does, so do its heartbeats.
 //! - The first failure sets the node's [`StopSignal`]. The loop then ends, fails all waiting requests, and ends the
@@ -16,19 +19,23 @@
 //! - A panic in a thread ends the node the same way.
 
 mod batching;
+mod caretaker;
 mod commit_delay;
+mod delivery;
+mod health;
 mod inbox;
 mod log;
 mod loops;
 mod mailbox;
+mod main_loop;
 mod open;
 mod ports;
 mod reactor;
 mod requests;
 mod segments;
 mod settings;
-mod snapshot_retry;
 mod stop_signal;
+mod supervising;
 mod workers;
 
 use std::io;
@@ -38,35 +45,42 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_raft::{
-    Configuration, EntryId, Envelope, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, SnapshotSent,
-    Status, Stored,
-};
-use quorate_wal::{DirLock, Disk, MemDisk, OsDisk};
+use quorate_node::tuning::FREEING;
+use quorate_raft::{Configuration, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored};
+use quorate_wal::{DirLock, Disk, OsDisk};
 use tokio::sync::watch;
 
 pub(crate) use inbox::Inbox;
 pub(crate) use ports::ApplyWork;
-pub(crate) use requests::{Asker, Operator};
+pub(crate) use requests::{Asker, NoAnswer, NoResponse, Operator, Read};
 pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
 use crate::apply::Applier;
+use crate::cluster_id;
 use crate::codec::Incarnation;
+use crate::codec::frame::ClusterId;
 use crate::config::{Config, FIRST_GROUP};
-use crate::driver::{Driver, DriverInput};
+use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
+use crate::health::{Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
 use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
 use crate::machine::Machine;
+use crate::metrics::Metrics;
 use crate::queue::Queue;
+use crate::segments::Load;
 use crate::storage::{
     self, DiskRoom, Identity, KnownPeers, Options, PeerStarts, ProgressFile, Snapshots, StorageError,
 };
-use crate::transport::{self, Deliver, Memory, PeerListener, Transport};
-use loops::MainLoop;
+use crate::supervision::Supervision;
+use crate::transport::{self, Memory, PeerListener, Requests, Transport};
+use delivery::InboxDelivery;
+use health::HealthThreads;
 use mailbox::Amount;
+use main_loop::MainLoop;
 use ports::PeerOutbox;
 use reactor::Reactor;
+use supervising::Supervising;
 use workers::Workers;
 
 /// The part of a running node that its handles share. Dropping it ends the node.
@@ -75,9 +89,19 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) apply: Arc<Queue<ApplyWork<M>>>,
     pub(crate) status: watch::Receiver<Arc<Status>>,
     pub(crate) stop_signal: Arc<StopSignal<M>>,
+    pub(crate) health: Arc<Board>,
+    /// `None` if the machine has no supervisor.
+    pub(crate) supervision: Option<Arc<Supervision>>,
     pub(crate) node: NodeId,
+    pub(crate) cluster: ClusterId,
     pub(crate) incarnation: Incarnation,
+    /// The kind of the machine.
+    pub(crate) kind: Option<String>,
+    /// `None` in the server.
+    pub(crate) metrics: Option<Arc<Metrics>>,
     pub(crate) peer_address: Option<SocketAddr>,
+    /// `None` for a node without sockets.
+    pub(crate) requests: Option<Arc<Requests>>,
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
     disk: DiskWatch,
@@ -92,8 +116,8 @@ struct DiskWatch {
 }
 
 impl<M: Machine> Running<M> {
-    pub(crate) fn stop(&self) {
-        self.stop_signal.seal(Stopped::Shutdown);
+    pub(crate) fn stop_in_good_order(&self) {
+        self.stop_signal.stop_in_good_order();
     }
 
     /// The room on the disk.
@@ -101,6 +125,43 @@ impl<M: Machine> Running<M> {
         let mut room = self.disk.snapshots.disk_room()?;
         room.has_log_reserve = self.disk.has_log_reserve.load(Ordering::Relaxed);
         Ok(room)
+    }
+
+    pub(crate) fn snapshots(&self) -> Snapshots {
+        self.disk.snapshots.clone()
+    }
+
+    pub(crate) fn load(&self) -> Option<Load> {
+        Some(self.disk.snapshots.records()?.load())
+    }
+
+    /// The parts of the node that health measures.
+    fn sources(
+        &self,
+        (peers, certificates): (Peers, Certificates),
+        disk: Arc<DiskActivity>,
+        main: &MainLoop<M>,
+    ) -> Sources<ApplyWork<M>> {
+        Sources {
+            status: self.status.clone(),
+            peers,
+            certificates,
+            disk,
+            has_log_reserve: Arc::clone(&self.disk.has_log_reserve),
+            snapshots: self.disk.snapshots.clone(),
+            apply: Arc::clone(&self.apply),
+            ticks: Arc::clone(&main.ticks),
+            supervision: self.supervision.clone(),
+        }
+    }
+
+    fn supervising(&self, config: &Config) -> Option<Supervising> {
+        Some(Supervising {
+            supervision: self.supervision.clone()?,
+            status: self.status.clone(),
+            every: config.tick,
+            last: std::time::Instant::now(),
+        })
     }
 
     /// Waits until all threads have ended and the directory is unlocked.
@@ -114,7 +175,7 @@ impl<M: Machine> Running<M> {
 
 impl<M: Machine> Drop for Running<M> {
     fn drop(&mut self) {
-        self.stop();
+        self.stop_signal.seal(Stopped::Shutdown);
     }
 }
 
@@ -143,9 +204,17 @@ enum PeerNetwork {
 }
 
 impl Backend {
+    /// The id of the cluster under which the node starts.
+    fn cluster(&self, config: &Config) -> ClusterId {
+        match self {
+            Self::Directory => cluster_id::at_start(config),
+            Self::Disk(_) | Self::Memory(_) => config.cluster,
+        }
+    }
+
     /// Opens the network first and the storage after it: if the port is in use, nothing on the disk has been
-    /// touched.
-    fn open(self, config: &Config) -> Result<OpenBackend, StartError> {
+    /// touched. All calls to the disk are noted in `activity`.
+    fn open(self, config: &Config, activity: Arc<DiskActivity>) -> Result<OpenBackend, StartError> {
         let (disk, lock, network) = match self {
             Self::Directory => {
                 let door = transport::listen(config)?;
@@ -154,10 +223,11 @@ impl Backend {
             }
             Self::Disk(disk) => (disk, None, PeerNetwork::Sockets(transport::listen(config)?)),
             Self::Memory(network) => {
-                let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+                let disk = network.disk_of(config.node)?;
                 (disk, None, PeerNetwork::Local(network))
             }
         };
+        let disk = Arc::new(WatchedDisk { disk, activity });
         Ok(OpenBackend { disk, lock, network })
     }
 }
@@ -165,13 +235,13 @@ impl Backend {
 /// Opens and locks the data directory.
 fn open_directory(config: &Config) -> Result<(Arc<dyn Disk>, DirLock), StartError> {
     // Before the lock's file is created: a directory that is not a node's must not be changed.
-    storage::examine(&config.data_dir)?;
+    storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
     let disk = OsDisk::open(&config.data_dir).map_err(|source| StorageError::Io {
         path: config.data_dir.display().to_string(),
         source,
     })?;
     let lock = DirLock::acquire(&config.data_dir).map_err(StorageError::from)?;
-    Ok((Arc::new(disk), lock))
+    Ok((Arc::new(disk.with_freeing_pace(FREEING)), lock))
 }
 
 /// Finds wrong settings before anything is opened.
@@ -183,25 +253,26 @@ fn check_settings(config: &Config, members: &Configuration) -> Result<(), StartE
 /// Starts a node. Its directory is opened once its address is known to be free, and stays locked until the node
 /// has ended.
 pub(crate) fn start<M: Machine>(
-    config: Config,
+    mut config: Config,
     machine: M,
     backend: Backend,
 ) -> Result<Running<M>, StartError> {
     let configuration = first_members(&config)?;
     check_settings(&config, &configuration)?;
-    let OpenBackend { disk, lock, network } = backend.open(&config)?;
+    config.cluster = backend.cluster(&config);
+    let (metrics, machine_kind) = (Metrics::install(&mut config), machine.kind());
+    let activity = DiskActivity::new();
+    let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
     let (identity, stored) = (opened.identity, opened.stored);
     let kind = kind_of(&config, &stored);
-    let applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
+    let mut applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
+    applier.replay_first(opened.committed);
     let node = Node::restarted(core_config(&config, kind)?, stored, opened.committed)?;
     let node = node.with_unique_commands(M::is_unique);
     let members = node.status().configuration;
 
-    let inbox = Arc::new(Inbox::new(Amount {
-        items: config.max_waiting,
-        bytes: config.max_waiting_bytes,
-    }));
+    let inbox = new_inbox(&config);
     let stop_signal = Arc::new(StopSignal::new(Arc::clone(&inbox), &config.data_dir));
     let mut workers = Workers::new(lock);
     let delivery = InboxDelivery {
@@ -214,12 +285,9 @@ pub(crate) fn start<M: Machine>(
         members,
         snapshots: storage.snapshots(),
         progress: storage.progress_file(),
-        disk,
+        disk: Arc::clone(&disk),
     };
-    let connection = match network {
-        PeerNetwork::Sockets(listener) => Connection::by_sockets(&config, parts, listener, delivery)?,
-        PeerNetwork::Local(network) => Connection::local(&network, config.node, parts.snapshots, delivery),
-    };
+    let connection = Connection::open(&config, network, parts, delivery)?;
     let ports = workers
         .queues
         .ports(connection.post, config.observer.clone(), &stop_signal);
@@ -232,24 +300,27 @@ pub(crate) fn start<M: Machine>(
         apply: Arc::clone(&workers.queues.apply),
         status,
         stop_signal: Arc::clone(&stop_signal),
+        health: Arc::new(Board::new(config.node)),
+        supervision: applier.notices().map(Supervision::new),
         node: config.node,
+        cluster: identity.cluster,
         incarnation: identity.incarnation,
+        kind: machine_kind,
+        metrics,
         peer_address: connection.address,
+        requests: connection.requests,
         request_timeout: config.request_timeout,
         election_timeout: config.tick * config.election_ticks,
         disk: workers.watch_disk(&storage),
         ended,
     };
-    let transport = workers.start(
-        &config,
-        storage,
-        applier,
-        connection.carrier,
-        &inbox,
-        &stop_signal,
-    )?;
+    let carrier = connection.carrier;
+    workers.supervising = running.supervising(&config);
+    let transport = workers.start(&config, storage, applier, carrier, &inbox, &stop_signal)?;
     let main = MainLoop::new(&config, driver, inbox, &workers.queues.apply, status_sender);
+    let sources = running.sources(connection.reports, activity, &main);
     let thread = NodeThread {
+        health: HealthThreads::start(&config, sources, disk, &running)?,
         transport,
         main,
         workers,
@@ -258,6 +329,13 @@ pub(crate) fn start<M: Machine>(
     };
     spawn(&config, "loop", move || thread.run())?;
     Ok(running)
+}
+
+fn new_inbox<M: Machine>(config: &Config) -> Arc<Inbox<M>> {
+    Arc::new(Inbox::new(Amount {
+        items: config.max_waiting,
+        bytes: config.max_waiting_bytes,
+    }))
 }
 
 /// Creates the apply side with the state of the newest snapshot.
@@ -282,8 +360,11 @@ fn restore<M: Machine>(
 struct Connection {
     post: PeerOutbox,
     carrier: PeerWork,
+    /// The way of the reports of health, and the certificates with which it is secured.
+    reports: (Peers, Certificates),
     /// The address on which the node listens, if it does.
     address: Option<SocketAddr>,
+    requests: Option<Arc<Requests>>,
 }
 
 /// The work for the peers: all messages over TCP, or only snapshots within a process.
@@ -302,6 +383,18 @@ struct TransportParts {
 }
 
 impl Connection {
+    fn open<M: Machine>(
+        config: &Config,
+        network: PeerNetwork,
+        parts: TransportParts,
+        delivery: InboxDelivery<M>,
+    ) -> Result<Self, StartError> {
+        match network {
+            PeerNetwork::Sockets(listener) => Self::by_sockets(config, parts, listener, delivery),
+            PeerNetwork::Local(network) => Ok(Self::local(&network, config.node, parts.snapshots, delivery)),
+        }
+    }
+
     fn by_sockets<M: Machine>(
         config: &Config,
         own: TransportParts,
@@ -328,6 +421,8 @@ impl Connection {
         Ok(Self {
             post: PeerOutbox::Sockets(outbox),
             address: Some(transport.address()),
+            requests: Some(transport.requests()),
+            reports: (Peers::Sockets(transport.links()), transport.certificates()),
             carrier: PeerWork::Sockets(Box::new(transport)),
         })
     }
@@ -342,7 +437,9 @@ impl Connection {
         Self {
             post: PeerOutbox::Local(outbox),
             carrier: PeerWork::Local(courier, stopper),
+            reports: (Peers::Local(network.clone()), Box::new(Vec::new)),
             address: None,
+            requests: None,
         }
     }
 }
@@ -352,6 +449,7 @@ struct NodeThread<M: Machine> {
     /// Dropped before the workers, which may wait for a record from a peer.
     transport: Option<Transport>,
     main: MainLoop<M>,
+    health: HealthThreads,
     workers: Workers<M>,
     stop_signal: Arc<StopSignal<M>>,
     ended: watch::Sender<bool>,
@@ -369,6 +467,7 @@ impl<M: Machine> NodeThread<M> {
         if let Ok(reactor) = reactor {
             reactor.end();
         }
+        drop(self.health);
         self.workers.end();
         // Last, because whoever waits for it may start the next node in the same directory.
         self.ended.send_replace(true);
@@ -401,48 +500,20 @@ impl<M: Machine> Drop for PanicGuard<M> {
     }
 }
 
-/// The receiver of everything that the transport brings.
-struct InboxDelivery<M: Machine> {
-    inbox: Arc<Inbox<M>>,
-    apply: Arc<Queue<ApplyWork<M>>>,
-    stop_signal: Arc<StopSignal<M>>,
-}
-
-impl<M: Machine> Deliver for InboxDelivery<M> {
-    fn receive(&self, envelopes: &mut Vec<Envelope>) -> usize {
-        self.inbox.receive(envelopes.drain(..))
-    }
-
-    fn snapshot_sent(&self, sent: SnapshotSent) {
-        self.inbox.complete(DriverInput::SnapshotSent(sent));
-    }
-
-    fn snapshot_damaged(&self, id: EntryId) {
-        // The apply thread's queue is closed only when the node ends.
-        let _ = self.apply.push(ApplyWork::SnapshotDamaged(id));
-    }
-
-    fn snapshot_wanted(&self) {
-        let _ = self.apply.push(ApplyWork::RequestSnapshot);
-    }
-
-    fn peer_gone(&self, peer: NodeId) {
-        self.inbox.complete(DriverInput::PeerGone(peer));
-    }
-
-    fn removed(&self, why: &str) {
-        self.stop_signal.seal(Stopped::Removed(why.into()));
-    }
-
-    fn fail(&self, why: &dyn std::fmt::Display) {
-        self.stop_signal.fail(why);
-    }
-}
-
 /// Prepares the data directory of a node whose group begins with a given state.
 pub(crate) fn bootstrap(
     config: &Config,
     files: &[(&str, &[u8])],
+    with_state: impl FnOnce(&Arc<dyn Disk>, Options) -> Result<(), StorageError>,
+) -> Result<(), StartError> {
+    bootstrap_at(config, files, storage::RESTORED, with_state)
+}
+
+/// As [`bootstrap`], for a state whose snapshot is `id`.
+pub(crate) fn bootstrap_at(
+    config: &Config,
+    files: &[(&str, &[u8])],
+    id: quorate_raft::EntryId,
     with_state: impl FnOnce(&Arc<dyn Disk>, Options) -> Result<(), StorageError>,
 ) -> Result<(), StartError> {
     config.check()?;
@@ -452,7 +523,12 @@ pub(crate) fn bootstrap(
     let directory = options.directory.clone();
     let founded = match config.kind() {
         MemberKind::Full => with_state(&disk, options),
-        MemberKind::Witness => storage::bootstrap(&disk, options, files, &mut std::iter::empty()),
+        MemberKind::Witness => {
+            let beginning = storage::Beginning { id, segments: None };
+            storage::bootstrap_at(&disk, options, files, beginning, |_| {
+                Ok(Box::new(std::iter::empty()))
+            })
+        }
     };
     Ok(founded.map_err(|error| error.within(&directory))?)
 }

@@ -1,15 +1,16 @@
-//! Opening a node's storage. A damaged or missing snapshot is replaced on the way.
+//! Opening a node's storage: the random numbers, the connections and the log lines that [`Storage::open_healing`] needs,
+//! and the check of its kind of machine.
 
 use std::sync::Arc;
 
-use quorate_raft::{Configuration, EntryId, MemberKind};
+use quorate_raft::{Configuration, MemberKind};
 use quorate_wal::Disk;
 
 use super::{PeerNetwork, storage_options};
 use crate::config::Config;
 use crate::error::StartError;
 use crate::machine::Machine;
-use crate::storage::{Opened, SnapshotRepair, Snapshots, Storage, StorageError};
+use crate::storage::{Healing, Opened, Options, SnapshotRepair, Starter, Storage, StorageError, kind};
 use crate::transport::snapshot_repair;
 
 pub(super) fn open_storage<M: Machine>(
@@ -19,53 +20,71 @@ pub(super) fn open_storage<M: Machine>(
     network: &PeerNetwork,
     machine: &M,
 ) -> Result<(Storage, Opened), StartError> {
+    let mut start = Start {
+        config,
+        members,
+        disk,
+        network,
+    };
     let within = |error: StorageError| error.within(&config.data_dir.display().to_string());
-    let options = || storage_options(config, members.clone());
-    let opened = match Snapshots::of(Arc::clone(disk)).check_newest() {
-        Ok(()) => Storage::open(Arc::clone(disk), options()?),
-        Err(damage) => Err(damage),
-    };
-    let (storage, opened) = match opened {
-        Err(damage) if damage.needs_other_snapshot() => {
-            let repair = SnapshotRepair::begin(Arc::clone(disk), options()?).map_err(within)?;
-            let damage = within(damage);
-            let problem = damage.damage().map(|damage| damage.problem);
-            tracing::warn!(problem, "the node looks for another snapshot to start from");
-            let id = replace_snapshot(config, repair, disk, network, machine)
-                .map_err(within)?
-                .ok_or(damage)?;
-            tracing::warn!(%id, "the snapshot was replaced; check the disk");
-            Storage::open(Arc::clone(disk), options()?).map_err(within)?
-        }
-        opened => opened.map_err(within)?,
-    };
+    // A witness keeps no state, so any machine will do.
+    let mut unrecorded = machine.kind().filter(|_| config.kind() == MemberKind::Full);
+    if let Some(own) = &unrecorded
+        && kind::check_recorded(disk.as_ref(), own).map_err(within)?
+    {
+        unrecorded = None;
+    }
+    if let PeerNetwork::Local(network) = network
+        && let log = network.log_of(config.node)
+        && !log.is_new()
+    {
+        let (mut storage, opened) = Storage::open_healing(disk, machine, &mut start)?;
+        log.store(&mut storage, opened.stored.snapshot)?;
+    }
+    let (storage, opened) = Storage::open_healing(disk, machine, &mut start)?;
     if let Some(cut) = &opened.cut {
         tracing::warn!(
             ?cut,
             "the unfinished tail that a crash left in the log was cut off"
         );
     }
+    if let Some(own) = unrecorded {
+        let data = kind::Data {
+            snapshots: &storage.snapshots(),
+            snapshot: opened.stored.snapshot.id,
+            log: &storage.reader(),
+            last: opened.stored.last.index,
+        };
+        if data.check(&own).map_err(within)? {
+            kind::record(disk.as_ref(), &own).map_err(within)?;
+        }
+    }
     Ok((storage, opened))
 }
 
-/// Returns the snapshot that the node can start from: an older one of its own, or else another member's.
-fn replace_snapshot<M: Machine>(
-    config: &Config,
-    repair: SnapshotRepair,
-    disk: &Arc<dyn Disk>,
-    network: &PeerNetwork,
-    machine: &M,
-) -> Result<Option<EntryId>, StorageError> {
-    let older = repair.finish()?;
-    let (None, PeerNetwork::Sockets(listener)) = (older, network) else {
-        return Ok(older);
-    };
-    if repair.members.kind(config.node) == MemberKind::Full {
-        repair.open_segments(machine)?;
+struct Start<'a> {
+    config: &'a Config,
+    members: &'a Configuration,
+    disk: &'a Arc<dyn Disk>,
+    network: &'a PeerNetwork,
+}
+
+impl Starter for Start<'_> {
+    type Error = StartError;
+
+    fn options(&mut self) -> Result<Options, StartError> {
+        storage_options(self.config, self.members.clone())
     }
-    if let Err(error) = snapshot_repair::fetch(config, listener, disk, &repair) {
-        tracing::warn!(%error, "no snapshot could be fetched");
-        return Ok(None);
+
+    fn fetch_snapshot(&mut self, repair: &SnapshotRepair) {
+        if let PeerNetwork::Sockets(listener) = self.network
+            && let Err(error) = snapshot_repair::fetch(self.config, listener, self.disk, repair)
+        {
+            tracing::warn!(%error, "no snapshot could be fetched");
+        }
     }
-    repair.finish()
+
+    fn report(&mut self, healing: Healing) {
+        tracing::warn!("{healing}");
+    }
 }

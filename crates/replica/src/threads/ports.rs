@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_node::saver::{SaveReply, SaveStep};
 use quorate_raft::{
-    Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, NodeId, ReadLog, SendSnapshot,
-    SnapshotMeta, Status, Write,
+    Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, NodeId, ReadLog, SendSnapshot, Status,
+    Write,
 };
 use tokio::sync::oneshot;
 
 use super::commit_delay::CommitDelay;
-use super::requests::{Operator, Proposer, Reader, Request, refuse};
-use super::snapshot_retry::SnapshotRetry;
+use super::requests::{Operator, Proposer, Read, Reader, Request, refuse};
 use super::stop_signal::StopSignal;
 use crate::apply::ApplyTask;
 use crate::config::Observer;
@@ -45,21 +45,13 @@ pub(crate) enum ApplyWork<M: Machine> {
     SnapshotDamaged(EntryId),
     /// Does the leader's upkeep. Contains the time since the last one.
     Upkeep(Duration),
-    /// Sends the next chunk to the snapshot writer.
-    NextChunk,
-    /// The snapshot is durable, or was given up.
-    SnapshotEnded,
-    /// The disk had no room for the snapshot. `None` if some may have been freed, so that it can be retried at
-    /// once.
-    SnapshotPutOff(Option<SnapshotRetry>),
+    /// Takes the reply of the snapshot writer.
+    Saver(SaveReply),
 }
 
 /// Work for the snapshot writer.
 pub(crate) enum SnapshotWork {
-    Begin(SnapshotMeta),
-    Chunk(bytes::Bytes),
-    Finish,
-    GiveUp,
+    Save(SaveStep),
     /// Writes the progress file.
     Progress(ProgressNote),
 }
@@ -143,7 +135,7 @@ impl<M: Machine> ThreadPorts<M> {
 // A queue is closed only when the node ends. Nobody waits any more for work that cannot be pushed then.
 impl<M: Machine> Ports for ThreadPorts<M> {
     type Proposer = Proposer<M>;
-    type Reader = Reader<M>;
+    type Reader = Read<M>;
     type Operator = Operator;
 
     fn send(&mut self, envelope: Envelope) {
@@ -160,7 +152,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         self.must_wake_log = true;
         match &self.log {
             Log::Disk { writes, .. } => drop(writes.push_quietly(LogWork::Committed(index))),
-            Log::Memory(_) => {}
+            Log::Memory(log) => log.keep_committed(index),
         }
     }
 
@@ -172,10 +164,23 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         }
     }
 
-    fn apply(&mut self, task: ApplyTask<Proposer<M>, Reader<M>>) {
+    fn apply(&mut self, task: ApplyTask<Proposer<M>, Read<M>>) {
         // The commit index is on its way to the disk before anybody sees these entries (ADR 0022).
         self.wake_log();
-        let _ = self.apply.push(ApplyWork::Task(task));
+        let queries = task.reads.into_iter().filter_map(|(index, read)| match read {
+            Read::Query(reader) => Some((index, reader)),
+            Read::Index(caller) => {
+                let _ = caller.send(Ok(index));
+                None
+            }
+        });
+        let _ = self.apply.push(ApplyWork::Task(ApplyTask {
+            reads: queries.collect(),
+            events: task.events,
+            restore: task.restore,
+            entries: task.entries,
+            proposers: task.proposers,
+        }));
     }
 
     fn read_log(&mut self, request: ReadLog) {
@@ -237,7 +242,10 @@ impl<M: Machine> Ports for ThreadPorts<M> {
                 PeerOutbox::Local(_) => why,
             });
         }
-        match (&self.observer, event) {
+        match (
+            self.observer.as_ref().filter(|observer| observer.logs_events()),
+            event,
+        ) {
             (Some(_), _) => tracing::debug!("{event}"),
             (None, Event::LeaderLacksCommitted(_)) => {
                 tracing::error!("{event}: {}", IncompleteLeader::ADVICE)
@@ -254,7 +262,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         proposer.fail(failure);
     }
 
-    fn read_failed(&mut self, reader: Reader<M>, failure: Failure) {
+    fn read_failed(&mut self, reader: Read<M>, failure: Failure) {
         refuse(reader, failure);
     }
 

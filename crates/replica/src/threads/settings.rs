@@ -1,4 +1,7 @@
-//! Compares the members in the settings with those in the log, and warns once if they differ.
+//! Compares the members in the settings with those in the log, and says so once if they differ.
+//!
+//! Settings that only lack later members, or name former ones, are normal: tools such as kubeadm write them once. A
+//! member at another address is worth a warning.
 //!
 //! The comparison waits for some seconds after a start. By then a node that was down while the members changed has
 //! heard of that from the leader, and there is nothing to warn about.
@@ -6,24 +9,40 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_raft::Configuration;
+use quorate_raft::{Configuration, NodeId};
 
 use crate::codec::MemberContext;
-use crate::config::{Config, Start};
+use crate::config::{Config, Host, Start};
 
 /// The comparison that a node makes after its start.
 #[derive(Debug)]
 pub(super) struct SettingsCheck {
-    /// The addresses of the members in the settings.
-    named: BTreeSet<String>,
+    own: NodeId,
+    host: Host,
+    /// The members in the settings.
+    named: Vec<Named>,
     due: Instant,
+}
+
+#[derive(Debug)]
+struct Named {
+    id: NodeId,
+    name: Option<String>,
+    address: String,
 }
 
 impl SettingsCheck {
     /// `None` for a node that joins: its settings only say whom to ask.
     pub(super) fn new(config: &Config, now: Instant) -> Option<Self> {
+        let named = config.peers.iter().map(|(id, address)| Named {
+            id: *id,
+            name: config.names.get(id).filter(|name| !name.is_empty()).cloned(),
+            address: address.clone(),
+        });
         (config.start != Start::Join).then(|| Self {
-            named: config.peers.values().cloned().collect(),
+            own: config.node,
+            host: config.host,
+            named: named.collect(),
             due: now + HEARS_OF_CHANGES,
         })
     }
@@ -32,17 +51,37 @@ impl SettingsCheck {
         now >= self.due
     }
 
-    /// Warns if the settings name other members than the log, which has the last word.
+    /// Logs if the settings name other members than the log, which has the last word.
     pub(super) fn warn(&self, members: &Configuration) {
-        if let Some(log) = self.differing(members) {
-            let settings: Vec<&str> = self.named.iter().map(String::as_str).collect();
+        let Some(log) = self.differing(members) else {
+            return;
+        };
+        let settings = Vec::from_iter(self.addresses()).join(", ");
+        if self.has_moved(members) {
             tracing::warn!(
-                settings = %settings.join(", "),
+                %settings,
                 %log,
                 "the members are those of the log, and settings that say something else have no effect; a member that \
-                 has moved is to be updated there (`quorate ctl member update`)"
+                 has moved is to be updated there ({})",
+                self.host.update_member()
             );
+        } else {
+            tracing::info!(%settings, %log, "the settings list other members than the log; they count only for a first start");
         }
+    }
+
+    fn addresses(&self) -> BTreeSet<&str> {
+        self.named.iter().map(|named| named.address.as_str()).collect()
+    }
+
+    /// True if the settings have a member of the log at another address, or do not have the address of this node.
+    fn has_moved(&self, members: &Configuration) -> bool {
+        members.members().into_iter().any(|node| {
+            let logged = MemberContext::of(&members.info(node));
+            let is_it = |named: &Named| named.id == node || named.name.as_ref() == Some(&logged.name);
+            let is_there = |named: &Named| logged.addresses.contains(&named.address);
+            (node == self.own || self.named.iter().any(is_it)) && !self.named.iter().any(is_there)
+        })
     }
 
     /// The members of the log, if the settings name others.
@@ -53,12 +92,13 @@ impl SettingsCheck {
         if known.is_empty() || known.iter().any(Vec::is_empty) {
             return None;
         }
-        let is_known = |address: &String| known.iter().any(|member| member.contains(address));
-        let is_named = |member: &Vec<String>| member.iter().any(|own| self.named.contains(own));
+        let named = self.addresses();
+        let is_known = |address: &&str| known.iter().flatten().any(|own| own == address);
+        let is_named = |member: &Vec<String>| member.iter().any(|own| named.contains(own.as_str()));
         // Settings that name only this node leave the others to the log, so there is nothing to warn about.
-        let are_all_named = self.named.len() < 2 || known.iter().all(is_named);
+        let are_all_named = named.len() < 2 || known.iter().all(is_named);
         let log: Vec<String> = known.iter().map(|member| member.join(" ")).collect();
-        (!self.named.iter().all(is_known) || !are_all_named).then(|| log.join(", "))
+        (!named.iter().all(is_known) || !are_all_named).then(|| log.join(", "))
     }
 }
 
@@ -66,8 +106,6 @@ const HEARS_OF_CHANGES: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
-    use quorate_raft::NodeId;
-
     use super::*;
 
     fn members(second: &str) -> Configuration {
@@ -83,6 +121,20 @@ mod tests {
         let check = SettingsCheck::new(&config, now).unwrap();
         assert!(!check.is_due(now) && check.is_due(now + HEARS_OF_CHANGES));
         assert_eq!(check.differing(&members("b:1")).as_deref(), Some("a:1, b:1"));
+        assert!(check.has_moved(&members("b:1")));
         assert_eq!(check.differing(&members("c:1")), None);
+    }
+
+    /// The ids in the settings of a server that has joined are not those of the log.
+    #[test]
+    fn members_that_came_or_left_since_the_settings_were_written_have_not_moved() {
+        let has_moved = |peers: [(u64, &str); 2]| {
+            let check = SettingsCheck::new(&Config::new(2).peers(peers), Instant::now()).unwrap();
+            assert!(check.differing(&members("b:1")).is_some());
+            check.has_moved(&members("b:1"))
+        };
+        assert!(!has_moved([(7, "gone:1"), (8, "b:1")]));
+        assert!(has_moved([(7, "a:1"), (8, "c:1")]), "this node");
+        assert!(has_moved([(1, "c:1"), (8, "b:1")]), "another");
     }
 }

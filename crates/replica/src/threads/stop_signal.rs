@@ -1,6 +1,7 @@
 //! The reason for which a node ends.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::inbox::Inbox;
@@ -10,6 +11,8 @@ use crate::machine::Machine;
 /// The reason why the node ends. The first one is kept.
 pub(crate) struct StopSignal<M: Machine> {
     reason: OnceLock<Stopped>,
+    /// True if a caller waits for the end, and nothing has failed.
+    is_in_good_order: AtomicBool,
     inbox: Arc<Inbox<M>>,
     directory: String,
 }
@@ -19,6 +22,7 @@ impl<M: Machine> StopSignal<M> {
         Self {
             directory: directory.display().to_string(),
             reason: OnceLock::new(),
+            is_in_good_order: AtomicBool::new(false),
             inbox,
         }
     }
@@ -27,7 +31,7 @@ impl<M: Machine> StopSignal<M> {
     pub(crate) fn seal(&self, reason: Stopped) {
         if self.reason.set(reason.clone()).is_ok() {
             match &reason {
-                Stopped::Shutdown => tracing::info!("the node shuts down"),
+                Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("the node shuts down"),
                 Stopped::Failed(why) => tracing::error!(%why, "the node stops"),
                 Stopped::Removed(why) => tracing::warn!(%why, "the node stops"),
             }
@@ -35,15 +39,31 @@ impl<M: Machine> StopSignal<M> {
         }
     }
 
+    /// Ends the node for a caller that waits for the end, so that there is time to save the state.
+    pub(crate) fn stop_in_good_order(&self) {
+        if self.reason.get().is_none() {
+            self.is_in_good_order.store(true, Ordering::SeqCst);
+        }
+        self.seal(Stopped::Shutdown);
+    }
+
+    pub(crate) fn is_in_good_order(&self) -> bool {
+        self.is_in_good_order.load(Ordering::SeqCst) && self.reason.get() == Some(&Stopped::Shutdown)
+    }
+
     /// Ends the node because of a failure.
     pub(crate) fn fail(&self, why: &dyn std::fmt::Display) {
+        // Work that is finished after a shutdown can fail too, and may leave the state half changed.
+        self.is_in_good_order.store(false, Ordering::SeqCst);
         self.seal(Stopped::Failed(why.to_string().into()));
     }
 
     /// Ends the node because of a failure in its data directory. The message names the directory.
     pub(crate) fn fail_on_disk(&self, error: &(dyn std::error::Error + 'static)) {
         let advice = crate::storage::disk_full_advice(error);
-        self.fail(&format!("{}: {error}{advice}", self.directory));
+        // A node of a local network has no directory.
+        let separator = if self.directory.is_empty() { "" } else { ": " };
+        self.fail(&format!("{}{separator}{error}{advice}", self.directory));
     }
 
     pub(crate) fn reason(&self) -> Option<Stopped> {

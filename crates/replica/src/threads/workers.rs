@@ -5,25 +5,28 @@ use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use parking_lot::Mutex;
+use quorate_node::saver::Saver;
 use quorate_raft::ReadLog;
 use quorate_wal::DirLock;
 
 use super::commit_delay::CommitDelay;
 use super::inbox::Inbox;
 use super::log::{LogLoop, Schedule};
-use super::loops::{ApplyLoop, Attempt, ReadLoop, SnapshotLoop};
+use super::loops::{ApplyLoop, ReadLoop, SnapshotLoop};
 use super::ports::{ApplyWork, Log, LogWork, PeerOutbox, SnapshotWork, ThreadPorts};
 use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
 use super::stop_signal::StopSignal;
+use super::supervising::Supervising;
 use super::{DiskWatch, PanicGuard, PeerWork, spawn};
 use crate::apply::Applier;
 use crate::config::{Config, Observer};
 use crate::error::StartError;
-use crate::local::{LocalStopper, MemoryLog};
+use crate::local::LocalStopper;
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::storage::{Backlog, Snapshots, Storage};
+use crate::storage::{Allowance, Backlog, Housekeeper, Snapshots, Storage};
 use crate::transport::Transport;
 
 /// The queues between the node's threads, except for the loop's inbox.
@@ -48,7 +51,7 @@ impl<M: Machine> Queues<M> {
                 writes: Arc::clone(&self.log),
                 reads: Arc::clone(&self.reads),
             },
-            PeerOutbox::Local(_) => Log::Memory(MemoryLog::default()),
+            PeerOutbox::Local(outbox) => Log::Memory(outbox.log()),
         };
         ThreadPorts {
             post,
@@ -69,6 +72,10 @@ pub(super) struct Workers<M: Machine> {
     pub(super) queues: Queues<M>,
     courier: Option<LocalStopper>,
     threads: Vec<JoinHandle<()>>,
+    /// The apply loop, once its thread has ended.
+    applied: Arc<Mutex<Option<ApplyLoop<M>>>>,
+    /// For the apply loop, until it is started.
+    pub(super) supervising: Option<Supervising>,
     lock: Option<DirLock>,
     /// True if the log has its reserve.
     has_log_reserve: Arc<AtomicBool>,
@@ -87,6 +94,8 @@ impl<M: Machine> Workers<M> {
             },
             courier: None,
             threads: Vec::new(),
+            applied: Arc::default(),
+            supervising: None,
             lock,
             has_log_reserve: Arc::new(AtomicBool::new(true)),
         }
@@ -112,6 +121,14 @@ impl<M: Machine> Workers<M> {
         let snapshots = storage.snapshots();
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier, stop_signal)?;
+        let housekeeper = matches!(carrier, PeerWork::Sockets(_)).then(|| {
+            Housekeeper::new(
+                storage.reader(),
+                snapshots.clone(),
+                Allowance::of(config.segment_bytes),
+            )
+        });
+        let (applied, epoch) = (Arc::default(), Instant::now());
         let mut reads = ReadLoop {
             reader: storage.reader(),
             work: Arc::clone(&self.queues.reads),
@@ -131,28 +148,30 @@ impl<M: Machine> Workers<M> {
             writer: Arc::clone(&self.queues.snapshots),
             noted: Instant::now(),
         };
-        let mut apply = ApplyLoop {
+        let apply = ApplyLoop {
             applier,
+            supervising: self.supervising.take(),
             work: Arc::clone(&self.queues.apply),
             inbox: Arc::clone(inbox),
             writer: Arc::clone(&self.queues.snapshots),
             snapshots: snapshots.clone(),
             stop_signal: Arc::clone(stop_signal),
             unreported: 0,
-            put_off: None,
+            applied: Arc::clone(&applied),
+            epoch,
         };
         let mut writer = SnapshotLoop {
-            snapshots,
+            saver: Saver::new(snapshots, housekeeper),
             work: Arc::clone(&self.queues.snapshots),
             apply: Arc::clone(&self.queues.apply),
             log: Arc::clone(&self.queues.log),
             inbox: Arc::clone(inbox),
             stop_signal: Arc::clone(stop_signal),
             observer: config.observer.clone(),
-            writing: None,
-            attempt: Attempt::default(),
+            epoch,
+            applied,
         };
-        self.watched(config, "apply", stop_signal, move || apply.run())?;
+        self.start_applying(config, apply)?;
         self.watched(config, "snapshot", stop_signal, move || writer.run())?;
         match carrier {
             PeerWork::Sockets(transport) => {
@@ -169,6 +188,17 @@ impl<M: Machine> Workers<M> {
         }
     }
 
+    fn start_applying(&mut self, config: &Config, mut apply: ApplyLoop<M>) -> Result<(), StartError> {
+        let (stop_signal, ended) = (Arc::clone(&apply.stop_signal), Arc::clone(&self.applied));
+        self.watched(config, "apply", &stop_signal, move || {
+            apply.run();
+            // Otherwise it is dropped here, and with it the queries that wait in it.
+            if apply.supervising.is_some() && apply.stop_signal.is_in_good_order() {
+                *ended.lock() = Some(apply);
+            }
+        })
+    }
+
     fn start_segments(
         &mut self,
         config: &Config,
@@ -183,12 +213,7 @@ impl<M: Machine> Workers<M> {
             PeerWork::Sockets(transport) => transport.fetcher(),
             PeerWork::Local(courier, _) => courier.fetcher(),
         };
-        let mut background = SegmentLoop::new(
-            Arc::clone(&records),
-            snapshots.clone(),
-            Arc::clone(&self.queues.segments),
-            fetcher,
-        );
+        let background = SegmentLoop::new(&records, snapshots, Arc::clone(&self.queues.segments), fetcher);
         let (apply, signal) = (Arc::clone(&self.queues.apply), Arc::clone(stop_signal));
         self.watched(config, "segments", stop_signal, move || {
             // The queue is closed only when the node ends.
@@ -231,6 +256,10 @@ impl<M: Machine> Workers<M> {
         for thread in self.threads.drain(..) {
             // A panic has ended the node already.
             let _ = thread.join();
+        }
+        if let Some(mut apply) = self.applied.lock().take() {
+            // A panic in the user's `Serialize` must not keep the directory locked.
+            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| apply.save_at_stop()));
         }
         // Tasks that came after the apply thread had failed.
         self.queues.apply.abandon();

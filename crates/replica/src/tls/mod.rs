@@ -1,10 +1,13 @@
-//! TLS between peers. In builds without the feature `tls`, `no_tls` takes the place of this module.
+//! TLS between peers, and for clients. In builds without the feature `tls`, `no_tls` takes the place of this module.
 
+mod clients;
 mod security;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+pub(crate) use clients::{ClientSecurity, PortSecurity};
+pub use clients::{ClientTls, PortTls};
 pub(crate) use quorate_tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream};
 pub use quorate_tls::{KeyPairFiles, Policy as TlsPolicy, Protocol as TlsProtocol, TlsError};
 pub(crate) use security::Security;
@@ -84,4 +87,12 @@ pub fn inquire_securely(
     tls: &PeerTls,
 ) -> Result<Introduced, InquiryError> {
     inquire_of(members, address, Some(&Security::open(tls)?))
+}
+
+/// The socket of a stream.
+pub(crate) fn socket_of(stream: &Stream) -> &tokio::net::TcpStream {
+    match stream {
+        Stream::Plain(socket) => socket,
+        Stream::Tls(stream) => stream.get_ref().0,
+    }
 }

@@ -151,6 +151,20 @@ impl Security {
         }
     }
 
+    /// The certificates in use, each with its name and its dates in seconds since 1970.
+    pub(crate) fn validities(&self) -> Vec<(&'static str, std::ops::RangeInclusive<i64>)> {
+        let Some(validity) = self.acceptor.validity() else {
+            return Vec::new();
+        };
+        let authority = validity
+            .authority
+            .map(|dates| ("certificate authority for peers", dates));
+        [("peer certificate", validity.certificate)]
+            .into_iter()
+            .chain(authority)
+            .collect()
+    }
+
     /// Reads changed certificates again. Never returns.
     pub(crate) async fn keep_fresh(&self) {
         tokio::join!(self.acceptor.keep_fresh(), self.connector.keep_fresh());

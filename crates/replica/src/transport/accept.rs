@@ -8,16 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, LimitReached};
-use quorate_raft::{Envelope, Message, NodeId};
+use quorate_raft::NodeId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::TransportContext;
-use super::bulk;
 use super::connection::{Connection, ConnectionError};
-use crate::codec::frame::MAX_BODY_BYTES;
-use crate::codec::{Frame, StreamKind};
+use super::{bulk, receive};
+use crate::codec::StreamKind;
 
 /// The limits on connections, shared by all listening sockets.
 #[derive(Clone)]
@@ -57,7 +56,12 @@ pub(super) async fn accept(shared: Arc<TransportContext>, listener: TcpListener,
             },
             Err(error) => {
                 // For example too many open files. The error passes, or the log shows the operator its cause.
-                tracing::warn!(%error, "cannot accept a connection");
+                if shared
+                    .complaints
+                    .is_due((None, format!("accept: {error}")), Instant::now())
+                {
+                    tracing::warn!(%error, "cannot accept a connection of a peer");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -67,16 +71,18 @@ pub(super) async fn accept(shared: Arc<TransportContext>, listener: TcpListener,
 /// Reports a connection that is closed because there are too many.
 fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReached) {
     shared.observe(|observer| observer.turned_away());
+    let per_address = shared.host.setting("max_peer_connections_per_address");
+    let pending = shared.host.setting("max_pending_peer_connections");
     let reason = match reached {
         LimitReached::Address(count) => {
-            format!("its address has {count} connections already (max-peer-connections-per-address)")
+            format!("its address has {count} connections already ({per_address})")
         }
-        LimitReached::PendingOfAddress(count) => format!(
-            "its address has {count} unidentified connections already (a quarter of max-pending-peer-connections)"
-        ),
-        LimitReached::Pending(count) => format!(
-            "{count} other connections have not identified themselves yet (max-pending-peer-connections)"
-        ),
+        LimitReached::PendingOfAddress(count) => {
+            format!("its address has {count} unidentified connections already (a quarter of {pending})")
+        }
+        LimitReached::Pending(count) => {
+            format!("{count} other connections have not identified themselves yet ({pending})")
+        }
     };
     if shared
         .complaints
@@ -87,7 +93,7 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
 }
 
 async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr, entered: ConnectionPermit) {
-    let (from, error) = listen_to(shared, stream, entered).await;
+    let (from, error) = listen_to(shared, stream, address, entered).await;
     let peer = from.map_or_else(|| "unknown".to_owned(), |node| shared.describe(node));
     if let ConnectionError::Closed = error {
         tracing::debug!(%peer, %address, "a peer closed its connection");
@@ -109,6 +115,7 @@ async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr
 async fn listen_to(
     shared: &TransportContext,
     stream: TcpStream,
+    address: SocketAddr,
     mut entered: ConnectionPermit,
 ) -> (Option<NodeId>, ConnectionError) {
     let mut from = None;
@@ -121,8 +128,12 @@ async fn listen_to(
         connection.answer(shared, &hello).await?;
         // Not before the answer: whoever is refused still counts as a stranger.
         entered.identified();
+        if let Some(contact) = shared.roster().contacts().get(&hello.from) {
+            shared.hosts.note_caller(&contact.address, address.ip());
+        }
         match hello.stream {
-            StreamKind::Messages => receive_messages(shared, connection, hello.from).await,
+            StreamKind::Messages => receive::messages(shared, connection, hello.from).await,
+            StreamKind::Signals => receive::signals(shared, connection, hello.from).await,
             StreamKind::Bulk => bulk::receive(shared, connection, hello.from).await,
         }
     }
@@ -130,75 +141,6 @@ async fn listen_to(
     match ended {
         Ok(never) => match never {},
         Err(error) => (from, error),
-    }
-}
-
-/// Receives messages until the connection ends.
-async fn receive_messages(
-    shared: &TransportContext,
-    mut connection: Connection,
-    from: NodeId,
-) -> Result<std::convert::Infallible, ConnectionError> {
-    let mut envelopes = Vec::new();
-    // The peer is up, so the dialer need not wait for the end of its pause.
-    shared.arrival_of(from).notify_one();
-    loop {
-        let bytes = connection.fill().await?;
-        let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
-        // Messages before a bad frame are valid, just as they are before a broken connection.
-        if !envelopes.is_empty() {
-            shared.take_in(from, &mut envelopes);
-        }
-        if decoded.is_err() {
-            shared.observe(|observer| observer.not_received(from, 1));
-        }
-        let ping = decoded?;
-        shared.observe(|observer| observer.received(from, bytes));
-        if let Some(number) = ping {
-            connection.write(&Frame::Pong { number }).await?;
-        }
-    }
-}
-
-/// Decodes all complete messages. Returns the number of the ping to be answered: the last one, if there are
-/// several.
-fn decode_messages(
-    shared: &TransportContext,
-    connection: &mut Connection,
-    from: NodeId,
-    envelopes: &mut Vec<Envelope>,
-) -> Result<Option<u64>, ConnectionError> {
-    let mut ping = None;
-    while let Some(frame) = connection.next(MAX_BODY_BYTES)? {
-        match frame {
-            Frame::Message(envelope) => {
-                shared.check_address(&envelope, from)?;
-                // For the core this message means that the snapshot is on the disk. So it must only come after the
-                // data.
-                if let Message::InstallSnapshot(_) = envelope.message {
-                    return Err(ConnectionError::Unexpected(
-                        "InstallSnapshot without data, in a message",
-                    ));
-                }
-                envelopes.push(envelope);
-            }
-            Frame::Ping { number } if connection.has_pings() => ping = Some(number),
-            other => return Err(ConnectionError::Unexpected(other.name())),
-        }
-    }
-    Ok(ping)
-}
-
-impl TransportContext {
-    /// Checks that a peer sends messages only from itself, and only to this node.
-    pub(super) fn check_address(&self, envelope: &Envelope, from: NodeId) -> Result<(), ConnectionError> {
-        if envelope.from == from && envelope.to == self.identity.node {
-            return Ok(());
-        }
-        Err(ConnectionError::Misaddressed {
-            from: envelope.from,
-            to: envelope.to,
-        })
     }
 }
 

@@ -1,21 +1,27 @@
 //! A TCP connection, plain or with TLS: frames in both directions, and the handshake of either end.
 
+use std::future::poll_fn;
 use std::io;
-use std::time::Duration;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
+use quorate_node::transfer::TransferError;
 use quorate_raft::NodeId;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::TransportContext;
+use super::links::Step;
+use super::reach::Unreached;
 use super::roster::host_of;
-use crate::codec::frame::{self, MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
+use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
 use crate::codec::{DecodeError, Frame, Hello, Refusal, StreamKind, Welcome};
 use crate::storage::Identity;
-use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream};
+use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream, socket_of};
 
 /// The reason why a connection was not established, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -23,13 +29,24 @@ pub(super) enum ConnectionError {
     #[error(transparent)]
     Io(io::Error),
     #[error(transparent)]
+    Unreached(#[from] Unreached),
+    #[error("it accepted the connection, but did not answer the handshake within {} s", HANDSHAKE.as_secs())]
+    NoWelcome,
+    #[error(
+        "the other end speaks HTTP, so it is probably etcd, or a port for clients. Members of etcd and of Quorate cannot \
+         be in one cluster: docs/migrating.md says how to move one"
+    )]
+    AnswersHttp,
+    #[error("nothing of what was sent to it has arrived for {} s", .0.as_secs())]
+    Stalled(Duration),
+    #[error(transparent)]
     Tls(#[from] HandshakeError),
     #[error("the other end speaks TLS, and this node does not: all members must be set up alike")]
     UnexpectedTls,
-    #[error(
-        "a client has come to the port for members: clients are served at other URLs (--listen-client-urls)"
-    )]
+    #[error("the other end speaks HTTP")]
     UnexpectedHttp,
+    #[error("a client has come to the port for members: clients are served at {0}")]
+    Client(&'static str),
     #[error("bad frame: {0}")]
     Decode(DecodeError),
     #[error("refused: {0}")]
@@ -44,8 +61,12 @@ pub(super) enum ConnectionError {
     Unexpected(&'static str),
     #[error("the peer sent a message from {from} to {to}, which does not belong on its connection")]
     Misaddressed { from: NodeId, to: NodeId },
-    #[error("the snapshot's file cannot be read: {0}")]
-    SnapshotDamaged(io::Error),
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    #[error("the peer has restarted")]
+    Restarted,
+    #[error("this node's disk does not answer")]
+    OwnDisk,
     #[error("no answer in time")]
     TimedOut,
     #[error("closed by the other end")]
@@ -55,7 +76,28 @@ pub(super) enum ConnectionError {
 impl ConnectionError {
     /// True if the host answers but nothing listens on the port: the peer's process is gone.
     pub(super) fn is_refused(&self) -> bool {
-        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+        matches!(self, Self::Unreached(unreached) if unreached.step() == Step::Refused)
+    }
+
+    /// The step at which an attempt to connect has failed with this error.
+    pub(super) fn step(&self) -> Step {
+        match self {
+            Self::Unreached(unreached) => unreached.step(),
+            _ => Step::Handshake,
+        }
+    }
+
+    /// The error of a transfer itself, as opposed to one of its connection.
+    pub(super) fn of_transfer(&self) -> Option<&TransferError> {
+        match self {
+            Self::Transfer(error) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// True if the snapshot that was to be sent is damaged.
+    pub(super) fn needs_new_snapshot(&self) -> bool {
+        matches!(self, Self::Transfer(TransferError::Damaged(_)))
     }
 
     /// The peer's reason, if it says that this node's data directory is an older copy.
@@ -88,9 +130,18 @@ impl From<DecodeError> for ConnectionError {
         match error {
             DecodeError::Magic([TLS_ALERT | TLS_HANDSHAKE, TLS_VERSION, _, _]) => Self::UnexpectedTls,
             DecodeError::Magic(bytes) if HTTP.contains(&&bytes) => Self::UnexpectedHttp,
+            DecodeError::Magic(HTTP_ANSWER) => Self::AnswersHttp,
             other => Self::Decode(other),
         }
     }
+}
+
+/// The result of [`Connection::exchange`].
+pub(super) enum Exchanged {
+    /// All frames that were queued have been written.
+    Written,
+    /// Bytes have arrived.
+    Read,
 }
 
 pub(super) struct Connection {
@@ -101,6 +152,10 @@ pub(super) struct Connection {
     version: u32,
     inbound: BytesMut,
     outbound: BytesMut,
+    /// True from [`Self::queue`] until those bytes are written and flushed.
+    is_writing: bool,
+    /// The time of the last receipt that was sent on a bulk stream.
+    told: Instant,
 }
 
 impl Connection {
@@ -111,6 +166,8 @@ impl Connection {
             version: frame::OLDEST_VERSION,
             inbound: BytesMut::new(),
             outbound: BytesMut::new(),
+            is_writing: false,
+            told: Instant::now(),
         }
     }
 
@@ -134,8 +191,7 @@ impl Connection {
         address: &str,
         kind: StreamKind,
     ) -> Result<Self, ConnectionError> {
-        let connected = timeout(shared.patience, TcpStream::connect(address)).await;
-        let socket = connected.map_err(|_elapsed| ConnectionError::TimedOut)??;
+        let socket = shared.hosts.connect(address, shared.patience).await?;
         set_up(&socket, shared.patience)?;
         let stream = match &shared.security {
             None => (Stream::from(socket), None),
@@ -146,14 +202,16 @@ impl Connection {
         admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
         connection.write(&Frame::Hello(shared.hello(to, kind))).await?;
         let answer = timeout(HANDSHAKE, connection.read(MAX_HANDSHAKE_BYTES)).await;
-        match answer.map_err(|_elapsed| ConnectionError::TimedOut)?? {
+        match answer.map_err(|_elapsed| ConnectionError::NoWelcome)?? {
             Frame::Welcome(welcome) => {
-                shared.check_welcome(to, &welcome)?;
+                shared.check_welcome(to, &welcome).await?;
                 connection.version = welcome.version;
+                shared.links.note_version(to, welcome.version);
             }
             Frame::Refusal(refusal) => return Err(refusal.into()),
             other => return Err(ConnectionError::Unexpected(other.name())),
         }
+        connection.fit_to(kind)?;
         Ok(connection)
     }
 
@@ -163,8 +221,10 @@ impl Connection {
             let frame = timeout(HANDSHAKE, self.read(MAX_HANDSHAKE_BYTES)).await;
             let frame = frame.map_err(|_elapsed| ConnectionError::TimedOut)?;
             if let Err(ConnectionError::UnexpectedHttp) = frame {
-                self.stream.write_all(WRONG_PORT).await?;
+                let answer = format!("{WRONG_PORT}{}.\n", shared.host.client_port_for_strangers());
+                self.stream.write_all(answer.as_bytes()).await?;
                 self.stream.flush().await?;
+                return Err(ConnectionError::Client(shared.host.client_port()));
             }
             match frame? {
                 Frame::Hello(hello) => return Ok(hello),
@@ -186,11 +246,12 @@ impl Connection {
         hello: &Hello,
     ) -> Result<(), ConnectionError> {
         // The certificate comes first: `check_hello` records the directory of whoever claims to be that node.
-        let checked = shared
-            .check_certificate(hello.from, self.certificate())
-            .and_then(|()| shared.check_hello(hello));
-        let welcome = self.refuse_unless(checked).await?;
+        let checked = shared.check_certificate(hello.from, self.certificate());
+        self.refuse_unless(checked).await?;
+        let welcome = self.refuse_unless(shared.check_hello(hello).await).await?;
         self.version = welcome.version;
+        shared.links.note_version(hello.from, welcome.version);
+        self.fit_to(hello.stream)?;
         self.write(&Frame::Welcome(welcome)).await
     }
 
@@ -225,10 +286,29 @@ impl Connection {
         }
     }
 
-    /// Waits for a frame, at most for `patience`.
-    pub(super) async fn read_soon(&mut self, patience: Duration) -> Result<Frame, ConnectionError> {
-        let frame = timeout(patience, self.read(MAX_BODY_BYTES)).await;
-        frame.map_err(|_elapsed| ConnectionError::TimedOut)?
+    /// Waits for a frame of a bulk stream for as long as bytes arrive, with pauses of less than `silence`. Both ends
+    /// tell each other that bytes arrive, so that a sender waits for its answer however slow the link is.
+    pub(super) async fn read_patiently(&mut self, silence: Duration) -> Result<Frame, ConnectionError> {
+        loop {
+            match self.next(MAX_FETCHED_BYTES)? {
+                Some(Frame::Receipt { .. }) if self.has_signals() => continue,
+                Some(frame) => return Ok(frame),
+                None => {}
+            }
+            if self.has_partial_frame() && self.has_signals() && self.told.elapsed() >= silence / 6 {
+                self.told = Instant::now();
+                let bytes = self.inbound.len() as u64;
+                self.write(&Frame::Receipt { bytes }).await?;
+            }
+            timeout(silence, self.fill())
+                .await
+                .map_err(|_elapsed| ConnectionError::TimedOut)??;
+        }
+    }
+
+    /// The version of the protocol. Valid after the handshake.
+    pub(super) fn version(&self) -> u32 {
+        self.version
     }
 
     /// A frame that has arrived already. `None` if none is complete.
@@ -244,6 +324,68 @@ impl Connection {
     /// True if both ends support lists of segments. Valid after the handshake.
     pub(super) fn has_lists(&self) -> bool {
         self.version >= frame::LISTS_SINCE
+    }
+
+    /// True if both ends support the stream of signals, and receipts. Valid after the handshake.
+    pub(super) fn has_signals(&self) -> bool {
+        self.version >= frame::SIGNALS_SINCE
+    }
+
+    /// True if a part of a frame has arrived, after all complete ones were taken.
+    pub(super) fn has_partial_frame(&self) -> bool {
+        !self.inbound.is_empty()
+    }
+
+    /// Sets the time for which written bytes may wait. The system's limit also ends a connection whose other end is
+    /// alive and reads slowly, so it is short only where nothing else watches the progress.
+    fn fit_to(&self, kind: StreamKind) -> io::Result<()> {
+        match kind {
+            StreamKind::Messages if !self.has_signals() => Ok(()),
+            StreamKind::Signals => Ok(()),
+            StreamKind::Messages | StreamKind::Bulk => {
+                SockRef::from(socket_of(&self.stream)).set_tcp_user_timeout(Some(SLOW_READER))
+            }
+        }
+    }
+
+    /// The buffer for frames that [`Self::exchange`] is to write.
+    pub(super) fn queue(&mut self) -> &mut BytesMut {
+        self.is_writing = true;
+        &mut self.outbound
+    }
+
+    /// True while queued frames are being written.
+    pub(super) fn is_writing(&self) -> bool {
+        self.is_writing
+    }
+
+    /// Writes the queued frames and reads at the same time, until either has a result. Can be cancelled without
+    /// losing any bytes.
+    pub(super) async fn exchange(&mut self) -> Result<Exchanged, ConnectionError> {
+        let Self {
+            stream,
+            certificate,
+            inbound,
+            outbound,
+            is_writing,
+            ..
+        } = self;
+        let exchanged = poll_fn(|context| {
+            if *is_writing && poll_write(stream, outbound, context)?.is_ready() {
+                *is_writing = false;
+                return Poll::Ready(Ok(Exchanged::Written));
+            }
+            inbound.reserve(MAX_HANDSHAKE_BYTES);
+            Poll::Ready(match ready!(pin!(stream.read_buf(inbound)).poll(context))? {
+                0 => Err(ConnectionError::Closed),
+                _ => Ok(Exchanged::Read),
+            })
+        });
+        tokio::select! {
+            biased;
+            error = lost(certificate) => Err(ConnectionError::NoLongerTrusted(error)),
+            exchanged = exchanged => exchanged,
+        }
     }
 
     /// Waits for bytes, and returns their number. Can be cancelled without losing any.
@@ -264,11 +406,24 @@ impl Connection {
     fn certificate(&self) -> Option<&PeerCertificate> {
         self.certificate.as_ref().map(CertificateWatch::certificate)
     }
+}
 
-    /// The stream, for frames that were encoded elsewhere.
-    pub(super) fn writer(&mut self) -> &mut Stream {
-        &mut self.stream
+/// Writes all of `outbound`, and flushes it.
+fn poll_write(
+    stream: &mut Stream,
+    outbound: &mut BytesMut,
+    context: &mut Context<'_>,
+) -> Poll<io::Result<()>> {
+    while !outbound.is_empty() {
+        match ready!(Pin::new(&mut *stream).poll_write(context, outbound))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            bytes => outbound.advance(bytes),
+        }
     }
+    if outbound.try_reclaim(KEPT_BYTES) {
+        *outbound = BytesMut::new();
+    }
+    Pin::new(stream).poll_flush(context)
 }
 
 /// Waits until the other end's certificate is no longer trusted. Waits forever if there is none to check.
@@ -309,7 +464,7 @@ impl TransportContext {
         }
     }
 
-    fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
+    async fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
         let refuse = |reason: String| Err(Refusal::because(reason));
         let Identity {
             cluster,
@@ -349,7 +504,7 @@ impl TransportContext {
             });
         }
         // Only now: strangers must not fill the list of known peers.
-        self.check_incarnation(hello.from, hello.incarnation)?;
+        self.check_incarnation(hello.from, hello.incarnation).await?;
         self.meet(hello.from, hello.start.as_ref())?;
         Ok(Welcome {
             version: hello.version.min(frame::VERSION),
@@ -358,7 +513,7 @@ impl TransportContext {
         })
     }
 
-    fn check_welcome(&self, to: NodeId, welcome: &Welcome) -> Result<(), Refusal> {
+    async fn check_welcome(&self, to: NodeId, welcome: &Welcome) -> Result<(), Refusal> {
         if !(frame::OLDEST_VERSION..=frame::VERSION).contains(&welcome.version) {
             return Err(Refusal::because(format!(
                 "it wants to speak protocol version {}, this node speaks {} to {}",
@@ -367,7 +522,7 @@ impl TransportContext {
                 frame::VERSION
             )));
         }
-        self.check_incarnation(to, welcome.incarnation)?;
+        self.check_incarnation(to, welcome.incarnation).await?;
         let met = self.meet(to, welcome.start.as_ref());
         // The outdated directory is the peer's, not this node's.
         met.map_err(|refusal| Refusal::because(refusal.reason))
@@ -381,9 +536,14 @@ const TLS_HANDSHAKE: u8 = 22;
 const TLS_VERSION: u8 = 3;
 /// The first bytes of requests by HTTP/2 and HTTP/1.1.
 const HTTP: [&[u8; 4]; 5] = [b"PRI ", b"GET ", b"POST", b"HEAD", b"PUT "];
-const WRONG_PORT: &[u8] =
-    b"HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
-    This port is for members of the cluster. Clients are served at the URLs of --listen-client-urls.\n";
+/// The first bytes of an answer by HTTP/1.1.
+const HTTP_ANSWER: [u8; 4] = *b"HTTP";
+const WRONG_PORT: &str = "HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+    This port is for members of the cluster. Clients are served at ";
+/// The time for which a connection that carries much may make no progress, as far as the system is concerned.
+const SLOW_READER: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// The largest buffer that is kept for the next frames, in bytes.
+const KEPT_BYTES: usize = 4 << 20;
 /// The memory that is reserved for each read, in bytes.
 const READ_BYTES: usize = 64 << 10;

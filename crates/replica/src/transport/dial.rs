@@ -1,21 +1,17 @@
-//! The sending end of a stream of messages. It reconnects whenever the connection ends.
+//! Keeps a stream of messages to a peer: it reconnects whenever the connection ends.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use quorate_raft::{Envelope, NodeId};
-use tokio::io::AsyncWriteExt;
+use quorate_raft::NodeId;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use super::connection::{Connection, ConnectionError};
-use super::ping::Pings;
+use super::connection::Connection;
+use super::links::Step;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
-use super::{Membership, TransportContext};
-use crate::codec::frame::MAX_HANDSHAKE_BYTES;
-use crate::codec::{StreamKind, frame};
+use super::{Membership, TransportContext, sending};
+use crate::codec::StreamKind;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
 ///
@@ -32,16 +28,20 @@ pub(super) async fn keep_sending(
     let arrival = shared.arrival_of(to);
     loop {
         let peer = shared.describe_at(to, Some(&contact));
-        let error = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await {
+        let (step, error) = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await
+        {
             Ok(connection) => {
                 tracing::info!(%peer, "connected");
                 shared.start_checks.tried(to);
                 shared.note_membership(to, Membership::Member);
                 backoff.reset();
-                Sending::begin(&shared, to, &lane).run(connection).await
+                shared.links.note_connected(to);
+                let error = sending::run(&shared, to, &contact.address, &lane, connection).await;
+                (Step::Stream, error)
             }
-            Err(error) => error,
+            Err(error) => (error.step(), error),
         };
+        shared.links.note_down(to, step, &error);
         if error.is_refused() {
             shared.deliver.peer_gone(to);
         }
@@ -61,106 +61,6 @@ pub(super) async fn keep_sending(
         }
         backoff.wait(&arrival).await;
     }
-}
-
-/// An established stream. Messages that are waiting or being written when it is dropped are lost.
-struct Sending<'a> {
-    shared: &'a TransportContext,
-    to: NodeId,
-    lane: &'a SendQueue,
-    /// The messages that are being written.
-    batch: Vec<Envelope>,
-    buffer: BytesMut,
-}
-
-impl<'a> Sending<'a> {
-    fn begin(shared: &'a TransportContext, to: NodeId, lane: &'a SendQueue) -> Self {
-        lane.connect();
-        shared.observe(|observer| observer.connected(to));
-        Self {
-            shared,
-            to,
-            lane,
-            batch: Vec::new(),
-            buffer: BytesMut::new(),
-        }
-    }
-
-    /// Sends until the connection ends, and returns the reason.
-    async fn run(mut self, mut connection: Connection) -> ConnectionError {
-        let mut pings = Pings::on(&connection);
-        loop {
-            // Only waits are cancelled here. A write that has begun ends before the next wait.
-            let went_on = tokio::select! {
-                heard = connection.fill() => match heard {
-                    Ok(_) => self.hear(&mut connection, &mut pings),
-                    Err(error) => Err(error),
-                },
-                () = self.lane.take(&mut self.batch) => self.send_batch(&mut connection).await,
-                () = pings.due() => match pings.next(Instant::now()) {
-                    Some(ping) => connection.write(&ping).await,
-                    None => Ok(()),
-                },
-            };
-            if let Err(error) = went_on {
-                return error;
-            }
-        }
-    }
-
-    /// Handles answers to pings. The other end may send nothing else.
-    fn hear(&self, connection: &mut Connection, pings: &mut Pings) -> Result<(), ConnectionError> {
-        while let Some(frame) = connection.next(MAX_HANDSHAKE_BYTES)? {
-            let round_trip = pings.answered(&frame, Instant::now())?;
-            self.shared
-                .observe(|observer| observer.round_trip(self.to, round_trip));
-        }
-        Ok(())
-    }
-
-    async fn send_batch(&mut self, connection: &mut Connection) -> Result<(), ConnectionError> {
-        let bytes = write_batch(connection.writer(), &self.batch, &mut self.buffer).await?;
-        self.batch.clear();
-        self.shared.observe(|observer| observer.sent(self.to, bytes));
-        Ok(())
-    }
-}
-
-impl Drop for Sending<'_> {
-    fn drop(&mut self) {
-        let lost = self.lane.disconnect() + self.batch.len();
-        self.shared.observe(|observer| {
-            observer.disconnected(self.to);
-            if lost > 0 {
-                observer.not_sent(self.to, lost);
-            }
-        });
-    }
-}
-
-/// Writes all messages, many of them in one system call. Returns the number of bytes.
-async fn write_batch(
-    writer: &mut (impl AsyncWriteExt + Unpin),
-    batch: &[Envelope],
-    buffer: &mut BytesMut,
-) -> std::io::Result<usize> {
-    let mut bytes = 0;
-    for envelope in batch {
-        frame::encode_message(envelope, buffer);
-        if buffer.len() >= WRITE_BYTES {
-            writer.write_all(buffer).await?;
-            bytes += buffer.len();
-            buffer.clear();
-        }
-    }
-    writer.write_all(buffer).await?;
-    writer.flush().await?;
-    bytes += buffer.len();
-    buffer.clear();
-    if buffer.capacity() > KEPT_BYTES {
-        *buffer = BytesMut::new();
-    }
-    Ok(bytes)
 }
 
 /// Pauses between attempts. Each is about twice as long as the last, with a random part, so that nodes do not
@@ -201,10 +101,6 @@ impl Backoff {
 }
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
-/// The size at which gathered messages are written, in bytes.
-const WRITE_BYTES: usize = 256 << 10;
-/// The largest buffer that is kept for the next batch, in bytes.
-const KEPT_BYTES: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -7,16 +7,18 @@
 //!   begin another cluster in place of the existing one. If a running group expects it, it is a new member of that.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 
-use super::TransportContext;
+use super::connection::ConnectionError;
 use super::roster::host_of;
+use super::{TransportContext, reach};
 use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
 use crate::codec::{DecodeError, Frame, Inquiry, Introduction, MemberContext, Refusal};
+use crate::config::Config;
 use crate::tls::{PeerTls, Security, TlsError};
 
 /// The identity of a node that is to join, and the group that it joins.
@@ -150,6 +152,26 @@ fn ask_all(
     }))
 }
 
+/// The id of the cluster according to the first of the other nodes in `config` that answers.
+pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
+    let security = Arc::new(config.tls.as_ref().map(Security::open).transpose().ok()?);
+    let (answers, first) = mpsc::channel();
+    for (_, member) in config.peers.iter().filter(|(node, _)| **node != config.node) {
+        let (member, security, answers) = (member.clone(), Arc::clone(&security), answers.clone());
+        // Nobody waits for the slower ones, which end at their own time limits.
+        let _ = std::thread::Builder::new().spawn(move || {
+            // A node that is joining too may not know the id yet.
+            if let Ok(answer) = ask(&member, "", Option::as_ref(&security))
+                && !answer.members.is_unknown()
+            {
+                let _ = answers.send(answer.cluster);
+            }
+        });
+    }
+    drop(answers);
+    first.recv_timeout(PATIENCE).ok()
+}
+
 /// As [`inquire`], with TLS if `security` is given.
 pub(crate) fn inquire_of(
     members: &[String],
@@ -190,25 +212,13 @@ fn introduced(introduction: Introduction) -> Option<Introduced> {
 }
 
 fn ask(member: &str, address: &str, security: Option<&Security>) -> io::Result<Introduction> {
-    let stream = connect(member)?;
+    let stream = reach::connect_blocking(member, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     match security {
         None => ask_on(stream, address),
         Some(security) => ask_on(security.connect_blocking(host_of(member), stream)?, address),
     }
-}
-
-/// Connects to the first address that answers: a host may have some on which the member does not listen.
-fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    for address in host.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, PATIENCE) {
-            Ok(stream) => return Ok(stream),
-            Err(failed) => error = failed,
-        }
-    }
-    Err(error)
 }
 
 fn ask_on(mut stream: impl Read + Write, address: &str) -> io::Result<Introduction> {
@@ -238,7 +248,7 @@ fn ask_on(mut stream: impl Read + Write, address: &str) -> io::Result<Introducti
 }
 
 fn unreadable(error: DecodeError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
+    io::Error::new(io::ErrorKind::InvalidData, ConnectionError::from(error))
 }
 
 impl TransportContext {
@@ -265,28 +275,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
-
-    #[test]
-    fn all_addresses_of_a_host_are_tried() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let addresses = [closed, listener.local_addr().unwrap()];
-        assert_eq!(
-            connect(&addresses[..]).unwrap().peer_addr().unwrap(),
-            addresses[1]
-        );
-        assert_eq!(
-            connect(&addresses[..1]).unwrap_err().kind(),
-            io::ErrorKind::ConnectionRefused
-        );
-        assert_eq!(
-            connect(&addresses[..0]).unwrap_err().kind(),
-            io::ErrorKind::NotFound
-        );
-    }
 
     /// The answer of a member that has node 4 at the address as a learner, if `id` is 4, and else as a voter.
     fn answer(id: u64, was_here: bool) -> (String, Introduction) {

@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_raft::{Envelope, Message, NodeId, RoleKind, Status};
+use tokio::sync::Semaphore;
 
 use super::TransportContext;
 use super::roster::Roster;
 use crate::codec::{Refusal, StartRecord};
+use crate::config::Host;
 use crate::storage::{KnownPeers, OldCopy, PeerStarts, ProgressFile};
 
 /// The records in the data directory about this node and its peers.
@@ -34,21 +36,26 @@ pub(crate) struct Memory {
 pub(super) struct StartChecks {
     starts: Mutex<PeerStarts>,
     own: ProgressFile,
+    host: Host,
     /// The members that this node has tried to reach since its start, whether or not they answered.
     tried: Mutex<BTreeSet<NodeId>>,
     /// The time from which requests for votes are handled in any case.
     votes_from: Instant,
     may_vote: AtomicBool,
+    /// The number of threads that write the starts or wait to. A disk that hangs must not collect more and more.
+    savers: Arc<Semaphore>,
 }
 
 impl StartChecks {
-    pub(super) fn new(starts: PeerStarts, own: ProgressFile, longest_wait: Duration) -> Self {
+    pub(super) fn new(starts: PeerStarts, own: ProgressFile, longest_wait: Duration, host: Host) -> Self {
         Self {
+            host,
             starts: Mutex::new(starts),
             own,
             tried: Mutex::default(),
             votes_from: Instant::now() + longest_wait,
             may_vote: AtomicBool::new(false),
+            savers: Arc::new(Semaphore::new(MAX_SAVERS)),
         }
     }
 
@@ -101,7 +108,10 @@ impl StartChecks {
     /// Records in the data directory that it is outdated, so that this node cannot start there again. Returns the
     /// reason with the advice that belongs to it.
     pub(super) fn retire(&self, reason: &str) -> String {
-        let reason = format!("{reason}. {ADVICE}");
+        let reason = format!(
+            "{reason}. {ADVICE} ({}), which gets everything from the others",
+            self.host.replace_member()
+        );
         if let Err(error) = self.own.retire(&reason) {
             tracing::warn!(%error, "it could not be recorded that the data directory is outdated");
         }
@@ -128,8 +138,14 @@ pub(super) async fn keep(start_checks: Arc<StartChecks>) {
 }
 
 fn save_later(start_checks: &Arc<StartChecks>) {
-    let start_checks = Arc::clone(start_checks);
-    drop(tokio::task::spawn_blocking(move || start_checks.save()));
+    // Without a permit the changes wait for the next interval.
+    if let Ok(permit) = Arc::clone(&start_checks.savers).try_acquire_owned() {
+        let start_checks = Arc::clone(start_checks);
+        tokio::task::spawn_blocking(move || {
+            start_checks.save();
+            drop(permit);
+        });
+    }
 }
 
 impl TransportContext {
@@ -138,6 +154,7 @@ impl TransportContext {
         let Some(start) = start else { return Ok(()) };
         let met = self.start_checks.starts.lock().meet(peer, start);
         met.map_err(|found| old_copy(&self.describe(peer), found))?;
+        self.links.note_start(peer, *start);
         save_later(&self.start_checks);
         Ok(())
     }
@@ -160,6 +177,7 @@ fn old_copy(peer: &str, found: OldCopy) -> Refusal {
 }
 
 const ADVICE: &str = "It has forgotten what it acknowledged, and must not vote: put back the directory as it was when the node last \
-                      stopped, or replace the member by a new one (`quorate member replace`), which gets everything from the others";
+                      stopped, or replace the member by a new one";
+const MAX_SAVERS: usize = 8;
 /// The interval at which changes are written.
 const SAVE_EVERY: Duration = Duration::from_secs(5);

@@ -2,6 +2,7 @@
 //!
 //! - Each node dials every peer, and keeps one stream of messages to it on which only the dialer speaks. A
 //!   snapshot has a connection of its own, so that it never delays a heartbeat.
+//! - Beside it runs a stream of signals: reports, and the heartbeats and votes that overtake a backlog of entries.
 //! - Pings on the stream of messages measure whether and how fast the other end answers.
 //! - Messages may be lost: a queue that is full or has no connection drops them. Within a connection their order
 //!   is kept.
@@ -23,40 +24,49 @@ mod accept;
 mod bulk;
 mod connection;
 mod dial;
-mod export;
 pub(crate) mod inquiry;
-mod listed;
+mod links;
 mod memory;
+mod off_loop;
 mod peer_streams;
 mod ping;
 mod quorum;
+mod reach;
+mod receive;
 mod repair;
+mod requests;
 pub(crate) mod roster;
 mod send_queue;
+mod sending;
+mod signals;
 pub(crate) mod snapshot_repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
+use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, EntryId, Envelope, NodeId, SendSnapshot, SnapshotSent, Status};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::codec::Incarnation;
 use crate::codec::frame::Hello;
 use crate::codec::{Refusal, StreamKind, frame};
-use crate::config::{Config, Observer};
+use crate::config::{Config, Host, Observer};
 use crate::error::StartError;
 use crate::storage::{Identity, KnownPeers, Snapshots, StorageError};
 use crate::tls::Security;
-use bulk::Receiving;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
+pub(crate) use links::{Link, LinkState, Links, Step};
 pub(crate) use memory::Memory;
 use memory::StartChecks;
+use off_loop::OffLoop;
 use peer_streams::SendQueues;
+pub(crate) use requests::Requests;
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
 
@@ -73,6 +83,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
     fn snapshot_wanted(&self);
     /// A peer's host refuses connections.
     fn peer_gone(&self, peer: NodeId);
+    /// Messages to or from a peer wait behind large ones.
+    fn peer_busy(&self, peer: NodeId);
     /// This node was removed from the group.
     fn removed(&self, why: &str);
     /// The node cannot go on.
@@ -126,9 +138,14 @@ impl Outbox {
 /// The state that all connections of a node share.
 struct TransportContext {
     identity: Identity,
+    host: Host,
     /// A random number of the present start.
     life: u64,
     roster: watch::Receiver<Arc<Roster>>,
+    links: Arc<Links>,
+    requests: Arc<Requests>,
+    /// The addresses of the peers' hosts.
+    hosts: reach::Hosts,
     /// By peer and reason. All strangers together count as one.
     complaints: LogThrottle<(Option<NodeId>, String)>,
     /// Apart from `complaints`: strangers choose their bytes, and could use up the room for the reasons of members.
@@ -140,12 +157,14 @@ struct TransportContext {
     snapshots: Snapshots,
     deliver: Arc<dyn Deliver>,
     observer: Option<Arc<dyn Observer>>,
-    /// The snapshot that is being received, or that is incomplete because its connection broke.
-    receiving: tokio::sync::Mutex<Option<Receiving>>,
-    /// The same for a snapshot with a list. It changes only while `receiving` is locked.
-    interrupted: Mutex<Option<listed::Interrupted>>,
+    /// Receives snapshots.
+    receiver: OffLoop<Receiver>,
+    /// The number of streams on which snapshots were offered.
+    streams: AtomicU64,
     /// The first known directory of each peer.
-    known: Mutex<KnownPeers>,
+    known: Arc<Mutex<KnownPeers>>,
+    /// The same, for writing to the disk.
+    recorder: OffLoop<KnownPeers>,
     /// The starts of the peers and of this node.
     start_checks: Arc<StartChecks>,
     /// Wakes the dialer of a peer that has just connected to this node.
@@ -239,15 +258,14 @@ impl TransportContext {
     /// With another directory it has forgotten its votes and its log, and must not take part under its old id.
     /// This holds for former members too, since an id is never used again.
     ///
-    /// The first contact with a peer is written to the disk here, on the loop's thread: it happens only once
-    /// for each peer.
-    fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
-        let known = self.known.lock().first_seen(node, incarnation);
+    /// Only the first contact with a peer waits for the disk.
+    async fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
+        let known = self.first_seen(node, incarnation).await?;
         let known = known.map_err(|error| {
             let reason = match error {
                 StorageError::TooManyPeers { .. } => error.to_string(),
                 error if error.is_full() => {
-                    "this node's disk has no room to record your data directory".to_owned()
+                    "this node's disk has no space to record your data directory".to_owned()
                 }
                 error => {
                     self.deliver.fail(&error);
@@ -261,7 +279,28 @@ impl TransportContext {
             return Ok(());
         }
         self.note_emptied(node);
-        Err(lost_directory(node, self.identity.node, known))
+        Err(lost_directory(node, self.identity.node, known, self.host))
+    }
+
+    /// The directory that `node` was first seen with. For a new node that is `seen`, once the disk has recorded it.
+    async fn first_seen(
+        &self,
+        node: NodeId,
+        seen: Incarnation,
+    ) -> Result<Result<Incarnation, StorageError>, Refusal> {
+        if self.known.lock().has_seen(node) {
+            return Ok(self.known.lock().first_seen(node, seen));
+        }
+        let known = Arc::clone(&self.known);
+        let record = move |recorder: &mut KnownPeers| {
+            recorder
+                .first_seen(node, seen)
+                .inspect(|_| *known.lock() = recorder.clone())
+        };
+        self.recorder
+            .with(record)
+            .await
+            .map_err(|error| Refusal::because(error.to_string()))
     }
 
     /// Records that a peer has lost its data. Warns if so many have that this node may be the last with the data.
@@ -281,8 +320,8 @@ impl TransportContext {
         {
             tracing::error!(
                 lost_directories = names.join(", "),
-                "{LAST_COPY}: stop all members, save its state (`quorate snapshot save backup.db --data-dir {directory}`), and \
-                 restore every member from that file (`quorate snapshot restore`)"
+                "{LAST_COPY}: {}",
+                self.host.restore_from(&directory)
             );
         }
     }
@@ -296,11 +335,12 @@ const REMOVED: &str = "it was removed from the cluster, as most of the other vot
 
 /// The refusal of a node that has lost its directory. The logs of both ends show it, so it says which of them to
 /// replace.
-fn lost_directory(node: NodeId, own: NodeId, known: Incarnation) -> Refusal {
+fn lost_directory(node: NodeId, own: NodeId, known: Incarnation, host: Host) -> Refusal {
     let (node, own) = (node.0, own.0);
     Refusal::because(format!(
         "node {node:016x} had data directory {known} and has another now: it has lost its data and forgotten its votes. Give \
-         {node:016x} its directory back, or replace {node:016x} by a new member; {own:016x}, which says this, has kept its data"
+         {node:016x} its directory back, or replace {node:016x} by a new member; {own:016x}, which says this, has kept its data{}",
+        host.other_cluster()
     ))
 }
 
@@ -312,6 +352,7 @@ pub(crate) struct Transport {
     most: ConnectionLimits,
     lanes: Arc<SendQueues>,
     snapshots: mpsc::UnboundedReceiver<SendSnapshot>,
+    requests: mpsc::Receiver<requests::Outgoing>,
     repairs: (
         mpsc::UnboundedSender<repair::Request>,
         mpsc::UnboundedReceiver<repair::Request>,
@@ -390,12 +431,14 @@ impl Transport {
             starts,
             progress,
             config.tick * config.election_ticks,
+            config.host,
         ));
         let lanes = Arc::new(SendQueues::new(config.max_unsent_bytes, config.observer.clone()));
         let settings = roster::settings(config);
         let first = Roster::new(config.node, members, &settings);
         let (roster_sender, roster) = watch::channel(Arc::new(first));
         let (snapshot_sender, snapshot_receiver) = mpsc::unbounded_channel();
+        let links = Arc::new(Links::new(roster.clone()));
         let outbox = Outbox {
             own: config.node,
             lanes: Arc::clone(&lanes),
@@ -404,20 +447,26 @@ impl Transport {
             roster: roster_sender,
             start_checks: Arc::clone(&start_checks),
         };
+        let (requests, outgoing) = Requests::new();
         let shared = TransportContext {
             identity,
+            host: config.host,
             life,
             roster,
+            links,
+            requests,
+            hosts: reach::Hosts::default(),
             complaints: LogThrottle::once_in(LOG_PERIOD),
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
             patience: (config.tick * config.election_ticks * 2).max(LEAST_PATIENCE),
+            receiver: OffLoop::new(Receiver::new(identity.node, snapshots.clone())),
             snapshots,
             deliver,
             observer: config.observer.clone(),
-            receiving: tokio::sync::Mutex::default(),
-            interrupted: Mutex::default(),
-            known: Mutex::new(known),
+            streams: AtomicU64::new(0),
+            recorder: OffLoop::new(known.clone()),
+            known: Arc::new(Mutex::new(known)),
             start_checks,
             arrivals: Mutex::default(),
             removed_by: Mutex::default(),
@@ -434,6 +483,7 @@ impl Transport {
             },
             lanes,
             snapshots: snapshot_receiver,
+            requests: outgoing,
             repairs: mpsc::unbounded_channel(),
         };
         Ok((transport, outbox))
@@ -442,6 +492,27 @@ impl Transport {
     /// The address on which the transport listens.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The state of the connections to the peers, and their reports.
+    pub(crate) fn links(&self) -> Arc<Links> {
+        Arc::clone(&self.shared.links)
+    }
+
+    /// The requests between this node's program and those of its peers.
+    pub(crate) fn requests(&self) -> Arc<Requests> {
+        Arc::clone(&self.shared.requests)
+    }
+
+    /// The means to ask for the dates of the certificates in use.
+    pub(crate) fn certificates(&self) -> crate::health::Certificates {
+        let security = self.shared.security.clone();
+        Box::new(move || {
+            security
+                .iter()
+                .flat_map(|security| security.validities())
+                .collect()
+        })
     }
 
     /// The means to get copies of damaged records from the peers.
@@ -468,7 +539,9 @@ impl Transport {
         tokio::spawn(quorum::watch(Arc::clone(&self.shared), Arc::clone(&self.lanes)));
         tokio::spawn(peer_streams::keep(Arc::clone(&self.shared), self.lanes));
         tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
-        tokio::spawn(listed::expire(Arc::clone(&self.shared)));
+        tokio::spawn(requests::send(Arc::clone(&self.shared), self.requests));
+        tokio::spawn(snapshot_repair::serve(Arc::clone(&self.shared)));
+        tokio::spawn(bulk::expire(Arc::clone(&self.shared)));
         tokio::spawn(async move {
             while let Some(request) = self.snapshots.recv().await {
                 tokio::spawn(bulk::send(Arc::clone(&self.shared), request));

@@ -1,7 +1,7 @@
 //! Measures the round trip to a peer by pings on the stream of messages.
 //!
 //! - Only one ping at a time is under way: a peer that does not answer gets no more of them.
-//! - A ping waits behind the messages that were sent before it, as a heartbeat would.
+//! - A ping waits behind the messages that were sent before it, as an entry would.
 
 use std::time::Duration;
 
@@ -29,16 +29,9 @@ impl Pings {
         }
     }
 
-    /// Waits until the next ping is due. Can be cancelled without consequences.
-    pub(super) async fn due(&self) {
-        match self.due {
-            Some(due) => tokio::time::sleep_until(due).await,
-            None => std::future::pending().await,
-        }
-    }
-
-    /// The ping to be sent now, or `None` while the last one is unanswered.
+    /// The ping to be sent now, or `None` if none is due or the last one is unanswered.
     pub(super) fn next(&mut self, now: Instant) -> Option<Frame> {
+        self.due.filter(|due| *due <= now)?;
         self.due = Some(now + EVERY);
         if self.sent.is_some() {
             return None;

@@ -1,19 +1,18 @@
-//! Asking the other members for copies of damaged records.
-//!
-//! The members are asked one after the other. Those that cannot be reached are tried again for a while: after a
-//! power failure all members start at about the same time.
+//! Carries the requests of a [`Search`] for copies of damaged records.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
+use quorate_node::transfer::{Answer, Goal, Next, Search};
+use quorate_node::tuning::{COPY_PATIENCE, COPY_SILENCE};
 use quorate_raft::NodeId;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::connection::{Connection, ConnectionError};
-use super::{TransportContext, listed};
-use crate::codec::{Fetch, StreamKind};
+use super::connection::ConnectionError;
+use super::{TransportContext, bulk};
+use crate::codec::{Fetch, Frame};
 use crate::segments::Wanted;
 use crate::threads::Fetcher;
 
@@ -33,7 +32,7 @@ pub(super) fn fetcher(requests: mpsc::UnboundedSender<Request>) -> Fetcher {
                 answer,
             })
             .is_ok()
-            && let Ok(found) = answered.recv_timeout(PATIENCE + FOR_ONE)
+            && let Ok(found) = answered.recv_timeout(COPY_PATIENCE + COPY_SILENCE)
         {
             *wanted = found;
         }
@@ -46,49 +45,47 @@ pub(super) async fn serve(shared: Arc<TransportContext>, mut requests: mpsc::Unb
         let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
         tokio::spawn(async move {
             // The copies that came in time are returned in any case, unless the caller has given up.
-            let _ = timeout(PATIENCE, search(&shared, &connections, &mut wanted)).await;
+            let _ = timeout(COPY_PATIENCE, search(&shared, &connections, &mut wanted)).await;
             let _ = answer.send(wanted);
         });
     }
 }
 
 async fn search(shared: &TransportContext, connections: &Semaphore, wanted: &mut Wanted) {
-    let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
+    let (began, mut search) = (Instant::now(), Search::new(Goal::Copies));
     loop {
-        let (roster, mut all_answered) = (shared.roster(), true);
-        for (peer, contact) in roster.contacts() {
-            let _permit = connections.acquire().await;
-            match timeout(FOR_ONE, ask(shared, *peer, &contact.address, wanted)).await {
-                Ok(Ok(copies)) if wanted.add(&copies) => return,
-                Ok(Ok(_)) => {}
-                Ok(Err(_)) | Err(_) => all_answered = false,
+        match search.next(began.elapsed(), shared.roster().kinds()) {
+            Next::Ask(peer) => {
+                let _permit = connections.acquire().await;
+                search.on_answer(match ask(shared, peer, wanted).await {
+                    Ok(copies) if wanted.add(&copies) => Answer::Sent,
+                    Ok(_) => Answer::Lacks,
+                    Err(_) => Answer::Silent,
+                });
             }
+            Next::Wait(pause) => tokio::time::sleep(pause).await,
+            Next::End(_) => return,
         }
-        if roster.contacts().is_empty() || all_answered && began.elapsed() >= FOR_LAGGING {
-            return;
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(FOR_LAGGING);
     }
 }
 
 async fn ask(
     shared: &TransportContext,
     peer: NodeId,
-    address: &str,
     wanted: &Wanted,
 ) -> Result<Vec<Bytes>, ConnectionError> {
-    let mut connection = Connection::dial(shared, peer, address, StreamKind::Bulk).await?;
-    match connection.has_lists() {
-        true => listed::ask(&mut connection, Fetch::Copies(wanted.missing())).await,
-        false => Ok(Vec::new()),
+    let dialed = timeout(COPY_SILENCE, bulk::dial(shared, peer)).await;
+    let mut connection = dialed.map_err(|_elapsed| ConnectionError::TimedOut)??;
+    if !connection.has_lists() {
+        return Ok(Vec::new());
+    }
+    connection
+        .write(&Frame::Fetch(Fetch::Copies(wanted.missing())))
+        .await?;
+    match connection.read_patiently(COPY_SILENCE).await? {
+        Frame::Fetched(copies) => Ok(copies),
+        other => Err(ConnectionError::Unexpected(other.name())),
     }
 }
 
-/// The time for all members together, and for one.
-const PATIENCE: Duration = Duration::from_secs(10);
-const FOR_ONE: Duration = Duration::from_secs(3);
-/// The time in which a member that lacks a record may still apply it.
-const FOR_LAGGING: Duration = Duration::from_secs(1);
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_CONNECTIONS: usize = 4;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_raft::{Configuration, NodeId};
+use quorate_raft::{Configuration, MemberKind, NodeId};
 
 use crate::codec::MemberContext;
 use crate::config::Config;
@@ -22,7 +22,7 @@ impl Contact {
     fn describe(&self, node: NodeId, new_name: Option<String>) -> String {
         let (Self { name, address }, id) = (self, node.0);
         match new_name.as_ref().unwrap_or(name).as_str() {
-            "" => format!("node ({id:016x}) at {address}"),
+            "" => format!("{id:016x} at {address}"),
             name => format!("{name} ({id:016x}) at {address}"),
         }
     }
@@ -62,6 +62,15 @@ impl Roster {
     /// The other members whose addresses are known.
     pub(crate) fn contacts(&self) -> &BTreeMap<NodeId, Contact> {
         &self.contacts
+    }
+
+    /// The same members, each with its kind.
+    pub(crate) fn kinds(&self) -> Vec<(NodeId, MemberKind)> {
+        Vec::from_iter(
+            self.contacts
+                .keys()
+                .map(|peer| (*peer, self.configuration.kind(*peer))),
+        )
     }
 
     pub(crate) fn configuration(&self) -> &Arc<Configuration> {
@@ -106,7 +115,10 @@ impl Roster {
     pub(crate) fn describe(&self, node: NodeId, name: Option<String>, former: Option<&Contact>) -> String {
         match self.contacts.get(&node).or(former) {
             Some(contact) => contact.describe(node, name),
-            None => format!("{} ({:016x})", name.as_deref().unwrap_or("node"), node.0),
+            None => match name {
+                Some(name) => format!("{name} ({:016x})", node.0),
+                None => format!("{:016x}", node.0),
+            },
         }
     }
 }

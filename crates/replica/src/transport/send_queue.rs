@@ -2,8 +2,10 @@
 //!
 //! - It is bounded in bytes. Further messages are dropped, and the protocol repeats them.
 //! - Without a connection it keeps nothing: messages would be outdated when they arrive.
+//! - Urgent messages wait apart from the others while those have a backlog, and leave on the stream of signals.
 
 use parking_lot::Mutex;
+use quorate_node::link::Backlog;
 use quorate_raft::entry::weight_of;
 use quorate_raft::message::LogSuffix;
 use quorate_raft::{Envelope, Message};
@@ -12,6 +14,7 @@ use tokio::sync::Notify;
 pub(super) struct SendQueue {
     state: Mutex<State>,
     filled: Notify,
+    signalled: Notify,
     max_bytes: u64,
 }
 
@@ -20,6 +23,10 @@ struct State {
     connected: bool,
     envelopes: Vec<Envelope>,
     bytes: u64,
+    /// The bytes that were sent and have not arrived. `None` if the peer sends no receipts.
+    backlog: Option<Backlog>,
+    /// The messages that overtake the others. `None` without a stream of signals.
+    signals: Option<Vec<Envelope>>,
 }
 
 impl SendQueue {
@@ -27,14 +34,22 @@ impl SendQueue {
         Self {
             state: Mutex::default(),
             filled: Notify::new(),
+            signalled: Notify::new(),
             max_bytes,
         }
     }
 
     /// Adds a message for the next flush, and returns true. Returns false if the message is dropped.
     pub(super) fn push(&self, envelope: Envelope) -> bool {
+        let state = &mut *self.state.lock();
+        if let (Some(backlog), Some(signals)) = (&state.backlog, &mut state.signals)
+            && backlog.lets_overtake(&envelope.message, state.bytes)
+        {
+            let fits = signals.len() < MAX_SIGNALS;
+            signals.extend(fits.then_some(envelope));
+            return fits;
+        }
         let bytes = weight(&envelope.message);
-        let mut state = self.state.lock();
         // A message larger than the bound is admitted if it is alone: otherwise it could never be sent.
         let fits = state.envelopes.is_empty() || state.bytes + bytes <= self.max_bytes;
         if !state.connected || !fits {
@@ -45,10 +60,14 @@ impl SendQueue {
         true
     }
 
-    /// Wakes the taker if messages wait.
+    /// Wakes the takers for which messages wait.
     pub(super) fn flush(&self) {
-        if !self.state.lock().envelopes.is_empty() {
+        let state = self.state.lock();
+        if !state.envelopes.is_empty() {
             self.filled.notify_one();
+        }
+        if state.signals.as_ref().is_some_and(|signals| !signals.is_empty()) {
+            self.signalled.notify_one();
         }
     }
 
@@ -68,9 +87,38 @@ impl SendQueue {
         }
     }
 
+    /// As [`Self::take`], for the messages that overtake the others.
+    pub(super) async fn take_signals(&self, batch: &mut Vec<Envelope>) {
+        loop {
+            if let Some(signals) = &mut self.state.lock().signals
+                && !signals.is_empty()
+            {
+                std::mem::swap(signals, batch);
+                return;
+            }
+            self.signalled.notified().await;
+        }
+    }
+
     /// Notes that there is a connection: messages can be added from now on.
-    pub(super) fn connect(&self) {
-        self.state.lock().connected = true;
+    pub(super) fn connect(&self, backlog: Option<Backlog>) {
+        let mut state = self.state.lock();
+        (state.connected, state.backlog) = (true, backlog);
+    }
+
+    /// Notes that there is a stream of signals.
+    pub(super) fn connect_signals(&self) {
+        self.state.lock().signals = Some(Vec::new());
+    }
+
+    /// Notes that the stream of signals is gone, and drops its waiting messages.
+    pub(super) fn disconnect_signals(&self) {
+        self.state.lock().signals = None;
+    }
+
+    /// Calls `act` with the backlog of the connection, if the peer sends receipts.
+    pub(super) fn with_backlog<T>(&self, act: impl FnOnce(&mut Backlog) -> T) -> Option<T> {
+        self.state.lock().backlog.as_mut().map(act)
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -114,6 +162,8 @@ pub(crate) fn weight(message: &Message) -> u64 {
 
 /// The size of a message without its entries or commands.
 const FRAME_BYTES: u64 = 64;
+/// The number of urgent messages that may wait. Each has about [`FRAME_BYTES`].
+const MAX_SIGNALS: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -146,7 +196,7 @@ mod tests {
         let lane = SendQueue::new(1000);
         assert!(!lane.push(envelope(1)));
         assert_eq!(waiting(&lane), 0);
-        lane.connect();
+        lane.connect(None);
         assert!(lane.push(envelope(1)));
         assert_eq!(waiting(&lane), 1);
         assert_eq!(lane.disconnect(), 1);
@@ -156,7 +206,7 @@ mod tests {
     #[test]
     fn what_exceeds_the_bound_is_dropped_but_for_one_alone() {
         let lane = SendQueue::new(300);
-        lane.connect();
+        lane.connect(None);
         assert!(lane.push(envelope(1000)));
         assert_eq!(waiting(&lane), 1);
         assert!(!lane.push(envelope(1)));
@@ -166,7 +216,7 @@ mod tests {
     #[tokio::test]
     async fn all_that_waits_is_taken_at_once() {
         let lane = SendQueue::new(1000);
-        lane.connect();
+        lane.connect(None);
         lane.push(envelope(1));
         lane.push(envelope(2));
         let mut batch = Vec::new();

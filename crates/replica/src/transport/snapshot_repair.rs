@@ -1,23 +1,24 @@
-//! Fetching a snapshot for a node that cannot start from its own. [`SnapshotRepair`] decides; here are the connections.
+//! Carries the requests of a [`Search`] for a snapshot: for a node that cannot start from its own, or whose machine
+//! cannot go on.
 //!
-//! The node accepts no connection and sends no message of Raft meanwhile. Any member with data can answer, so the
-//! repair needs no leader.
+//! A node that has not started accepts no connection and sends no message of Raft meanwhile.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
-use quorate_raft::{EntryId, Envelope, Index, MemberKind, Message, NodeId, SnapshotSent};
+use quorate_node::transfer::{Answer, Goal, Next, Outcome, Search};
+use quorate_raft::{EntryId, Envelope, Index, NodeId, SnapshotSent};
 use quorate_wal::Disk;
+use tokio::sync::mpsc;
 
-use super::bulk::{self, ANSWER, blocking, refusal};
-use super::connection::{Connection, ConnectionError};
-use super::{Deliver, Memory, PeerListener, Transport, TransportContext, listed};
-use crate::codec::frame::SnapshotOffer;
-use crate::codec::{Fetch, Frame, Refusal, StreamKind};
-use crate::config::{Config, FIRST_GROUP};
+use super::connection::ConnectionError;
+use super::{Deliver, Memory, PeerListener, Transport, TransportContext, bulk};
+use crate::codec::{Fetch, Frame, Refusal};
+use crate::config::Config;
 use crate::error::StartError;
 use crate::storage::{KnownPeers, PeerStarts, SnapshotRepair};
 
@@ -64,41 +65,44 @@ pub(crate) fn fetch(
 }
 
 async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> io::Result<()> {
-    let (roster, deadline) = (shared.roster(), Instant::now() + shared.patience * PATIENCE);
-    let mut peers = roster.contacts().clone();
-    peers.retain(|peer, _| roster.configuration().kind(*peer) == MemberKind::Full);
+    let patience = shared.patience * PATIENCE;
+    let (began, mut search) = (Instant::now(), Search::new(Goal::Start { patience }));
+    let mut errors = BTreeMap::new();
+    check_own_start(shared).await?;
     loop {
-        let is_last = peers.is_empty() || Instant::now() >= deadline;
-        check_own_start(shared).await?;
-        for (peer, contact) in &peers {
-            let Err(error) = ask(shared, *peer, &contact.address, least).await else {
-                return Ok(());
-            };
-            if let Some(reason) = error.says_outdated() {
-                shared.retire(&shared.describe(*peer), reason);
+        match search.next(began.elapsed(), shared.roster().kinds()) {
+            Next::Ask(peer) => {
+                if let Err(error) = ask(shared, &mut search, peer, least).await {
+                    if let Some(reason) = error.says_outdated() {
+                        shared.retire(&shared.describe(peer), reason);
+                    }
+                    if let Some(why) = failure.0.lock().take() {
+                        return Err(io::Error::other(why));
+                    }
+                    errors.insert(peer, error);
+                }
             }
-            if let Some(why) = failure.0.lock().take() {
-                return Err(io::Error::other(why));
+            Next::Wait(pause) => {
+                tokio::time::sleep(pause).await;
+                check_own_start(shared).await?;
             }
-            if is_last {
-                tracing::warn!(peer = %shared.describe(*peer), %error, "a member has sent no snapshot");
-            }
+            Next::End(Outcome::Found) => return Ok(()),
+            Next::End(Outcome::NotFound | Outcome::Alone) => break,
         }
-        if is_last {
-            // The next start keeps the records that have arrived.
-            return listed::give_up(shared, Duration::ZERO)
-                .await
-                .map_err(io::Error::other);
-        }
-        tokio::time::sleep(PAUSE).await;
     }
+    for (peer, error) in errors {
+        tracing::warn!(peer = %shared.describe(peer), %error, "a member has sent no snapshot");
+    }
+    // The next start keeps the records that have arrived.
+    let abandoned = shared.receiver.with(|receiver| receiver.abandon()).await;
+    abandoned.map_err(io::Error::other)?.map_err(io::Error::other)
 }
 
 /// Shows the log's end to every member before a snapshot can hide it. Only a leader remembers the entries that this
 /// node has acknowledged, and another member may be the first to answer.
 async fn check_own_start(shared: &TransportContext) -> io::Result<()> {
-    for (peer, contact) in shared.roster().contacts() {
-        if let Err(error) = Connection::dial(shared, *peer, &contact.address, StreamKind::Bulk).await
+    for peer in shared.roster().contacts().keys() {
+        if let Err(error) = bulk::dial(shared, *peer).await
             && let Some(reason) = error.says_outdated()
         {
             shared.retire(&shared.describe(*peer), reason);
@@ -108,93 +112,79 @@ async fn check_own_start(shared: &TransportContext) -> io::Result<()> {
     Ok(())
 }
 
+/// Asks one member, and tells the search its answer.
 async fn ask(
     shared: &TransportContext,
+    search: &mut Search,
     peer: NodeId,
-    address: &str,
     least: Index,
 ) -> Result<(), ConnectionError> {
-    let mut connection = Connection::dial(shared, peer, address, StreamKind::Bulk).await?;
+    let received = receive(shared, peer, least).await;
+    search.on_answer(match received {
+        Ok(()) => Answer::Sent,
+        Err(_) => Answer::Silent,
+    });
+    received
+}
+
+async fn receive(shared: &TransportContext, peer: NodeId, least: Index) -> Result<(), ConnectionError> {
+    let mut connection = bulk::dial(shared, peer).await?;
     if !connection.has_lists() {
-        return Err(refusal("its release sends no snapshot on request"));
+        return Err(Refusal::because("its release sends no snapshot on request").into());
     }
     connection.write(&Frame::Fetch(Fetch::Snapshot { least })).await?;
-    let (offer, is_listed) = match connection.read_soon(ANSWER).await? {
-        Frame::SnapshotOffer(offer) => (offer, false),
-        Frame::ListOffer(offer) => (offer, true),
-        Frame::Refusal(refusal) => return Err(refusal.into()),
-        other => return Err(ConnectionError::Unexpected(other.name())),
-    };
-    shared.check_address(&offer.announcement, peer)?;
-    let meta = match &offer.announcement.message {
-        Message::InstallSnapshot(meta) if meta.id.index >= least => meta.clone(),
-        _ => {
-            return Err(ConnectionError::Unexpected(
-                "announcement of an unwanted snapshot",
-            ));
-        }
-    };
-    match is_listed {
-        true => listed::take(shared, &mut connection, peer, &offer, meta).await?,
-        false => bulk::take(shared, &mut connection, peer, &offer, meta).await?,
-    }
+    let offer = connection.read_patiently(bulk::SILENCE).await?;
+    bulk::take(shared, &mut connection, shared.stream(peer, Some(least)), offer).await?;
     // The snapshot is durable, whether or not its sender hears of that.
     let _ = connection.write(&Frame::SnapshotDone).await;
     Ok(())
 }
 
-/// Answers [`Fetch::Snapshot`] with the newest snapshot. If that is too old, one is made for the next request.
-pub(super) async fn answer(
-    shared: &TransportContext,
-    mut connection: Connection,
-    to: NodeId,
-    least: Index,
-) -> Result<(), ConnectionError> {
-    let (members, from) = (Arc::clone(shared.roster().configuration()), shared.identity.node);
-    let refuse = |reason: &str| Frame::Refusal(Refusal::because(reason));
-    if !members.is_member(to) || !members.is_member(from) || members.kind(from) != MemberKind::Full {
-        return connection
-            .write(&refuse(
-                "only a member with data sends snapshots, and only to members",
-            ))
-            .await;
+/// Fetches snapshots for the machine of a running node, for as long as that runs.
+pub(super) fn serve(shared: Arc<TransportContext>) -> impl Future<Output = ()> {
+    let (requests, mut requested) = mpsc::unbounded_channel();
+    shared.snapshots.set_fetcher(Box::new(move |least| {
+        let (answer, answered) = std::sync::mpsc::channel();
+        // Both fail if the transport has ended.
+        requests.send((least, answer)).is_ok() && answered.recv().unwrap_or(false)
+    }));
+    async move {
+        while let Some((least, answer)) = requested.recv().await {
+            // The machine waits for this answer, unless the node is ending.
+            let _ = answer.send(rescue(&shared, least).await);
+        }
     }
-    let snapshots = shared.snapshots.clone();
-    let open = move || {
-        let meta = snapshots
-            .newest()
-            .ok()?
-            .filter(|meta| meta.id.index >= least.max(Index(1)))?;
-        Some((Arc::new(snapshots.send(meta.id).ok()?), meta))
-    };
-    let Some((outgoing, meta)) = blocking(open).await? else {
-        shared.deliver.snapshot_wanted();
-        return connection
-            .write(&refuse(&format!(
-                "it has no snapshot that reaches entry {least} yet"
-            )))
-            .await;
-    };
-    let (id, has_data) = (meta.id, members.kind(to) == MemberKind::Full);
-    let offer = SnapshotOffer {
-        announcement: Envelope {
-            group: FIRST_GROUP,
-            from,
-            to,
-            term: id.term,
-            message: Message::InstallSnapshot(meta),
-        },
-        chunks: if has_data { outgoing.chunks() } else { 0 },
-        life: shared.life,
-    };
-    let sent = match has_data && outgoing.is_listed() {
-        true => listed::send(connection, &offer, &outgoing).await,
-        false => bulk::send_whole(connection, &offer, &outgoing, None).await,
-    };
-    if let Err(ConnectionError::SnapshotDamaged(_)) = sent {
-        shared.deliver.snapshot_damaged(id);
+}
+
+/// Searches for a snapshot once. Returns false if none can ever come.
+async fn rescue(shared: &TransportContext, least: Index) -> bool {
+    let (began, mut search) = (Instant::now(), Search::new(Goal::Rescue));
+    let is_due = |peer, what: String| shared.complaints.is_due((peer, what), Instant::now());
+    loop {
+        let peer = match search.next(began.elapsed(), shared.roster().kinds()) {
+            Next::Ask(peer) => peer,
+            Next::Wait(pause) => {
+                tokio::time::sleep(pause).await;
+                continue;
+            }
+            Next::End(outcome) => return outcome != Outcome::Alone,
+        };
+        if is_due(None, format!("rescue {least}")) {
+            tracing::warn!(
+                "entry {least} needs a record that is damaged here, and no other member has sent it: this member asks them \
+                 for a snapshot, and applies nothing until it has one"
+            );
+        }
+        match ask(shared, &mut search, peer, least).await {
+            Ok(()) => {
+                tracing::warn!(peer = %shared.describe(peer), "a snapshot has replaced the damaged record; check the disk");
+            }
+            Err(error) if is_due(Some(peer), format!("rescue: {error}")) => {
+                tracing::info!(peer = %shared.describe(peer), %error, "a member has sent no snapshot so far");
+            }
+            Err(_) => {}
+        }
     }
-    sent
 }
 
 /// Stands in for the node, which does not run yet. It only keeps the reason to give up.
@@ -209,6 +199,7 @@ impl Deliver for Failure {
     fn snapshot_damaged(&self, _: EntryId) {}
     fn snapshot_wanted(&self) {}
     fn peer_gone(&self, _: NodeId) {}
+    fn peer_busy(&self, _: NodeId) {}
     fn removed(&self, why: &str) {
         self.fail(&why);
     }
@@ -219,4 +210,3 @@ impl Deliver for Failure {
 
 /// The time in which transfers are begun, in multiples of the transport's patience: ten election timeouts.
 const PATIENCE: u32 = 5;
-const PAUSE: Duration = Duration::from_millis(200);

@@ -1,13 +1,12 @@
 //! Clusters of real nodes in one process: real TCP on loopback, real files in a temporary directory.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
-#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
-
 use std::collections::BTreeMap;
+use std::fs;
 use std::future::Future;
 use std::io::{self, Write};
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Journal {
     values: Vec<u64>,
+}
+
+impl Journal {
+    pub(crate) fn of(values: impl Into<Vec<u64>>) -> Self {
+        let values = values.into();
+        Self { values }
+    }
 }
 
 impl StateMachine for Journal {
@@ -41,7 +47,7 @@ pub(crate) type Node = Replica<Typed<Journal>>;
 /// The addresses and directories of a cluster, and the nodes that run.
 pub(crate) struct Cluster {
     listeners: BTreeMap<u64, Arc<TcpListener>>,
-    directory: tempfile::TempDir,
+    directory: Scratch,
     /// The number of nodes with which the cluster began.
     first: u64,
     settings: fn(Config) -> Config,
@@ -60,17 +66,22 @@ impl Cluster {
 
     /// The first `size` nodes of a cluster, with addresses for `room` of them.
     pub(crate) fn start_of(room: u64, size: u64, settings: fn(Config) -> Config) -> Self {
-        // The sockets stay open while a node is down, so that nobody else is given its port.
-        let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
-        let mut cluster = Self {
-            listeners: (1..=room).map(listener).collect(),
-            first: size,
-            directory: tempfile::tempdir().unwrap(),
-            settings,
-            nodes: BTreeMap::new(),
-        };
+        let mut cluster = Self::prepare(room, size, settings);
         (1..=size).for_each(|node| cluster.start_node(node));
         cluster
+    }
+
+    /// As [`Self::start_of`], without starting a node.
+    pub(crate) fn prepare(room: u64, size: u64, settings: fn(Config) -> Config) -> Self {
+        // The sockets stay open while a node is down, so that nobody else is given its port.
+        let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
+        Self {
+            listeners: (1..=room).map(listener).collect(),
+            first: size,
+            directory: Scratch::new(),
+            settings,
+            nodes: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn address(&self, node: u64) -> String {
@@ -165,6 +176,26 @@ impl Cluster {
             })
             .await;
         }
+    }
+}
+
+/// A temporary directory that is removed even while dropped nodes, whose threads have not ended, create files in it.
+pub(crate) struct Scratch(tempfile::TempDir);
+
+impl Scratch {
+    pub(crate) fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let moved = self.path().with_extension("removed");
+        let _ = fs::rename(self.path(), &moved).and_then(|()| fs::remove_dir_all(moved));
     }
 }
 

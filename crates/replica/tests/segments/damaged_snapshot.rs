@@ -11,11 +11,11 @@ impl Member {
             .collect()
     }
 
-    /// Flips a bit of the newest snapshot, at `percent` of its length.
+    /// Flips two bits of the newest snapshot, at `percent` of its length. No checksum can correct that.
     fn damage_snapshot(&self, percent: u64) -> PathBuf {
         let file = self.snapshot_files().pop().unwrap();
         let length = self.disk.contents(&file).unwrap().len() as u64;
-        self.disk.flip(&file, length * percent / 100, 1).unwrap();
+        self.disk.flip(&file, length * percent / 100, 3).unwrap();
         file
     }
 
@@ -54,10 +54,9 @@ async fn it_is_fetched_from_a_member_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn the_only_member_goes_by_an_older_one_if_its_log_reaches_back() {
-    for retained in [100, 0] {
+async fn the_only_member_goes_by_its_older_one_or_corrects_a_bit() {
+    for (has_older, mask) in [(true, 3), (false, 1), (false, 3)] {
         let [mut member] = cluster(0).await;
-        member.config.limits.retained_entries = retained;
         member.start();
         for last in [100, 200] {
             write(member.node(), (last, 1)).await;
@@ -65,16 +64,17 @@ async fn the_only_member_goes_by_an_older_one_if_its_log_reaches_back() {
         }
         write(member.node(), (300, 1)).await;
         member.stop().await;
-        let file = member.damage_snapshot(60);
+        let mut older = member.snapshot_files();
+        let file = older.pop().unwrap();
+        member.disk.flip(&file, 60, mask).unwrap();
+        if !has_older {
+            older.iter().for_each(|file| member.disk.remove(file).unwrap());
+        }
         let started = member.try_start().await;
-        assert_eq!(
-            member.snapshot_files().contains(&file),
-            retained == 0,
-            "{started:?}"
-        );
+        assert_eq!(started.is_ok(), has_older || mask == 1, "{started:?}");
         match started {
             Ok(()) => assert_eq!(count(member.node()).await, 300),
-            Err(error) => assert!(retained == 0 && error.contains(file.to_str().unwrap()), "{error}"),
+            Err(error) => assert!(error.contains(file.to_str().unwrap()), "{error}"),
         }
     }
 }

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_segments::{Background, OpenError, Options, Position, SegmentList, Segments};
+use quorate_segments::{
+    Background, Load, OpenError, Options, Position, SegmentList, Segments, SegmentsError,
+};
 use quorate_wal::{Disk, MemDisk};
 
 pub mod busy_disk;
@@ -28,13 +30,36 @@ pub fn open(disk: &MemDisk, kept: &[SegmentList]) -> Result<(Segments, Backgroun
     Segments::open(disk, Path::new(DIR), options(), kept)
 }
 
-/// Steps until nothing is left to do at once.
-pub fn work(background: &mut Background) {
-    while background.step(10_000).unwrap() {}
+pub trait Maintain {
+    /// Makes the three calls that a member makes, in its order. Returns true if there was something to write or reclaim.
+    fn maintain(&mut self, budget: usize) -> Result<bool, SegmentsError>;
 }
 
-/// Everything that can be read, in order.
+impl Maintain for Background {
+    fn maintain(&mut self, budget: usize) -> Result<bool, SegmentsError> {
+        let written = match self.write(budget) {
+            full @ Err(SegmentsError::DiskFull { .. }) => full,
+            written => Ok(written?),
+        };
+        let load = if matches!(written, Ok(true)) {
+            Load::Busy
+        } else {
+            Load::Idle
+        };
+        let reclaimed = self.reclaim(budget, load, 0)?;
+        self.scrub(budget)?;
+        Ok(written? || reclaimed)
+    }
+}
+
+/// Steps until nothing is left to do at once.
+pub fn work(background: &mut Background) {
+    while background.maintain(10_000).unwrap() {}
+}
+
+/// Everything that can be read, in order. The invariants are checked on the way.
 pub fn contents(segments: &Segments) -> BTreeMap<Position, Bytes> {
+    quorate_segments::invariants::check(segments);
     let records = segments.from(Position::START).unwrap();
     records
         .map(|(position, record)| (position, record.unwrap()))
@@ -63,7 +88,7 @@ pub fn stored(count: u64) -> (MemDisk, SegmentList) {
     let (segments, mut background) = open(&disk, &[]).unwrap();
     for main in 1..=count {
         segments.push(Position::new(main, 0), object(main)).unwrap();
-        background.step(10_000).unwrap();
+        background.maintain(10_000).unwrap();
     }
     let list = background.list().unwrap();
     disk.lose_unsynced();

@@ -10,14 +10,16 @@
 //!   another user at the same one. Unknown users are treated like existing ones, and so are not revealed.
 //! - At most [`AT_ONCE`] logins of an address are checked at once, and as many of one connection. So a
 //!   connection with many logins delays others only briefly.
+//! - The others wait. Their number is bounded for each connection, for each address and in all, and a login with a long
+//!   name or password counts several times. An address without waiting logins is never refused.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use http::Extensions;
 use parking_lot::Mutex;
 use quorate_connections::{LogThrottle, network_of};
 use quorate_etcd_api::EtcdError;
@@ -25,17 +27,20 @@ use tokio::sync::{Mutex as FairMutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use crate::connection::connection_limits::ClientAddress;
+use super::ProvenPasswords;
 
 /// The pending logins and recent failures of all clients.
 pub(crate) struct LoginLimiter {
     /// The number of wrong passwords without consequences, because people and scripts make mistakes.
     free: u32,
     addresses: Mutex<HashMap<IpAddr, Address>>,
+    /// The pending logins of all addresses. It changes only while `addresses` is locked.
+    waiting: AtomicUsize,
     failures: Mutex<HashMap<Pair, Failures>>,
     /// Randomly keyed, so that an attacker cannot choose names whose hashes collide.
     hasher: RandomState,
     told: LogThrottle,
+    told_of_refusals: LogThrottle,
 }
 
 /// An address and the hash of a user name. The name itself is not stored, because it may be long.
@@ -55,6 +60,7 @@ struct Connection {
     turns: Arc<Semaphore>,
     /// Has one permit, so that a connection has at most one login in the line of a user.
     lined_up: Arc<Semaphore>,
+    proven: Arc<ProvenPasswords>,
 }
 
 /// The wrong passwords for one user from one address.
@@ -74,27 +80,32 @@ impl LoginLimiter {
         LoginLimiter {
             free,
             addresses: Mutex::default(),
+            waiting: AtomicUsize::new(0),
             failures: Mutex::default(),
             hasher: RandomState::new(),
             told: LogThrottle::once_a_second(),
+            told_of_refusals: LogThrottle::once_in(Duration::from_secs(60)),
         }
     }
 
-    /// Waits until the password of a login may be checked. `extensions` belong to the request and have the
-    /// client's address.
+    /// Waits until the password of a login may be checked.
     ///
     /// # Errors
     /// If too many logins are already waiting.
     pub(crate) async fn turn<'a>(
         &'a self,
-        extensions: &Extensions,
+        client: SocketAddr,
         user: &str,
         password: &str,
     ) -> Result<PasswordCheck<'a>, Status> {
-        let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let client = extensions.get::<ClientAddress>().map_or(unknown, |known| known.0);
         // An IPv6 network counts as one address, because whoever has one address in it has all.
-        let place = self.enter(network_of(client.ip()), client.port())?;
+        let weight = 1 + (user.len() + password.len()) / BYTES_OF_LOGIN;
+        let Some(place) = self.enter(network_of(client.ip()), client.port(), weight) else {
+            if self.told_of_refusals.is_due((), Instant::now().into_std()) {
+                tracing::warn!(%client, "logins are refused, because too many wait already: let clients keep their tokens");
+            }
+            return Err(EtcdError::RequestTooManyRequests.into());
+        };
         let pair = (place.address, self.hasher.hash_one(user));
         let mut permits = place.permits().await;
         // Looked up only at this point, because logins that were checked before this one may have failed.
@@ -114,7 +125,8 @@ impl LoginLimiter {
         })
     }
 
-    fn enter(&self, address: IpAddr, port: u16) -> Result<PendingLogin<'_>, Status> {
+    /// Counts a login `weight` times; `None` if there is no room for it.
+    fn enter(&self, address: IpAddr, port: u16, weight: usize) -> Option<PendingLogin<'_>> {
         let mut addresses = self.addresses.lock();
         let known = addresses.entry(address).or_insert_with(|| Address {
             waiting: 0,
@@ -125,35 +137,47 @@ impl LoginLimiter {
             waiting: 0,
             turns: Arc::new(Semaphore::new(AT_ONCE)),
             lined_up: Arc::new(Semaphore::new(1)),
+            proven: Arc::default(),
         });
         // If there is no room, an address entry is in use anyway, and an unused connection entry is removed
         // here.
-        if known.waiting >= MAX_WAITING || connection.waiting >= MAX_WAITING_OF_CONNECTION {
+        let is_full = connection.waiting + weight > MAX_WAITING_OF_CONNECTION
+            || known.waiting + weight > MAX_WAITING_OF_ADDRESS
+            || self.waiting.load(Ordering::Relaxed) + weight > MAX_WAITING;
+        if is_full && known.waiting > 0 {
             if connection.waiting == 0 {
                 known.connections.remove(&port);
             }
-            return Err(EtcdError::RequestTooManyRequests.into());
+            return None;
         }
-        known.waiting += 1;
-        connection.waiting += 1;
-        Ok(PendingLogin {
+        known.waiting += weight;
+        connection.waiting += weight;
+        self.waiting.fetch_add(weight, Ordering::Relaxed);
+        Some(PendingLogin {
             attempts: self,
             address,
             port,
+            weight,
+            // All clients of a Unix socket have port 0, and must not share what one of them has proved.
+            proven: match port {
+                0 => Arc::default(),
+                _ => Arc::clone(&connection.proven),
+            },
             turns: [Arc::clone(&connection.turns), Arc::clone(&known.turns)],
             lined_up: Arc::clone(&connection.lined_up),
         })
     }
 
-    fn leave(&self, address: IpAddr, port: u16) {
+    fn leave(&self, address: IpAddr, port: u16, weight: usize) {
         let mut addresses = self.addresses.lock();
+        self.waiting.fetch_sub(weight, Ordering::Relaxed);
         let Some(known) = addresses.get_mut(&address) else {
             // Cannot happen: an entry stays as long as a login from its address is pending.
             return;
         };
-        known.waiting -= 1;
+        known.waiting -= weight;
         if let Some(connection) = known.connections.get_mut(&port) {
-            connection.waiting -= 1;
+            connection.waiting -= weight;
             if connection.waiting == 0 {
                 known.connections.remove(&port);
             }
@@ -216,6 +240,8 @@ struct PendingLogin<'a> {
     attempts: &'a LoginLimiter,
     address: IpAddr,
     port: u16,
+    weight: usize,
+    proven: Arc<ProvenPasswords>,
     /// The permits of the connection, and those of the address.
     turns: [Arc<Semaphore>; 2],
     lined_up: Arc<Semaphore>,
@@ -241,7 +267,7 @@ impl PendingLogin<'_> {
 
 impl Drop for PendingLogin<'_> {
     fn drop(&mut self) {
-        self.attempts.leave(self.address, self.port);
+        self.attempts.leave(self.address, self.port, self.weight);
     }
 }
 
@@ -257,6 +283,11 @@ pub(crate) struct PasswordCheck<'a> {
 }
 
 impl PasswordCheck<'_> {
+    /// The passwords that logins on the same connection have proved while this one was waiting.
+    pub(crate) fn proven(&self) -> &ProvenPasswords {
+        &self.place.proven
+    }
+
     /// Records a wrong password. Returns when the failure may be reported.
     pub(crate) async fn failed(self) {
         self.place.attempts.fail(self.pair, self.password);
@@ -281,8 +312,11 @@ const PACE: Duration = Duration::from_millis(200);
 /// The delay before a wrong password is reported after too many failures.
 const DELAY: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 4;
-const MAX_WAITING: usize = 1024;
-const MAX_WAITING_OF_CONNECTION: usize = MAX_WAITING / 8;
+const MAX_WAITING: usize = 8192;
+const MAX_WAITING_OF_ADDRESS: usize = MAX_WAITING / 2;
+const MAX_WAITING_OF_CONNECTION: usize = MAX_WAITING / 4;
+/// The bytes of name and password for which a login counts once more.
+const BYTES_OF_LOGIN: usize = 1024;
 const MAX_PAIRS: usize = 100_000;
 const MAX_REMEMBERED: usize = 16;
 const MAX_SHOWN: usize = 64;
@@ -290,23 +324,22 @@ const MAX_SHOWN: usize = 64;
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
+    use tokio::task::unconstrained;
 
     use super::*;
 
     const FREE: u32 = 10;
 
-    fn from(last: u8, port: u16) -> Extensions {
-        let mut extensions = Extensions::new();
-        extensions.insert(ClientAddress(([10, 0, 0, last], port).into()));
-        extensions
+    fn from(last: u8, port: u16) -> SocketAddr {
+        ([10, 0, 0, last], port).into()
     }
 
     /// True if a login is checked without waiting.
-    fn may(attempts: &LoginLimiter, from: &Extensions, user: &str) -> bool {
+    fn may(attempts: &LoginLimiter, from: SocketAddr, user: &str) -> bool {
         attempts.turn(from, user, "right").now_or_never().is_some()
     }
 
-    async fn fail(attempts: &LoginLimiter, from: &Extensions, user: &str, password: &str) {
+    async fn fail(attempts: &LoginLimiter, from: SocketAddr, user: &str, password: &str) {
         attempts.turn(from, user, password).await.unwrap().failed().await;
     }
 
@@ -315,34 +348,34 @@ mod tests {
         let attempts = LoginLimiter::new(FREE);
         let (here, beside, elsewhere) = (from(1, 1), from(1, 2), from(2, 1));
         for guess in 0..FREE {
-            assert!(may(&attempts, &here, "alice"));
-            fail(&attempts, &here, "alice", &guess.to_string()).await;
+            assert!(may(&attempts, here, "alice"));
+            fail(&attempts, here, "alice", &guess.to_string()).await;
         }
-        assert!(may(&attempts, &here, "bob"), "another user");
-        assert!(may(&attempts, &elsewhere, "alice"), "another address");
+        assert!(may(&attempts, here, "bob"), "another user");
+        assert!(may(&attempts, elsewhere, "alice"), "another address");
 
         // From here on each guess is delayed, and simultaneous guesses are checked one after the other.
         let started = Instant::now();
         for guess in 0..100 {
-            fail(&attempts, &here, "alice", &format!("more {guess}")).await;
+            fail(&attempts, here, "alice", &format!("more {guess}")).await;
         }
         assert!(started.elapsed() >= DELAY * 100, "{:?}", started.elapsed());
         let started = Instant::now();
         let many: Vec<String> = (0..100).map(|guess| format!("of many {guess}")).collect();
-        futures::future::join_all(many.iter().map(|guess| fail(&attempts, &here, "alice", guess))).await;
+        futures::future::join_all(many.iter().map(|guess| fail(&attempts, here, "alice", guess))).await;
         assert!(started.elapsed() >= PACE * 99, "{:?}", started.elapsed());
 
         // Many guesses wait, but the right password on another connection is checked after at most one of
         // them.
-        drop(attempts.turn(&here, "alice", "first").await);
+        drop(attempts.turn(here, "alice", "first").await);
         let mut guesses: Vec<_> = (0..50)
-            .map(|guess| Box::pin(attempts.turn(&here, "alice", if guess % 2 == 0 { "a" } else { "b" })))
+            .map(|guess| Box::pin(attempts.turn(here, "alice", if guess % 2 == 0 { "a" } else { "b" })))
             .collect();
         guesses.iter_mut().for_each(|guess| {
             assert!(guess.now_or_never().is_none());
         });
         let started = Instant::now();
-        let right = attempts.turn(&beside, "alice", "right");
+        let right = attempts.turn(beside, "alice", "right");
         let others = futures::future::join_all(guesses.into_iter().map(|guess| async {
             guess.await.unwrap().failed().await;
         }));
@@ -352,7 +385,7 @@ mod tests {
             _ = others => panic!("guesses go first"),
         }
         assert!(started.elapsed() <= PACE * 3, "{:?}", started.elapsed());
-        assert!(may(&attempts, &here, "alice"));
+        assert!(may(&attempts, here, "alice"));
     }
 
     #[tokio::test(start_paused = true)]
@@ -360,9 +393,9 @@ mod tests {
         let attempts = LoginLimiter::new(FREE);
         let (started, here) = (Instant::now(), from(1, 1));
         for _ in 0..100 * FREE {
-            fail(&attempts, &here, "alice", "old").await;
+            fail(&attempts, here, "alice", "old").await;
         }
-        assert!(may(&attempts, &from(1, 2), "alice"));
+        assert!(may(&attempts, from(1, 2), "alice"));
         assert_eq!(started.elapsed(), Duration::ZERO);
     }
 
@@ -370,12 +403,12 @@ mod tests {
     async fn wrong_passwords_are_forgiven() {
         let (attempts, here) = (LoginLimiter::new(FREE), from(1, 1));
         for guess in 0..100 {
-            fail(&attempts, &here, "alice", &guess.to_string()).await;
+            fail(&attempts, here, "alice", &guess.to_string()).await;
         }
         tokio::time::advance(PAUSE * FREE).await;
         for guess in 100..100 + FREE {
-            assert!(may(&attempts, &here, "alice"));
-            fail(&attempts, &here, "alice", &guess.to_string()).await;
+            assert!(may(&attempts, here, "alice"));
+            fail(&attempts, here, "alice", &guess.to_string()).await;
         }
     }
 
@@ -383,9 +416,9 @@ mod tests {
     async fn a_login_that_succeeds_makes_up_for_those_that_failed() {
         let (attempts, here) = (LoginLimiter::new(FREE), from(1, 1));
         for guess in 0..3 * FREE {
-            assert!(may(&attempts, &here, "alice"));
-            fail(&attempts, &here, "alice", &guess.to_string()).await;
-            attempts.turn(&here, "alice", "right").await.unwrap().succeeded();
+            assert!(may(&attempts, here, "alice"));
+            fail(&attempts, here, "alice", &guess.to_string()).await;
+            attempts.turn(here, "alice", "right").await.unwrap().succeeded();
         }
         assert!(attempts.failures.lock().is_empty());
     }
@@ -397,11 +430,11 @@ mod tests {
         let turn = |from| attempts.turn(from, "alice", "right");
         let mut held = Vec::new();
         for _ in 0..AT_ONCE {
-            held.push(turn(&here).await.unwrap());
+            held.push(turn(here).await.unwrap());
         }
-        let mut waiting = Box::pin(turn(&here));
+        let mut waiting = Box::pin(turn(here));
         assert!(futures::poll!(waiting.as_mut()).is_pending());
-        assert!(turn(&elsewhere).await.is_ok());
+        assert!(turn(elsewhere).await.is_ok());
         held.pop();
         assert!(waiting.await.is_ok());
         held.clear();
@@ -409,18 +442,38 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn waiting_logins_are_bounded_in_all_and_by_their_size() {
+        let attempts = LoginLimiter::new(FREE);
+        let long = "x".repeat(MAX_WAITING_OF_CONNECTION * BYTES_OF_LOGIN / 2 - 1);
+        let turn = async |last, port, user: &str| attempts.turn(from(last, port), user, "").await;
+        let mut held = Vec::new();
+        for last in 0..4 {
+            held.push(turn(last, 1, &long).await.unwrap());
+            held.push(turn(last, 1, &long).await.unwrap());
+            assert!(turn(last, 1, "alice").await.is_err(), "the connection is full");
+        }
+        assert!(turn(0, 2, "alice").await.is_err(), "the member is full");
+        assert!(turn(9, 1, "alice").await.is_ok(), "an address without logins");
+        held.pop();
+        assert!(turn(0, 2, "alice").await.is_ok());
+    }
+
+    #[tokio::test]
     async fn a_connection_with_many_logins_leaves_room_for_others() {
         let attempts = LoginLimiter::new(FREE);
         let (here, beside) = (from(1, 1), from(1, 2));
         let mut many: Vec<_> = (0..MAX_WAITING)
-            .map(|_| Box::pin(attempts.turn(&here, "alice", "wrong")))
+            .map(|_| Box::pin(attempts.turn(here, "alice", "wrong")))
             .collect();
-        let mut turns: Vec<_> = many.iter_mut().filter_map(|login| login.now_or_never()).collect();
+        let mut turns: Vec<_> = many
+            .iter_mut()
+            .filter_map(|login| unconstrained(login).now_or_never())
+            .collect();
         assert_eq!(turns.iter().filter(|turn| turn.is_ok()).count(), AT_ONCE);
         let refused = turns.iter().filter(|turn| turn.is_err()).count();
         assert_eq!(refused, MAX_WAITING - MAX_WAITING_OF_CONNECTION);
 
-        let mut other = Box::pin(attempts.turn(&beside, "alice", "right"));
+        let mut other = Box::pin(attempts.turn(beside, "alice", "right"));
         assert!(futures::poll!(other.as_mut()).is_pending());
         turns.clear();
         assert!(other.await.is_ok());

@@ -8,6 +8,7 @@
 //! - Calls that need no rights, such as health checks, are not logged.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use http::Extensions;
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use quorate_kv::{
 };
 use tonic::{Code, Status};
 
-use crate::connection::connection_limits::ClientAddress;
+use crate::budget::Account;
 use crate::connection::security::ClientName;
 use crate::routing::rpc::RequiredRight;
 
@@ -44,11 +45,11 @@ impl Who {
     fn called(user: String, extensions: &Extensions) -> Who {
         let none = || "-".to_owned();
         let certificate = extensions.get::<ClientName>();
-        let address = extensions.get::<ClientAddress>();
+        let address = extensions.get::<Arc<Account>>();
         Who {
             user,
             certificate: certificate.map_or_else(none, |name| escaped(name.as_str().as_bytes())),
-            address: address.map_or_else(none, |ClientAddress(address)| address.to_string()),
+            address: address.map_or_else(none, |account| account.address().to_string()),
         }
     }
 }
@@ -154,7 +155,10 @@ fn log(who: &Who, call: &str, keys: &str, ended: Ended, demand: RequiredRight) {
 fn is_of_note(demand: RequiredRight) -> bool {
     match demand {
         RequiredRight::Root | RequiredRight::CurrentRoot => true,
-        RequiredRight::Nothing | RequiredRight::Login | RequiredRight::Decided => false,
+        RequiredRight::Nothing
+        | RequiredRight::Login
+        | RequiredRight::Decided
+        | RequiredRight::PerRequest => false,
     }
 }
 

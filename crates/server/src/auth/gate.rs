@@ -11,14 +11,16 @@
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap};
+use quorate::NodeId;
+use quorate_auth::{Token, Tokens, is_recent_login, own_time, time_ahead};
 use quorate_etcd_api::EtcdError;
-use quorate_kv::{AuthSwitch, Caller, KeyRange, UserName};
+use quorate_kv::{AuthSwitch, Caller, Credentials, KeyRange, MemberId, UnixSeconds, UserName};
 use tonic::{Request, Status};
 
 use super::audit::{AuditedKeys, Record};
 use super::question::{AuthAnswer, AuthQuestion, OwnRight};
-use super::token::{Token, Tokens, caller};
 use crate::connection::security::ClientName;
+use crate::dashboard::FromCtl;
 use crate::gateway::GATEWAY_MARK;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
@@ -161,7 +163,7 @@ impl Node {
             // A client that logs in may still send an expired token, which must not prevent the login.
             RequiredRight::Nothing => false,
             // This member may not have heard yet that authentication was turned on.
-            RequiredRight::Login | RequiredRight::Decided => {
+            RequiredRight::Login | RequiredRight::Decided | RequiredRight::PerRequest => {
                 // Credentials are kept for the whole call, because authentication may be turned on during it.
                 !(is_off() && self.is_current()) || self.evidence(headers, extensions).is_something()
             }
@@ -174,10 +176,11 @@ impl Node {
         if let Some(token) = Token::of(headers) {
             return PresentedCredentials::Token(token);
         }
+        let is_of_gateway = || headers.contains_key(GATEWAY_MARK) && extensions.get::<FromCtl>().is_none();
         match extensions.get::<ClientName>() {
             // As in etcd, a name does not count through the gateway, where it was once the server's own
             // (CVE-2018-16886).
-            Some(name) if self.names_are_users() && !headers.contains_key(GATEWAY_MARK) => {
+            Some(name) if self.names_are_users() && !is_of_gateway() => {
                 PresentedCredentials::Name(name.clone())
             }
             _ => PresentedCredentials::Nothing,
@@ -196,14 +199,18 @@ impl Node {
         if demand == RequiredRight::CurrentRoot && !self.is_current() {
             self.confirm_current().await?;
         }
-        let caller = self.identify(evidence).await?;
+        let is_invalid = |status: &Status| status.message() == EtcdError::InvalidAuthToken.message();
+        let caller = match self.identify(evidence).await {
+            // Each request identifies the caller again, and is refused on the stream. Clients then log in again.
+            Err(status) if demand == RequiredRight::PerRequest && is_invalid(&status) => Caller::Anonymous,
+            identified => identified?,
+        };
         let right = match demand {
-            RequiredRight::Nothing => return Ok(caller),
+            RequiredRight::Nothing | RequiredRight::PerRequest => return Ok(caller),
             RequiredRight::Login => OwnRight::Login,
             RequiredRight::Root | RequiredRight::CurrentRoot => OwnRight::Root,
             RequiredRight::Decided => {
-                // The keyspace would refuse an anonymous caller too, but Watch must be refused as a whole
-                // stream.
+                // The keyspace would refuse an anonymous caller too, but only after it has cost an entry of the log.
                 let is_on = self.shared().auth_status().switch == AuthSwitch::On;
                 return match is_on && caller == Caller::Anonymous {
                     true => Err(EtcdError::UserEmpty.into()),
@@ -256,16 +263,31 @@ impl Node {
             PresentedCredentials::Name(name) => {
                 let revision = self.shared().auth_status().revision;
                 let user = UserName::parse(name.as_str()).map_err(|error| translate::refused(&error))?;
-                Ok(caller(user, revision))
+                Ok(Caller::User(Credentials { user, revision }))
             }
         }
+    }
+
+    /// The time on the wall clock of a member. `None` if it is no member, runs an earlier release, or has not been
+    /// heard since this member started.
+    fn time_at(&self, MemberId(member): MemberId) -> Option<UnixSeconds> {
+        if member == self.identity().member_id {
+            return Some(own_time());
+        }
+        let health = self.replica().health();
+        health
+            .members
+            .get(&NodeId(member))?
+            .clock_offset_millis
+            .map(time_ahead)
     }
 
     async fn identify_by_token(&self, token: &Token) -> Result<Caller, Status> {
         match self.tokens() {
             Tokens::Simple => self.identify_simple(token).await,
             Tokens::Jwt(jwt) => {
-                let credentials = jwt.check(token).ok_or(EtcdError::InvalidAuthToken)?;
+                let credentials = jwt.check(token, |issuer| self.time_at(issuer));
+                let credentials = credentials.ok_or(EtcdError::InvalidAuthToken)?;
                 if credentials.revision > self.shared().auth_status().revision {
                     // Another member issued the token at a revision that this member has not reached yet.
                     self.confirm_current().await?;
@@ -294,15 +316,26 @@ impl Node {
     fn find_simple(&self, token: &Token) -> Option<Caller> {
         let shared = self.shared();
         let revision = shared.auth_status().revision;
-        let user = shared.sessions.lock().find(token.digest(), shared.now())?;
-        Some(caller(user, revision))
+        let is_recent = |issued| {
+            let issuer_time = token.issuer().and_then(|issuer| self.time_at(issuer));
+            is_recent_login(issued, issuer_time, self.config().auth.simple_ttl)
+        };
+        let digest = token.digest();
+        let user = shared
+            .sessions
+            .lock()
+            .find_recent(digest, shared.now(), is_recent)?;
+        Some(Caller::User(Credentials { user, revision }))
     }
 }
 
 /// A witness stores no users and cannot recognize root, so it refuses every call that only root may make.
 fn admit_to_witness(demand: RequiredRight) -> Result<Caller, Status> {
     match demand {
-        RequiredRight::Nothing | RequiredRight::Login | RequiredRight::Decided => Ok(Caller::Anonymous),
+        RequiredRight::Nothing
+        | RequiredRight::Login
+        | RequiredRight::Decided
+        | RequiredRight::PerRequest => Ok(Caller::Anonymous),
         RequiredRight::Root | RequiredRight::CurrentRoot => Err(Status::failed_precondition(
             "quorate: this member is a witness: it knows no users; ask another member",
         )),

@@ -133,7 +133,7 @@ fn describe(node: &Node, member: MemberId) -> String {
 fn consequence(kind: AlarmKind) -> &'static str {
     match kind {
         AlarmKind::NoSpace => {
-            "All members refuse writes that need more space, until it has room again, is removed, or has been down \
+            "All members refuse writes that need more space, until that member has space again, is removed, or has been down \
              for 10 seconds"
         }
         AlarmKind::Corrupt => "All members refuse writes, until it is replaced",

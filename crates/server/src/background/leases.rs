@@ -1,22 +1,23 @@
-//! Lease handling outside the keyspace: ids, batched renewals and expiry.
+//! Lease handling outside the keyspace: ids, expiry and checkpoints.
 //!
-//! - A renewal is a command. Renewals that wait at the same time share one command.
 //! - Only the leader proposes that a lease has expired. The proposal names the epoch that expired, so it has
 //!   no effect if a renewal was committed before it.
+//! - Expiries have no limit on their rate. Only a few batches are under way at once, so that the commands of
+//!   clients get between them.
+//! - While there are leases, the leader reports the passing of time to the log (ADR 0046).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt;
-use quorate_etcd_api::EtcdError;
-use quorate_kv::{Caller, Command, LeaseEpoch, LeaseId, Response, RevokeCause};
-use tokio::sync::{mpsc, oneshot};
-use tonic::Status;
+use quorate_kv::{Caller, Command, Feature, LeaseEpoch, LeaseId, LogEntry};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
-use crate::bool_channel::raised;
-use crate::node::Node;
+use crate::bool_channel::run_until;
+use crate::keyspace::machine::Query;
+use crate::node::{Node, answer};
 
 /// Generates ids for leases whose clients did not choose one.
 ///
@@ -42,137 +43,96 @@ impl LeaseIds {
     }
 }
 
-/// Renews leases. Renewals that wait at the same time share one command.
-#[derive(Clone)]
-pub(crate) struct Renewals(mpsc::Sender<Asked>);
-
-struct Asked {
-    caller: Caller,
-    id: LeaseId,
-    answer: oneshot::Sender<Renewed>,
-}
-
-/// The lease's time to live in seconds; `None` if the lease does not exist.
-type Renewed = Result<Option<i64>, Status>;
-
-impl Renewals {
-    /// Starts the task that renews leases. It ends when the last clone of the returned handle is dropped.
-    pub(crate) fn start(node: &Arc<Node>) -> Renewals {
-        let (sender, receiver) = mpsc::channel(MAX_WAITING_RENEWALS);
-        tokio::spawn(renew_batches(Arc::clone(node), receiver));
-        Renewals(sender)
-    }
-
-    /// Renews one lease.
-    pub(crate) async fn renew(&self, caller: Caller, id: LeaseId) -> Renewed {
-        let (answer, renewed) = oneshot::channel();
-        let asked = self.0.send(Asked { caller, id, answer }).await;
-        asked.map_err(|_| Status::from(EtcdError::Stopped))?;
-        renewed.await.unwrap_or_else(|_| Err(EtcdError::Stopped.into()))
-    }
-}
-
-async fn renew_batches(node: Arc<Node>, mut receiver: mpsc::Receiver<Asked>) {
-    let mut batch = Vec::new();
-    while receiver.recv_many(&mut batch, MAX_RENEWALS).await > 0 {
-        // A command has one caller, because the keyspace checks the rights of that caller.
-        let mut by_caller: BTreeMap<Caller, Vec<Asked>> = BTreeMap::new();
-        for asked in batch.drain(..) {
-            by_caller.entry(asked.caller.clone()).or_default().push(asked);
-        }
-        let renewals = by_caller
-            .into_iter()
-            .map(|(caller, asked)| renew_for(&node, caller, asked));
-        // Further renewals gather meanwhile, so commands become larger and not more frequent under load.
-        futures::future::join_all(renewals).await;
-    }
-}
-
-/// Renews the leases requested by one caller.
-async fn renew_for(node: &Node, caller: Caller, asked: Vec<Asked>) {
-    let ids: Vec<LeaseId> = asked.iter().map(|asked| asked.id).collect();
-    let renewed = renew_all(node, caller.clone(), ids).await;
-    let is_denied = |status: &Status| status.message() == EtcdError::PermissionDenied.message();
-    let some_are_denied = asked.len() > 1 && renewed.as_ref().is_err_and(is_denied);
-    for Asked { id, answer, .. } in asked {
-        let renewed = match some_are_denied {
-            // One forbidden lease makes the whole command fail, so each lease is renewed separately to spare
-            // the others.
-            true => renew_all(node, caller.clone(), vec![id]).await,
-            false => renewed.as_ref().map_err(Status::clone).cloned(),
-        };
-        // Fails only if the client has gone away, and then nobody needs the answer.
-        let _ = answer.send(renewed.map(|ttls| ttls.get(&id).copied()));
-    }
-}
-
-async fn renew_all(
-    node: &Node,
-    caller: Caller,
-    mut ids: Vec<LeaseId>,
-) -> Result<BTreeMap<LeaseId, i64>, Status> {
-    // Several clients may keep the same lease alive.
-    ids.sort_unstable();
-    ids.dedup();
-    let (_, response) = node.propose(caller, Command::LeaseRenew { ids }).await?;
-    let Response::LeaseRenew(renewals) = response else {
-        return Err(Status::internal("quorate: the answer belongs to another command"));
-    };
-    let living = renewals.into_iter();
-    Ok(living
-        .filter_map(|renewal| Some((renewal.id, renewal.ttl_secs?)))
-        .collect())
-}
-
-/// Proposes the revocation of expired leases while this member is the leader.
+/// Ends expired leases and proposes checkpoints while this member is the leader, until the server stops.
 pub(crate) async fn expire(node: Arc<Node>) {
-    let mut stop = node.stop();
-    let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
-    // Ticks that a stall has delayed must not come in a burst, which would exceed the limit on revocations.
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let work = async {
+        tokio::join!(end_expired(&node), propose_checkpoints(&node));
+    };
+    run_until(node.stop(), work).await;
+}
+
+async fn end_expired(node: &Arc<Node>) {
+    let mut batches = JoinSet::new();
     loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = raised(&mut stop) => return,
+        while batches.len() < MAX_BATCHES
+            && let Some(expired) = next_batch(node).await
+        {
+            batches.spawn(timeout(BATCH_PATIENCE, revoke_batch(Arc::clone(node), expired)));
         }
-        if node.is_leader() {
-            tokio::select! {
-                () = revoke_expired(&node) => {}
-                () = raised(&mut stop) => return,
-            }
+        tokio::select! {
+            Some(_) = batches.join_next() => {}
+            () = sleep(EXPIRY_INTERVAL) => {}
         }
     }
 }
 
-async fn revoke_expired(node: &Node) {
+/// The next leases to revoke; `None` if none has expired, or if this member is not the leader.
+async fn next_batch(node: &Node) -> Option<Vec<(LeaseId, LeaseEpoch)>> {
     let shared = node.shared();
-    let expired = shared.leases.lock().expired(shared.now(), MAX_REVOKED);
-    let revocations = futures::stream::iter(expired);
-    revocations
-        .for_each_concurrent(MAX_REVOKING, |(id, epoch)| revoke(node, id, epoch))
-        .await;
+    if !node.is_leader() || !shared.leases.lock().has_expired(shared.now()) {
+        return None;
+    }
+    let expired = answer!(node.read_local(Query::ExpiredLeases).await.ok()?, ExpiredLeases);
+    (!expired.is_empty()).then_some(expired)
 }
 
-async fn revoke(node: &Node, id: LeaseId, epoch: LeaseEpoch) {
-    let cause = RevokeCause::Expired { epoch };
-    match node
-        .propose(Caller::Member, Command::LeaseRevoke { id, cause })
-        .await
-    {
+/// Proposes the end of these leases. The clock reports them again if that fails.
+async fn revoke_batch(node: Arc<Node>, expired: Vec<(LeaseId, LeaseEpoch)>) {
+    if expired.len() < MIN_SHARED_ENTRY || !node.members_without(Feature::ExpiryBatches).is_empty() {
+        let leases = futures::stream::iter(expired);
+        return leases
+            .for_each_concurrent(MAX_REVOKING, |lease| revoke(&node, lease))
+            .await;
+    }
+    let entry = LogEntry::Expiries(expired.clone()).encode();
+    if let Err(error) = node.replica().propose(entry).await {
+        return tracing::debug!(leases = expired.len(), %error, "expired leases were not revoked");
+    }
+    let (clock, now) = (node.shared().leases.lock(), node.shared().now());
+    let ended = expired
+        .iter()
+        .filter(|(id, _)| clock.remaining(*id, now).is_none());
+    node.metrics().leases_expired.inc_by(ended.count() as u64);
+}
+
+async fn revoke(node: &Node, lease: (LeaseId, LeaseEpoch)) {
+    match node.propose(Caller::Member, Command::expiry(lease)).await {
         Ok(_) => {
             node.metrics().leases_expired.inc();
         }
-        // The lease was renewed or revoked in the meantime, or the next tick tries again.
-        Err(status) => tracing::debug!(lease = %id, %status, "an expired lease was not revoked"),
+        Err(status) => tracing::debug!(lease = %lease.0, %status, "an expired lease was not revoked"),
     }
 }
 
-/// Together with [`MAX_REVOKED`], this limits revocations to 1000 a second, as in etcd.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_REVOKED: usize = 250;
-const MAX_REVOKING: usize = 64;
-const MAX_RENEWALS: usize = 4096;
-const MAX_WAITING_RENEWALS: usize = 65_536;
+async fn propose_checkpoints(node: &Node) {
+    let shared = node.shared();
+    loop {
+        sleep(CHECKPOINT_INTERVAL).await;
+        let checkpoint = shared.leases.lock().checkpoint(shared.now());
+        if let Some(checkpoint) = checkpoint.filter(|_| node.is_leader())
+            && let Err(error) = node
+                .replica()
+                .propose(LogEntry::Checkpoint(checkpoint).encode())
+                .await
+        {
+            // The next checkpoint covers this time too.
+            tracing::debug!(%error, "a checkpoint of leases was not committed");
+        }
+    }
+}
+
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The batches of expiries that are under way at once.
+const MAX_BATCHES: usize = 4;
+/// The time after which a batch without an answer makes room for the next. The clock reports its leases again then.
+const BATCH_PATIENCE: Duration = Duration::from_secs(2);
+/// The fewest leases that share one entry. Fewer are quick enough with an entry each, which keeps the log readable
+/// for earlier releases.
+const MIN_SHARED_ENTRY: usize = 512;
+/// The leases of one batch that are revoked at once if each has its own entry.
+const MAX_REVOKING: usize = 128;
+/// A restart gives a lease at most two of these intervals more than it had.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

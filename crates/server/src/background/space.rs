@@ -6,6 +6,9 @@
 //! - The quota counts keys, values and history before they are packed. The memory only has to hold their index.
 //! - The alarm is raised while the disk still has room for another snapshot. Only a snapshot lets the log
 //!   delete old entries, so the member could not go on without that room.
+//! - Long before that, the replica gives up all that it can do without: see `quorate::storage::Housekeeper`.
+//! - The deletions at the compacted revision do not count, because only a later revision can be compacted to remove
+//!   them. If the memory is too small for them, the member compacts one revision further once there is one.
 //! - The member that raised the alarm lifts it once there is clearly more space. For a member that is gone,
 //!   the leader lifts it: see [`crate::background::alarms`].
 
@@ -14,8 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate::storage::DiskRoom;
-use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource};
+use quorate::storage::{Allowance, DiskRoom};
+use quorate::tuning::{LOG_FILE_BYTES, SEGMENTS_UNDER_WAY};
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource, Revision};
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -29,10 +33,12 @@ use crate::node::{Node, answer};
 pub(crate) struct Space {
     /// The configured limit on keys, history and leases.
     data: Quota,
-    /// The limit that the memory sets on their index.
+    /// The limit that the memory sets on their index, as of the last look.
     index: Quota,
     /// The size at which the disk would be short if nothing could be packed, as of the last look.
     by_disk: AtomicU64,
+    /// The free bytes of the disk, as of the last look.
+    free_disk: AtomicU64,
     refused: Notify,
 }
 
@@ -42,6 +48,7 @@ impl Space {
             data: Quota::new(limits.quota_bytes.unwrap_or(u64::MAX)),
             index: Quota::new(Memory::of(limits).index_bytes()),
             by_disk: AtomicU64::new(u64::MAX),
+            free_disk: AtomicU64::new(u64::MAX),
             refused: Notify::new(),
         }
     }
@@ -62,18 +69,24 @@ impl Space {
         self.capacity_at(used.bytes(), used.index_bytes())
     }
 
+    /// The free bytes of the disk, if they are known.
+    pub(crate) fn free_disk_bytes(&self) -> Option<u64> {
+        Some(self.free_disk.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX)
+    }
+
     fn capacity_at(&self, bytes: u64, index_bytes: u64) -> u64 {
-        let scaled = u128::from(self.index.bytes) * u128::from(bytes.max(1)) / u128::from(index_bytes.max(1));
+        let scaled =
+            u128::from(self.index.bytes()) * u128::from(bytes.max(1)) / u128::from(index_bytes.max(1));
         let by_memory = u64::try_from(scaled).unwrap_or(u64::MAX);
         by_memory
-            .min(self.data.bytes)
+            .min(self.data.bytes())
             .min(self.by_disk.load(Ordering::Relaxed))
     }
 }
 
 /// One limit in bytes.
 struct Quota {
-    bytes: u64,
+    bytes: AtomicU64,
     /// The size of the largest request refused since there was last room for all; 0 if none was refused.
     wanted: AtomicU64,
 }
@@ -81,14 +94,18 @@ struct Quota {
 impl Quota {
     fn new(bytes: u64) -> Quota {
         Quota {
-            bytes,
+            bytes: AtomicU64::new(bytes),
             wanted: AtomicU64::new(0),
         }
     }
 
+    fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     fn admits(&self, request: usize, used: u64) -> bool {
         let request = request as u64;
-        let fits = used.saturating_add(request) <= self.bytes;
+        let fits = used.saturating_add(request) <= self.bytes();
         if !fits {
             // Limited, so that a request which can never fit does not keep the alarm on for ever.
             self.wanted
@@ -102,7 +119,7 @@ impl Quota {
     fn is_used_up(&self, used: u64, is_raised: bool) -> bool {
         let kept_free = if is_raised { self.margin() } else { 0 };
         let wanted = self.wanted.load(Ordering::Relaxed);
-        let is_used_up = used.saturating_add(wanted).saturating_add(kept_free) > self.bytes;
+        let is_used_up = used.saturating_add(wanted).saturating_add(kept_free) > self.bytes();
         if !is_used_up {
             self.wanted.store(0, Ordering::Relaxed);
         }
@@ -110,7 +127,7 @@ impl Quota {
     }
 
     fn margin(&self) -> u64 {
-        self.bytes / 16
+        self.bytes() / 16
     }
 }
 
@@ -119,7 +136,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     let mut stop = node.stop();
     tracing::info!(
         "the index of keys and the leases may take up to {} of memory; values and history are on disk",
-        size(node.space().index.bytes)
+        size(node.space().index.bytes())
     );
     let mut watch = Watch {
         own: Alarm {
@@ -162,6 +179,9 @@ struct Watch {
 
 impl Watch {
     async fn look(&mut self) -> Result<(), Status> {
+        let memory = self.node.shared().memory.index_bytes();
+        self.node.space().index.bytes.store(memory, Ordering::Relaxed);
+        self.remove_last_deletions().await;
         // Asked first: the alarms must be at least as new.
         let is_current = self.node.is_current();
         let alarms = answer!(self.node.read_local(Query::Alarms).await?, Alarms);
@@ -192,6 +212,24 @@ impl Watch {
         Ok(())
     }
 
+    /// Compacts one revision further if the deletions at the compacted one take memory that the index needs.
+    async fn remove_last_deletions(&self) {
+        let (space, used) = (self.node.space(), self.node.shared());
+        let kept = *used.last_deletions.lock();
+        let all = used.index_bytes().saturating_add(kept.index_bytes as u64);
+        let is_in_the_way = kept.index_bytes as u64 > space.index.margin() && all > space.index.bytes();
+        if is_in_the_way && used.revision() > kept.revision {
+            let revision = Revision(kept.revision.0 + 1);
+            // A failure is tried again at the next look, unless a client has compacted further.
+            if self.propose(Command::Compact { revision }).await.is_ok() {
+                tracing::info!(
+                    revision = revision.0,
+                    "the history was compacted by one more revision, to free the memory of deleted keys"
+                );
+            }
+        }
+    }
+
     async fn propose(&self, command: Command) -> Result<(), Status> {
         self.node.propose(Caller::Member, command).await.map(drop)
     }
@@ -200,16 +238,18 @@ impl Watch {
     async fn shortage(&self, is_raised: bool) -> Option<Shortage> {
         let (space, used) = (self.node.space(), self.node.shared());
         if space.data.is_used_up(used.bytes(), is_raised) {
-            return Some(Shortage::Quota(space.data.bytes));
+            return Some(Shortage::Quota(space.data.bytes()));
         }
         if space.index.is_used_up(used.index_bytes(), is_raised) {
-            return Some(Shortage::Memory(space.index.bytes));
+            return Some(Shortage::Memory(space.index.bytes()));
         }
         let needed = used.index_bytes() + used.bytes().min(SEGMENTS_UNDER_WAY);
         let node = Arc::clone(&self.node);
         let room = tokio::task::spawn_blocking(move || node.replica().disk_room()).await;
         match room {
             Ok(Ok(room)) => {
+                space.free_disk.store(room.free, Ordering::Relaxed);
+                let needed = needed.min(most_needed(&room));
                 let left = room.free.saturating_sub(needed + DISK_MARGIN);
                 space
                     .by_disk
@@ -242,6 +282,12 @@ fn is_short(room: &DiskRoom, state: u64, is_raised: bool) -> bool {
     !room.has_log_reserve || room.free.saturating_add(room.reclaimable) < needed
 }
 
+/// The bound on the room that a snapshot is expected to need. It keeps the alarm within what the replica takes for
+/// scarce, so an alarm never lasts while the replica still keeps something that it could give up.
+fn most_needed(room: &DiskRoom) -> u64 {
+    Allowance::of(LOG_FILE_BYTES).wanted_free(room.snapshot) / 10 * 7
+}
+
 /// True if a new snapshot would free scarce disk space, because the last one was taken of a much larger
 /// state.
 fn is_worth_a_snapshot(room: &DiskRoom, state: u64) -> bool {
@@ -271,17 +317,18 @@ impl fmt::Display for Shortage {
         match self {
             Shortage::Quota(bytes) => write!(
                 f,
-                "the keys and their history take up the quota of {}: delete and compact, or raise --quota-backend-bytes",
-                size(*bytes)
+                "the keys and their history take up the quota of {}: delete and compact until at most {} are in use ({HOW}), or raise --quota-backend-bytes",
+                size(*bytes),
+                size(bytes - bytes / 16)
             ),
             Shortage::Memory(bytes) => write!(
                 f,
-                "the index of keys and the leases take up the {} that fit into memory: delete and compact, or give this member more memory",
+                "the index of keys and the leases take up the {} that fit into memory: delete and compact ({HOW}), or give this member more memory",
                 size(*bytes)
             ),
             Shortage::Disk(room) => write!(
                 f,
-                "the disk is almost full, with {} left: remove other files from it, or delete and compact",
+                "the disk is almost full, with {} left: remove other files from it, or delete and compact ({HOW})",
                 size(room.free)
             ),
         }
@@ -296,12 +343,12 @@ fn size(bytes: u64) -> String {
     }
 }
 
+const HOW: &str =
+    "`quorate ctl del`, then `quorate ctl compaction` to the present revision; the alarm then ends by itself";
 const MANY_BYTES: u64 = 10 << 20;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Disk space that must stay free in addition to the room for a snapshot.
 const DISK_MARGIN: u64 = 8 << 20;
-/// The most bytes that the storage engine needs to go on: the records that wait, and one rewritten segment.
-const SEGMENTS_UNDER_WAY: u64 = 96 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -337,9 +384,9 @@ mod tests {
         };
         assert_eq!(of(Some(1000), 4 << 30).capacity_at(0, 0), 1000);
         let space = of(Some(1 << 40), 1 << 30);
-        assert_eq!(space.capacity_at(10 << 30, space.index.bytes / 4), 40 << 30);
+        assert_eq!(space.capacity_at(10 << 30, space.index.bytes() / 4), 40 << 30);
         space.by_disk.store(20 << 30, Ordering::Relaxed);
-        assert_eq!(space.capacity_at(10 << 30, space.index.bytes / 4), 20 << 30);
+        assert_eq!(space.capacity_at(10 << 30, space.index.bytes() / 4), 20 << 30);
         assert!(of(None, 64 << 20).capacity_at(0, 0) > 0);
     }
 

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::segments::Load;
+use quorate::tuning::RemovalPace;
 use quorate::{RoleKind, Status as RaftStatus};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::removal_pace::RemovalPace;
 use crate::bool_channel::raised;
 use crate::keyspace::machine::{DeferredWork, Query};
 use crate::node::{Node, answer};
@@ -86,11 +87,15 @@ pub(crate) async fn remove_compacted(node: Arc<Node>) {
     while let Ok(answer) = node.read_local(Query::RemoveCompacted).await {
         match answer!(answer, DeferredWork) {
             DeferredWork::Left => {
-                if let Some(pause) = pace.pause(shared.written(), shared.bytes(), node.quota_bytes()) {
+                let load = node.replica().load().unwrap_or(Load::Idle);
+                if let Some(pause) = pace.pause(load, shared.written(), shared.bytes(), node.quota_bytes()) {
                     tokio::time::sleep(pause).await;
                 }
             }
-            DeferredWork::Blocked => tokio::time::sleep(PAUSE_WHEN_BLOCKED).await,
+            DeferredWork::Blocked => {
+                shared.budget.release_history();
+                tokio::time::sleep(PAUSE_WHEN_BLOCKED).await;
+            }
             DeferredWork::Done => {
                 shared.removals.notified().await;
                 pace = RemovalPace::new(shared.written());
@@ -116,6 +121,17 @@ pub(crate) async fn catch_up_watchers(node: Arc<Node>) {
     while let Ok(answer) = node.read_local(Query::CatchUp).await {
         if answer!(answer, DeferredWork) == DeferredWork::Done {
             node.shared().catch_ups.notified().await;
+        }
+        // Stalled clients must be disconnected before they have taken much more. The others still get their turns.
+        let events = node.shared().budget.events();
+        if events.is_full() {
+            let is_far_beyond = events.used() > events.limit() / 4 * 5;
+            tokio::time::sleep(if is_far_beyond {
+                PAUSE_WHEN_BLOCKED
+            } else {
+                MIN_TICK
+            })
+            .await;
         }
     }
 }

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::ServerConfig;
 use super::check::join;
-use crate::backup::Salt;
+use crate::restore::Salt;
 use crate::url::Url;
 
 /// The ids of a cluster and its members. All members compute the same ones.

@@ -3,7 +3,7 @@
 //! An excess connection is closed before anything is read from it, without an answer: the server does not yet know
 //! which protocol the client speaks. It is counted, and logged at intervals.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -52,11 +52,6 @@ impl ClientConnections {
         permit
     }
 }
-
-/// The client's address, which each request carries as an extension. It is always that of the connection: a
-/// header could be forged (CVE-2024-51504).
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
 #[cfg(test)]
 mod tests {

@@ -115,7 +115,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
 }
 
 /// Further writes wait for the client.
-const MAX_BYTES: usize = 64 << 10;
+const MAX_BYTES: usize = crate::budget::WRITE_BUFFER_BYTES;
 const KEPT_BYTES: usize = 4 << 10;
 
 #[cfg(test)]

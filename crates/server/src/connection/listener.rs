@@ -1,7 +1,7 @@
 //! Client connections: gRPC over HTTP/2 and plain HTTP/1.1 on the same port.
 //!
 //! - Each connection has one task, for its calls too. A failing connection is logged and does not affect others.
-//! - The number of connections from one address is limited.
+//! - The number of connections from one address is limited, and that of all by the [`Budget`].
 //! - The number of simultaneous TLS handshakes is limited, and each has a deadline. An address waits for its
 //!   own share of them, so a slow address cannot keep others from being accepted.
 //! - A client must begin its first request within a deadline: see [`crate::connection::first_bytes`].
@@ -28,13 +28,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::bool_channel::raised;
+use crate::budget::{Account, Budget, Connected};
 use crate::config::KeepAlive;
 use crate::connection::authority::AuthorityFilter;
 use crate::connection::binding::Listener;
-use crate::connection::connection_limits::{ClientAddress, ClientConnections};
+use crate::connection::connection_limits::ClientConnections;
 use crate::connection::cork::Cork;
 use crate::connection::first_bytes::FirstBytes;
 use crate::connection::http2_task::CallExecutor;
+use crate::connection::metered::Metered;
 use crate::connection::security::{ClientName, ClientTlsAcceptor};
 use crate::pages::web::ByTls;
 use crate::routing::read_filter::FilteredStream;
@@ -49,6 +51,7 @@ pub(crate) struct ListenerSettings {
     pub(crate) is_plain_served: bool,
     /// The connection counts, shared by all listeners.
     pub(crate) connections: Arc<ClientConnections>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) max_concurrent_streams: u32,
     pub(crate) keep_alive: KeepAlive,
     /// The time within which a client must begin its first request, and send the header of each one over
@@ -75,9 +78,15 @@ pub(crate) async fn serve(
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    if let Some(entered) = common.door.connections.enter(peer.ip()) {
-                        connections.spawn(Arc::clone(&common).receive(stream, peer, entered));
+                    let ListenerSettings { connections: by_address, budget, .. } = &common.door;
+                    if let Some(entered) = by_address.enter(peer.ip())
+                        && let Some(connected) = budget.connect(peer)
+                    {
+                        let id = connected.id();
+                        budget.attach(id, connections.spawn(Arc::clone(&common).receive(stream, entered, connected)));
                     }
+                    // A connection that had to give way is closed before the next one is accepted.
+                    tokio::task::yield_now().await;
                 }
                 // Most likely the process has run out of file descriptors, and trying again at once would
                 // only spin.
@@ -105,21 +114,24 @@ struct Common {
     stop: watch::Receiver<bool>,
 }
 
+type ClientStream = Metered<FilteredStream<AuthorityFilter, Stream>>;
+
 impl Common {
     /// Serves a connection until it ends.
-    async fn receive(self: Arc<Common>, stream: TcpStream, peer: SocketAddr, entered: ConnectionPermit) {
+    async fn receive(self: Arc<Common>, stream: TcpStream, entered: ConnectionPermit, connected: Connected) {
+        let (account, peer) = (connected.account(), connected.account().address());
         prepare(&stream, peer);
         // A port that serves TLS only need not look at the first byte: whoever speaks plain text fails the
         // handshake.
         let entry = match &self.door.entry {
             Some(entry) if !self.door.is_plain_served || self.speaks_tls(&stream).await => entry,
-            _ => return self.converse(Stream::Plain(stream), peer).await,
+            _ => return self.converse(Stream::Plain(stream), account).await,
         };
         let Some((stream, certificate)) = shake_hands(entry, stream, peer, &entered).await else {
             return;
         };
         tokio::select! {
-            () = self.converse(stream, peer) => {}
+            () = self.converse(stream, account) => {}
             () = revoked(certificate) => {
                 tracing::warn!(%peer, "a connection was closed: its client's certificate was revoked");
             }
@@ -134,8 +146,8 @@ impl Common {
         matches!(seen, Ok(Ok(1))) && first[0] == TLS_HANDSHAKE
     }
 
-    async fn converse(&self, mut stream: Stream, peer: SocketAddr) {
-        let mut stop = self.stop.clone();
+    async fn converse(&self, mut stream: Stream, account: &Arc<Account>) {
+        let (peer, mut stop) = (account.address(), self.stop.clone());
         let begun = tokio::select! {
             begun = self.begin(&mut stream) => begun,
             () = raised(&mut stop) => return,
@@ -146,8 +158,9 @@ impl Common {
                 return tracing::debug!(%peer, %error, "a client connection ended without a request");
             }
         };
-        let calls = Calls::of(&stream, peer, Arc::clone(&self.surface));
+        let calls = Calls::of(&stream, account, Arc::clone(&self.surface));
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
+        let stream = Metered::new(stream, account, (!is_http2).then_some(self.door.patience));
         let outcome = match is_http2 {
             true => self.serve_http2(stream, calls).await,
             // Boxed, so that its state takes no memory in the connections of gRPC.
@@ -158,24 +171,17 @@ impl Common {
         }
     }
 
-    async fn serve_http1(
-        &self,
-        stream: FilteredStream<AuthorityFilter, Stream>,
-        calls: Calls,
-    ) -> io::Result<()> {
+    async fn serve_http1(&self, stream: ClientStream, calls: Calls) -> io::Result<()> {
         let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(self.door.patience)
+            .header_read_timeout(None)
+            // Otherwise the library copies responses into a buffer of its own, which no account knows of.
+            .writev(true)
             .serve_connection(TokioIo::new(stream), calls);
         self.finish_at_stop(pin!(connection), http1::Connection::graceful_shutdown)
             .await
     }
 
-    async fn serve_http2(
-        &self,
-        stream: FilteredStream<AuthorityFilter, Stream>,
-        calls: Calls,
-    ) -> io::Result<()> {
+    async fn serve_http2(&self, stream: ClientStream, calls: Calls) -> io::Result<()> {
         let (cork, executor) = (Cork::new(stream), CallExecutor::default());
         let builder = http2_builder(&self.door, executor.clone());
         let connection = pin!(builder.serve_connection(TokioIo::new(cork.clone()), calls));
@@ -190,6 +196,7 @@ impl Common {
     {
         let mut stop = self.stop.clone();
         let outcome = tokio::select! {
+            biased;
             outcome = connection.as_mut() => outcome,
             () = raised(&mut stop) => {
                 finish(connection.as_mut());
@@ -253,6 +260,11 @@ fn prepare(stream: &TcpStream, peer: SocketAddr) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "TCP_NODELAY was refused");
     }
+    // The system would take megabytes for each client that does not read, and a cgroup counts them.
+    #[cfg(target_os = "linux")]
+    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
+        tracing::debug!(%peer, %error, "TCP_NOTSENT_LOWAT was refused");
+    }
     // HTTP/1.1 has no pings, so only TCP can notice that a client which listens to a stream has gone.
     let probes = TcpKeepalive::new()
         .with_time(PROBE_TIME)
@@ -268,8 +280,9 @@ fn http2_builder(door: &ListenerSettings, executor: CallExecutor) -> http2::Buil
         .timer(TokioTimer::new())
         // Go's gRPC servers send no date either.
         .auto_date_header(false)
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(u32::try_from(door.budget.stream_window()).ok())
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buf_size(SEND_BUFFER)
         .max_concurrent_streams(door.max_concurrent_streams)
         .max_pending_accept_reset_streams(MAX_EARLY_RESETS)
         .max_header_list_size(MAX_METADATA)
@@ -289,21 +302,20 @@ impl RequestHandler for RequestRouter {
     }
 }
 
-/// The request handler as seen by one connection. It adds the client's address and certificate to each
-/// request.
+/// The request handler as seen by one connection. It adds the client's account and certificate to each request.
 struct Calls {
     surface: Arc<dyn RequestHandler>,
-    address: ClientAddress,
+    account: Arc<Account>,
     client: Option<ClientName>,
     secured: Option<ByTls>,
 }
 
 impl Calls {
     /// The handler for the requests of one connection.
-    fn of(stream: &Stream, peer: SocketAddr, surface: Arc<dyn RequestHandler>) -> Calls {
+    fn of(stream: &Stream, account: &Arc<Account>, surface: Arc<dyn RequestHandler>) -> Calls {
         Calls {
             surface,
-            address: ClientAddress(peer),
+            account: Arc::clone(account),
             client: ClientName::of(stream),
             secured: match stream {
                 Stream::Plain(_) => None,
@@ -319,14 +331,16 @@ impl Service<Request<Incoming>> for Calls {
     type Future = CountedResponse;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        request.extensions_mut().insert(self.address);
+        request.extensions_mut().insert(Arc::clone(&self.account));
         if let Some(client) = &self.client {
             request.extensions_mut().insert(client.clone());
         }
         if let Some(secured) = self.secured {
             request.extensions_mut().insert(secured);
         }
-        Arc::clone(&self.surface).answer(request)
+        Arc::clone(&self.surface)
+            .answer(request)
+            .charged_to(&self.account)
     }
 }
 
@@ -336,9 +350,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 const PROBE_TIME: Duration = Duration::from_secs(30);
 
-/// Large enough that a request of the maximum size needs no window update.
-const STREAM_WINDOW: u32 = 2 << 20;
-const CONNECTION_WINDOW: u32 = 16 << 20;
+/// So large that requests which wait for memory never block those that have it. Each is bounded by its own window.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+/// The bytes of a response in the HTTP library from which no further piece is made.
+const SEND_BUFFER: usize = 64 << 10;
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES: u32 = 64 << 10;
 
 /// The limit on requests that a client cancels before the server has looked at them; exceeding it closes the
 /// connection (CVE-2023-44487). It is generous because a stall of this process makes every request that times out
@@ -402,6 +419,7 @@ mod tests {
             entry: Some(entry),
             is_plain_served: false,
             connections: Arc::new(ClientConnections::new(3, handshakes, Counter::default())),
+            budget: Budget::for_tests(1024),
             max_concurrent_streams: 10,
             keep_alive: KeepAlive::default(),
             patience: HANDSHAKE,

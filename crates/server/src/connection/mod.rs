@@ -8,4 +8,5 @@ pub(crate) mod first_bytes;
 mod first_request;
 mod http2_task;
 pub(crate) mod listener;
+mod metered;
 pub(crate) mod security;

@@ -256,6 +256,11 @@ impl ClientTlsAcceptor {
         self.acceptor.accept_watched(stream, self.patience).await
     }
 
+    /// The dates of the certificates in use.
+    pub(crate) fn validity(&self) -> Option<quorate_tls::Validity> {
+        self.acceptor.validity()
+    }
+
     /// Reloads the certificates when their files change. Never returns.
     pub(crate) async fn keep_fresh(&self) {
         self.acceptor.keep_fresh().await;

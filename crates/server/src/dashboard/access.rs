@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Method, Request, header};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, Version, header};
+use quorate_dashboard::{EDITS, POLICY, READS};
 use quorate_kv::AuthSwitch;
 use tonic::Status;
 
-use super::{Dashboard, DashboardMode, ROOT, api, status};
+use super::{CTL_ROOT, Dashboard, DashboardMode, ROOT, api, status};
 use crate::node::Node;
 
 impl Dashboard {
@@ -21,6 +22,44 @@ impl Dashboard {
     }
 }
 
+/// Marks a call of `quorate ctl` or `quorate dashboard`. It may do what its sender may do by gRPC: its certificate
+/// identifies it, and the settings for browsers do not apply.
+#[derive(Clone, Copy)]
+pub(crate) struct FromCtl;
+
+impl FromCtl {
+    /// True for such a call. A foreign page cannot send the header, because no preflight allows it. Nor can a page
+    /// that has bound its own name to this address: browsers speak HTTP/2 only with TLS, which checks the name.
+    pub(super) fn has_sent<B>(request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let is_call = request.uri().path().starts_with(CTL_ROOT);
+        // Every browser sends the origin with a POST.
+        is_call
+            && request.version() == Version::HTTP_2
+            && headers.contains_key(FROM_CTL)
+            && !headers.contains_key(header::ORIGIN)
+    }
+
+    /// Marks the call, and moves gRPC's token to the header that the gateway reads.
+    pub(super) fn mark<B>(request: &mut Request<B>) {
+        request.extensions_mut().insert(FromCtl);
+        if let Some(token) = request.headers_mut().remove("token") {
+            request
+                .headers_mut()
+                .entry(header::AUTHORIZATION)
+                .or_insert(token);
+        }
+    }
+
+    /// Tells the caller that this member knows such calls.
+    pub(super) fn confirm<B>(mut response: Response<B>) -> Response<B> {
+        response
+            .headers_mut()
+            .insert(FROM_CTL, HeaderValue::from_static("1"));
+        response
+    }
+}
+
 /// Refuses requests that a page of another site could send without the browser asking for consent.
 pub(super) fn check_form<B>(request: &Request<B>) -> Result<(), Status> {
     let kind = request.headers().get(header::CONTENT_TYPE);
@@ -32,13 +71,24 @@ pub(super) fn check_form<B>(request: &Request<B>) -> Result<(), Status> {
     }
 }
 
-/// Checks that the page may call a method, given by its path in the gateway.
-pub(super) fn check_method(dashboard: &Dashboard, method: &str) -> Result<(), Status> {
+/// Checks that the page may call a method, given by its path in the gateway, such as `v3/kv/range`.
+pub(super) fn check_method(
+    dashboard: &Dashboard,
+    method: &str,
+    extensions: &Extensions,
+) -> Result<(), Status> {
     if READS.contains(&method) {
         Ok(())
     } else if !EDITS.contains(&method) {
         Err(api::unknown(method))
-    } else if dashboard.may_edit() {
+    } else {
+        check_edit(dashboard, extensions)
+    }
+}
+
+/// Checks that the sender of a request with these extensions may send edits.
+pub(super) fn check_edit(dashboard: &Dashboard, extensions: &Extensions) -> Result<(), Status> {
+    if dashboard.may_edit() || extensions.get::<FromCtl>().is_some() {
         Ok(())
     } else {
         Err(Status::permission_denied(
@@ -97,35 +147,7 @@ fn origins(url: &str) -> Vec<String> {
     }
 }
 
-/// The browser runs only our files, and turns no string into markup. The members' origins follow at the end.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
-                      form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
-                      trusted-types 'none'; connect-src 'self'";
-
-const READS: [&str; 8] = [
-    "auth/authenticate",
-    "auth/role/get",
-    "auth/role/list",
-    "auth/user/get",
-    "auth/user/list",
-    "kv/range",
-    "lease/timetolive",
-    "watch",
-];
-
-const EDITS: [&str; 11] = [
-    "auth/role/add",
-    "auth/role/delete",
-    "auth/role/grant",
-    "auth/role/revoke",
-    "auth/user/add",
-    "auth/user/changepw",
-    "auth/user/delete",
-    "auth/user/grant",
-    "auth/user/revoke",
-    "kv/txn",
-    "lease/revoke",
-];
+const FROM_CTL: &str = "quorate-ctl";
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! The calls of the page that etcd's API does not have. They are private to the page of the same release.
+//! The calls of the page that etcd's API does not have. Those of a released page keep their fields.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,18 @@ use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use quorate_etcd_api::etcdserverpb::LeaseLeasesRequest;
 use quorate_etcd_api::etcdserverpb::lease_server::Lease as _;
+use quorate_kv::Caller;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use super::keys::Keys;
-use super::{Dashboard, status};
+use super::reports::{self, REPORTS};
+use super::{Dashboard, access, compat, status, undo};
 use crate::auth::{Ended, Record, Session, Who};
+use crate::budget::{Account, account};
 use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
+use crate::node::Node;
+use crate::pages::verdict::unless_stuck;
 use crate::routing::rpc::RequiredRight;
 use crate::services::Lease;
 
@@ -32,7 +37,8 @@ pub(super) async fn answer(
         max_bytes: dashboard.node.config().limits.max_message_bytes(),
         patience: dashboard.node.config().client_patience,
     };
-    let json = serde_json::from_slice(&read_whole(body, limits).await?);
+    let (text, charge) = read_whole(body, limits, account(&parts.extensions)).await?;
+    let json = serde_json::from_slice(&text);
     let json =
         json.map_err(|error| Status::invalid_argument(format!("quorate: the request is not JSON: {error}")))?;
     match name {
@@ -40,9 +46,12 @@ pub(super) async fn answer(
             "id": status::hex(dashboard.node.identity().member_id),
             "needsLogin": dashboard.needs_login(),
         })),
-        "status" | "times" | "revision" | "list" | "search" | "changes" | "leases" => {
+        _ if CALLS.contains(&name) || REPORTS.contains(&name) => {
+            if quorate_dashboard::EDITS.contains(&name) {
+                access::check_edit(dashboard, &parts.extensions)?;
+            }
             let (session, record) = admit(dashboard, parts).await?;
-            let answer = serve(dashboard, lease, session, name, &Fields(json)).await;
+            let answer = serve(dashboard, lease, (session, charge.account()), name, &Fields(json)).await;
             record.end(Ended::Served(
                 answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
             ));
@@ -64,8 +73,8 @@ pub(super) fn on_behalf<T>(session: &Session, message: T) -> tonic::Request<T> {
     request
 }
 
-async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Session, Arc<Record>), Status> {
-    let node = &dashboard.node;
+/// Checks that the member has data to show.
+pub(super) fn check_serving(node: &Node) -> Result<(), Status> {
     if !node.is_ready() {
         return Err(Status::unavailable(
             "quorate: this member is starting, and waits for a majority",
@@ -76,12 +85,18 @@ async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Session, Arc<
             "quorate: this member is a witness: it keeps no data; open the dashboard of another member",
         ));
     }
-    // A browser presents its certificate without being told to, so only a token identifies the user.
+    Ok(())
+}
+
+pub(super) async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Session, Arc<Record>), Status> {
+    let node = &dashboard.node;
+    check_serving(node)?;
+    // A browser presents its certificate without being told to, so only a token identifies its user.
     parts
         .headers
         .insert(GATEWAY_MARK, HeaderValue::from_static("*/*"));
     let evidence = node.evidence(&parts.headers, &parts.extensions);
-    let admitted = node.admit(RequiredRight::Login, &evidence).await;
+    let admitted = unless_stuck(node, node.admit(RequiredRight::Login, &evidence)).await;
     let who = Who::of(admitted.as_ref().ok(), &parts.extensions);
     let record = Arc::new(Record::new(
         parts.uri.path().to_owned(),
@@ -95,14 +110,22 @@ async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Session, Arc<
 async fn serve(
     dashboard: &Dashboard,
     lease: &Lease,
-    session: Session,
+    (session, account): (Session, &Arc<Account>),
     name: &str,
     fields: &Fields,
 ) -> Result<Value, Status> {
-    let keys = || Keys::new(&dashboard.node, &session, fields);
+    let keys = || Keys::new(&dashboard.node, &session, account, fields);
+    let local = || undo::Local {
+        node: Arc::clone(&dashboard.node),
+        session: session.clone(),
+        account: Arc::clone(account),
+    };
     let recorder = &dashboard.recorder;
     match name {
-        "status" => status::report(dashboard, fields.number("since")?.unsigned_abs()).await,
+        "caller" => Ok(match session.caller() {
+            Caller::User(credentials) => json!({"name": credentials.user.as_str()}),
+            Caller::Anonymous | Caller::Member => Value::Null,
+        }),
         "times" => {
             let revisions = fields.0["revisions"]
                 .as_array()
@@ -122,9 +145,11 @@ async fn serve(
         }
         "list" => keys()?.list(fields.bytes("prefix")?.len()).await,
         "search" => keys()?.search(&fields.bytes("text")?, &fields.0["within"]).await,
-        "changes" => keys()?.changes(fields.number("target")?).await,
+        "changes" => Box::pin(compat::changes(keys()?, fields.number("target")?)).await,
+        "undo/preview" => Box::pin(local().preview(fields)).await,
+        "undo/write" => Box::pin(local().write(fields)).await,
         "leases" => leases(lease, &session, fields.number("skip")?).await,
-        _ => Err(unknown(name)),
+        _ => reports::fetch(dashboard, &session.caller(), name, &fields.0).await,
     }
 }
 
@@ -144,6 +169,11 @@ async fn leases(service: &Lease, session: &Session, skip: i64) -> Result<Value, 
 pub(super) struct Fields(Value);
 
 impl Fields {
+    /// A field as it is.
+    pub(super) fn get(&self, name: &str) -> &Value {
+        &self.0[name]
+    }
+
     /// A whole number that is not negative.
     pub(super) fn number(&self, name: &str) -> Result<i64, Status> {
         let number = self.0.get(name).map_or(Some(0), Value::as_i64);
@@ -163,5 +193,17 @@ impl Fields {
     }
 }
 
+/// The calls that need a login, besides the reports.
+const CALLS: &[&str] = &[
+    "caller",
+    "times",
+    "revision",
+    "list",
+    "search",
+    "changes",
+    "undo/preview",
+    "undo/write",
+    "leases",
+];
 const MAX_TIMES: usize = 1000;
 const LEASES_PER_PAGE: usize = 25;

@@ -1,4 +1,4 @@
-//! Folders, search, and the difference between two revisions, one bounded page at a time.
+//! Folders and search, one bounded page at a time.
 //!
 //! - Keys are read through `RangeStream`, which checks the caller's rights. Unlike `Range` with a limit, it does
 //!   not count the keys that are left.
@@ -10,8 +10,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::StreamExt;
-use quorate_etcd_api::etcdserverpb::kv_server::Kv as _;
-use quorate_etcd_api::etcdserverpb::{RangeRequest, RangeStreamResponse};
+use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use serde_json::{Value, json};
 use tonic::Status;
@@ -19,19 +18,26 @@ use tonic::codegen::BoxStream;
 
 use super::api::{Fields, on_behalf};
 use crate::auth::Session;
+use crate::budget::Account;
 use crate::node::Node;
-use crate::services::Kv;
+use crate::services::{Kv, RangePart};
 
 /// A range of keys, read on behalf of a caller.
 pub(super) struct Keys<'a> {
-    service: Kv,
+    node: &'a Arc<Node>,
     session: &'a Session,
+    account: &'a Arc<Account>,
     range: RangeRequest,
 }
 
 impl<'a> Keys<'a> {
     /// The range that a request names by `key`, `range_end` and `revision`.
-    pub(super) fn new(node: &Arc<Node>, session: &'a Session, fields: &Fields) -> Result<Self, Status> {
+    pub(super) fn new(
+        node: &'a Arc<Node>,
+        session: &'a Session,
+        account: &'a Arc<Account>,
+        fields: &Fields,
+    ) -> Result<Self, Status> {
         let range = RangeRequest {
             key: fields.bytes("key")?,
             range_end: fields.bytes("range_end")?,
@@ -42,8 +48,9 @@ impl<'a> Keys<'a> {
             ..RangeRequest::default()
         };
         Ok(Keys {
-            service: Kv::new(node),
+            node,
             session,
+            account,
             range,
         })
     }
@@ -98,102 +105,81 @@ impl<'a> Keys<'a> {
         Ok(page(entries, cursor.peek().await?, read))
     }
 
-    /// Lists the keys that were written or deleted after `target`, each as it is `now` and as it was `then`.
-    /// Only their values are read.
-    pub(super) async fn changes(self, target: i64) -> Result<Value, Status> {
-        let (mut new, mut old) = (self.open(self.range.revision).await?, self.open(target).await?);
-        let (mut entries, mut read, mut bytes) = (Vec::new(), 0, 0);
-        loop {
-            let next = [new.peek().await?, old.peek().await?].into_iter().flatten().min();
-            let has_room = entries.len() < MAX_CHANGES && read < MAX_KEYS && bytes < MAX_BYTES;
-            let Some(key) = next.clone().filter(|_| has_room) else {
-                return Ok(page(entries, next, read));
-            };
-            read += 1;
-            let (now, then) = (new.take_revision(&key), old.take_revision(&key));
-            if now == then {
-                continue;
-            }
-            let mut entry = json!({"key": base64(&key)});
-            for (name, written, revision) in [("now", now, self.range.revision), ("then", then, target)] {
-                if written.is_some()
-                    && let Some(kv) = self.get(&key, revision).await?
-                {
-                    bytes += kv.key.len() + kv.value.len();
-                    entry[name] = key_value(&kv);
-                }
-            }
-            entries.push(entry);
-        }
+    /// The revision that the request names.
+    pub(super) fn revision(&self) -> i64 {
+        self.range.revision
     }
 
-    async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Status> {
+    /// One key with its value.
+    pub(super) async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest {
             key: key.clone(),
             revision,
             serializable: true,
             ..RangeRequest::default()
         };
-        let response = self.service.range(on_behalf(self.session, request)).await?;
-        Ok(response.into_inner().kvs.pop())
+        let response = Kv::new(self.node).range(self.request(request)).await?;
+        Ok(response
+            .into_inner()
+            .whole(self.node, self.account)
+            .await?
+            .kvs
+            .pop())
     }
 
-    async fn open(&self, revision: i64) -> Result<Cursor, Status> {
+    pub(super) async fn open(&self, revision: i64) -> Result<Cursor, Status> {
         let request = RangeRequest {
             revision,
             ..self.range.clone()
         };
-        let parts = self
-            .service
-            .range_stream(on_behalf(self.session, request))
-            .await?;
+        let parts = Kv::new(self.node).range_stream(self.request(request)).await?;
         Ok(Cursor {
-            parts: Some(parts.into_inner()),
+            parts: Some(parts.into_inner().boxed()),
             part: VecDeque::new(),
         })
+    }
+
+    fn request(&self, range: RangeRequest) -> tonic::Request<RangeRequest> {
+        let mut request = on_behalf(self.session, range);
+        request.extensions_mut().insert(Arc::clone(self.account));
+        request
     }
 }
 
 /// A position in a stream of keys.
-struct Cursor {
+pub(super) struct Cursor {
     /// `None` after the last part.
-    parts: Option<BoxStream<RangeStreamResponse>>,
+    parts: Option<BoxStream<RangePart>>,
     part: VecDeque<KeyValue>,
 }
 
 impl Cursor {
-    async fn peek(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(super) async fn peek(&mut self) -> Result<Option<Bytes>, Status> {
         while self.part.is_empty()
             && let Some(parts) = &mut self.parts
         {
             match parts.next().await {
-                Some(part) => self.part = part?.range_response.unwrap_or_default().kvs.into(),
+                Some(part) => self.part = part?.response.kvs.into(),
                 None => self.parts = None,
             }
         }
         Ok(self.part.front().map(|kv| kv.key.clone()))
     }
 
-    async fn next(&mut self) -> Result<Option<KeyValue>, Status> {
+    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, Status> {
         self.peek().await?;
         Ok(self.part.pop_front())
     }
-
-    /// Steps over `key` if it is the next one, and returns the revision at which it was written.
-    fn take_revision(&mut self, key: &Bytes) -> Option<i64> {
-        self.part.front().filter(|kv| kv.key == key)?;
-        self.part.pop_front().map(|kv| kv.mod_revision)
-    }
 }
 
-fn page(entries: Vec<Value>, next: Option<Bytes>, read: usize) -> Value {
+pub(super) fn page(entries: Vec<Value>, next: Option<Bytes>, read: usize) -> Value {
     let mut page = json!({"next": next.map(|key| base64(&key)), "read": read});
     page["entries"] = entries.into();
     page
 }
 
 /// A key with the names that the gateway gives its fields.
-fn key_value(kv: &KeyValue) -> Value {
+pub(super) fn key_value(kv: &KeyValue) -> Value {
     json!({
         "key": base64(&kv.key),
         "value": base64(&kv.value),
@@ -203,12 +189,11 @@ fn key_value(kv: &KeyValue) -> Value {
     })
 }
 
-fn base64(bytes: &[u8]) -> String {
+pub(super) fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
 const MAX_ENTRIES: usize = 100;
-const MAX_CHANGES: usize = 1000;
 /// One call stops after it has looked at this many keys, or bytes.
-const MAX_KEYS: usize = 20_000;
-const MAX_BYTES: usize = 4 << 20;
+pub(super) const MAX_KEYS: usize = 20_000;
+pub(super) const MAX_BYTES: usize = 4 << 20;

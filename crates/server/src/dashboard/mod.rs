@@ -2,17 +2,20 @@
 //!
 //! - The page has no rights of its own. Each call carries the user's token to the services that gRPC uses.
 //! - Without authentication, the page may edit only in [`DashboardMode::Edit`].
-//! - A member reports only about itself. The browser asks the other members, so their pages may read the answers.
+//! - A member fetches the reports of the others. If it fails the browser turns to another, so their pages may read
+//!   the answers.
+//! - `quorate ctl` and `quorate dashboard` make the same calls under `/ctl/`, as the user that they are to gRPC.
 //! - Each call reads a bounded number of keys.
 
 mod access;
 mod api;
-mod assets;
+mod compat;
 mod keys;
-mod latencies;
 mod recorder;
+mod reports;
 mod revision_times;
 mod status;
+mod undo;
 
 use std::sync::Arc;
 
@@ -20,12 +23,13 @@ use axum::response::{IntoResponse, Redirect};
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
-pub(crate) use latencies::{CallLatencies, Latencies};
+pub(crate) use access::FromCtl;
 pub(crate) use recorder::Recorder;
 
+use crate::auth::Ended;
 use crate::gateway;
 use crate::node::Node;
 use crate::pages::http::error;
@@ -55,7 +59,9 @@ impl Dashboard {
     /// Creates the dashboard of `node`.
     pub(crate) fn new(node: &Arc<Node>, mode: DashboardMode, recorder: &Arc<Recorder>) -> Dashboard {
         let (node, recorder) = (Arc::clone(node), Arc::clone(recorder));
-        Dashboard { node, mode, recorder }
+        let dashboard = Dashboard { node, mode, recorder };
+        reports::serve_peers(&dashboard);
+        dashboard
     }
 
     /// True if the dashboard answers this request. It takes `/` from browsers only; other clients get etcd's 404.
@@ -64,15 +70,22 @@ impl Dashboard {
         let is_browser = accepted.is_some_and(|types| types.as_bytes().starts_with(b"text/html"));
         let path = request.uri().path();
         let is_on = self.mode != DashboardMode::Off && self.node.config().web.gateway;
-        is_on && (path.starts_with(ROOT) || path == "/dashboard" || (path == "/" && is_browser))
+        let is_page = path.starts_with(ROOT) || path == "/dashboard" || (path == "/" && is_browser);
+        (is_on && is_page) || FromCtl::has_sent(request)
     }
 
     /// Answers one request.
     pub(crate) async fn answer(
         &self,
         router: &Arc<RequestRouter>,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
     ) -> Response<Body> {
+        if FromCtl::has_sent(&request) {
+            FromCtl::mark(&mut request);
+            let uri = request.uri().clone();
+            let answer = self.call(router, &uri.path()[CTL_ROOT.len()..], request).await;
+            return FromCtl::confirm(answer.unwrap_or_else(|status| gateway::refused(&status)));
+        }
         let headers = access::response_headers(&self.node, request.uri().path(), request.headers()).await;
         let mut response = match self.node.config().web.turn_away(&request) {
             Some(response) => response,
@@ -92,7 +105,7 @@ impl Dashboard {
             return answer.unwrap_or_else(|status| gateway::refused(&status));
         }
         let is_get = [Method::GET, Method::HEAD].contains(request.method());
-        let response = match assets::find(path) {
+        let response = match quorate_dashboard::find(path) {
             Some((kind, text)) if is_get => ([(CONTENT_TYPE, kind)], text).into_response(),
             Some(_) => error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
             None => error(StatusCode::NOT_FOUND, "404 page not found"),
@@ -111,7 +124,16 @@ impl Dashboard {
             let json = api::answer(self, router.lease_service(), name, request).await?;
             return Ok(axum::Json(json).into_response().map(Body::new));
         };
-        access::check_method(self, method)?;
+        access::check_method(self, name, request.extensions())?;
+        if method == "watch" {
+            // The method itself would only cancel the watcher, and the page would not learn that it must log in.
+            let (parts, body) = request.into_parts();
+            api::admit(self, parts.clone())
+                .await?
+                .1
+                .end(Ended::Served(Code::Ok));
+            request = Request::from_parts(parts, body);
+        }
         *request.uri_mut() = format!("/{name}").parse().map_err(|_| api::unknown(name))?;
         let Ok(response) = router.answer_gateway(request).await;
         Ok(response)
@@ -119,3 +141,5 @@ impl Dashboard {
 }
 
 const ROOT: &str = "/dashboard/";
+/// It is outside [`ROOT`], so that a reverse proxy for the page does not lend its certificate to its visitors.
+const CTL_ROOT: &str = "/ctl/";

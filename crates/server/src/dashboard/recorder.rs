@@ -1,33 +1,34 @@
-//! The recent past of a member: load, leaders and revisions. It is sampled once a second, and kept in memory.
+//! The revisions and leaders of a member in the recent past. They are sampled once a second, and kept in memory.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use quorate::NodeId;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 
-use super::latencies::{CallLatencies, Summary};
+use super::compat::Leaders;
 use super::revision_times::RevisionTimes;
 use crate::bool_channel::raised;
 use crate::keyspace::query::Query;
 use crate::node::Node;
+use crate::usage::unix_time;
 
 /// The recent past of a member. Its times count from the start of the member.
 pub(crate) struct Recorder {
     started: Instant,
-    calls: Arc<CallLatencies>,
+    /// The same moment in seconds since 1970.
+    pub(super) started_unix: u64,
     past: Mutex<Past>,
 }
 
 #[derive(Default)]
 struct Past {
-    /// The reads, writes and syncs of each second.
-    load: VecDeque<(u64, [Summary; 3])>,
-    leaders: VecDeque<Leadership>,
+    /// The leader and the term at the previous sample.
+    leadership: (Option<NodeId>, u64),
+    leaders: Leaders,
     revisions: RevisionTimes,
     /// The commit index at the previous sample.
     committed: u64,
@@ -35,18 +36,12 @@ struct Past {
     in_touch: Option<Duration>,
 }
 
-struct Leadership {
-    second: u64,
-    term: u64,
-    leader: Option<NodeId>,
-}
-
 impl Recorder {
-    /// Creates a recorder of these calls.
-    pub(crate) fn new(calls: Arc<CallLatencies>) -> Arc<Recorder> {
+    /// Creates a recorder that knows no times yet.
+    pub(crate) fn new() -> Arc<Recorder> {
         Arc::new(Recorder {
             started: Instant::now(),
-            calls,
+            started_unix: unix_time(),
             past: Mutex::default(),
         })
     }
@@ -56,9 +51,13 @@ impl Recorder {
         let mut ticks = tokio::time::interval_at(self.started.into(), Duration::from_secs(1));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut stop = node.stop();
+        let mut raft = node.watch_raft();
         loop {
+            // The first look is taken as soon as there is a leader, to find a new cluster before its first write.
+            let has_not_looked = self.past.lock().revisions.is_empty();
             tokio::select! {
                 _ = ticks.tick() => self.sample(&node),
+                Ok(()) = raft.changed(), if has_not_looked => {}
                 () = raised(&mut stop) => return,
             }
             // A member that was away knows of a leader long before it knows the cluster's revision.
@@ -100,43 +99,17 @@ impl Recorder {
         Some(now.saturating_sub(time).as_secs())
     }
 
-    /// The leaders, and the load from the second `since` on.
-    pub(super) fn report(&self, node: &Node, since: u64) -> Value {
-        let past = self.past.lock();
-        let first = past.load.partition_point(|(second, _)| *second < since);
-        let load = past.load.range(first..).map(|(second, [reads, writes, syncs])| {
-            json!({"second": second, "reads": reads, "writes": writes, "syncs": syncs})
-        });
-        let leaders = past.leaders.iter().map(|Leadership { second, term, leader }| {
-            json!({"second": second, "term": term, "name": leader.map(|id| node.name_of(id))})
-        });
-        json!({
-            "uptime": self.started.elapsed().as_secs(),
-            "load": load.collect::<Value>(),
-            "leaders": leaders.collect::<Value>(),
-        })
+    /// The last changes of the leader.
+    pub(super) fn leaders(&self, node: &Node) -> Value {
+        self.past.lock().leaders.json(node)
     }
 
     fn sample(&self, node: &Node) {
         let (now, raft) = (self.started.elapsed(), node.raft());
-        let (second, term, leader) = (now.as_secs(), raft.term.0, raft.leader);
-        let load = [
-            self.calls.reads.take(),
-            self.calls.writes.take(),
-            node.metrics().recent_syncs.take(),
-        ];
-        let mut past = self.past.lock();
-        push(&mut past.load, (second, load), LOAD_SECONDS);
-        let is_news = past.leaders.back().map_or(leader.is_some(), |last| {
-            last.leader != leader || (leader.is_some() && last.term != term)
-        });
-        if is_news {
-            push(
-                &mut past.leaders,
-                Leadership { second, term, leader },
-                MAX_LEADERS,
-            );
-        }
+        let (leader, mut past) = (raft.leader, self.past.lock());
+        let leadership = (leader, raft.term.0);
+        past.leaders.note(now.as_secs(), raft.term.0, leader);
+        let is_news = std::mem::replace(&mut past.leadership, leadership) != leadership;
         let keeps_up = raft.applied_index.0 >= std::mem::replace(&mut past.committed, raft.commit_index.0);
         let is_steady = leader.is_some() && !is_news && keeps_up;
         past.in_touch = past
@@ -149,15 +122,6 @@ impl Recorder {
     }
 }
 
-fn push<T>(queue: &mut VecDeque<T>, item: T, capacity: usize) {
-    if queue.len() == capacity {
-        queue.pop_front();
-    }
-    queue.push_back(item);
-}
-
-const LOAD_SECONDS: usize = 15 * 60;
-const MAX_LEADERS: usize = 50;
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 /// A longer time between two samples means that the process was paused.
 const LONGEST_GAP: Duration = Duration::from_secs(3);

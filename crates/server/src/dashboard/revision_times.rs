@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_kv::Revision;
+
 /// Revisions by the time since the start of the member.
 #[derive(Default)]
 pub(super) struct RevisionTimes {
@@ -37,18 +39,26 @@ impl RevisionTimes {
         }
     }
 
+    /// True until the first revision is noted.
+    pub(super) fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
     /// The revision at the last look before `now - ago`. The error is a sentence for the user.
     pub(super) fn before(&self, now: Duration, ago: Duration) -> Result<i64, String> {
-        let oldest = self.spans.front().map_or(now, |span| span.first);
-        let too_early = || {
-            let known = now.saturating_sub(oldest).as_secs();
-            format!(
-                "this member knows the times of revisions for the last {known}s only: for an earlier moment, give a revision from the dashboard's history"
-            )
+        let unknown = "this member knows no times of revisions yet: ask another member, or give a revision";
+        let oldest = self.spans.front().ok_or(unknown)?;
+        let Some(time) = now.checked_sub(ago).filter(|time| *time >= oldest.first) else {
+            // If nothing had been written at the first look, nothing had at any time before.
+            return (oldest.revision == Revision::FIRST.0).then_some(oldest.revision).ok_or_else(|| {
+                format!(
+                    "this member knows the times of revisions for the last {}s only, from revision {} on: give a shorter time, or a revision from the dashboard's history",
+                    now.saturating_sub(oldest.first).as_secs(),
+                    oldest.revision
+                )
+            });
         };
-        let time = now.checked_sub(ago).ok_or_else(too_early)?;
-        let begun = self.spans.partition_point(|span| span.first <= time);
-        let span = &self.spans[begun.checked_sub(1).ok_or_else(too_early)?];
+        let span = &self.spans[self.spans.partition_point(|span| span.first <= time) - 1];
         match time <= span.last + MAX_GAP {
             true => Ok(span.revision),
             false => Err(
@@ -92,6 +102,18 @@ mod tests {
         assert_eq!(
             [5, 6, 10, 31].map(time_of),
             [None, Some(secs(21)), None, Some(secs(61))]
+        );
+    }
+
+    #[test]
+    fn a_store_that_was_found_empty_was_always_empty() {
+        let secs = Duration::from_secs;
+        let mut times = RevisionTimes::default();
+        times.note(secs(1), 1);
+        times.note(secs(2), 4);
+        assert_eq!(
+            [0, 2, 300].map(|ago| times.before(secs(2), secs(ago))),
+            [Ok(4), Ok(1), Ok(1)]
         );
     }
 

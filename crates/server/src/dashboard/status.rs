@@ -1,20 +1,24 @@
 //! The report of a member about itself and its view of the others. It needs no majority.
 
-use quorate::{MemberKind, NodeId, PeerMode, Status as RaftStatus};
+use quorate::{MemberKind, NodeId, Status as RaftStatus};
 use quorate_kv::Member;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::Dashboard;
+use super::{Dashboard, compat};
 use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::pages::verdict::{self, unless_stuck};
 use crate::translate::alarm_name;
 
-/// The report, with the load from the second `since` on.
-pub(super) async fn report(dashboard: &Dashboard, since: u64) -> Result<Value, Status> {
+/// The report. A request that is `brief` gets it without the fields for earlier pages.
+pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Value, Status> {
     let node = &dashboard.node;
-    let stats = answer!(node.read_local(Query::KeyspaceStats).await?, KeyspaceStats);
+    let stats = answer!(
+        unless_stuck(node, node.read_local(Query::KeyspaceStats)).await?,
+        KeyspaceStats
+    );
     let published = published(node).await?;
     let mut alarms = Vec::new();
     for alarm in &stats.alarms {
@@ -27,7 +31,7 @@ pub(super) async fn report(dashboard: &Dashboard, since: u64) -> Result<Value, S
         .members()
         .into_iter()
         .map(|id| member(node, &raft, id, &published));
-    Ok(json!({
+    let mut report = json!({
         "id": hex(raft.id.0),
         "version": env!("CARGO_PKG_VERSION"),
         "mayEdit": dashboard.may_edit(),
@@ -41,11 +45,17 @@ pub(super) async fn report(dashboard: &Dashboard, since: u64) -> Result<Value, S
         "compacted": stats.compacted.0,
         "keys": stats.keys,
         "bytes": stats.total_bytes,
+        "historyBytes": stats.history_bytes,
         "quota": node.quota_bytes(),
         "alarms": alarms,
+        "health": verdict::json(node),
         "members": members.collect::<Value>(),
-        "past": dashboard.recorder.report(node, since),
-    }))
+        "past": {"uptime": node.shared().now().as_secs()},
+    });
+    if request["brief"] != true {
+        compat::extend_status(dashboard, request, &mut report)?;
+    }
+    Ok(report)
 }
 
 /// The present members that have published their addresses.
@@ -61,10 +71,11 @@ pub(super) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// One member. Only a leader knows `active`, `lag` and `snapshot`.
+/// One member. Only a leader knows `lag`.
 fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> Value {
     let entry = published.iter().find(|member| member.id.0 == id.0);
-    let progress = raft.progress.get(&id);
+    // A new leader knows nothing of a member that has not answered it yet.
+    let progress = raft.progress.get(&id).filter(|peer| peer.match_index.0 > 0);
     json!({
         "id": hex(id.0),
         "name": node.name_of(id),
@@ -72,9 +83,6 @@ fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> V
         "peerUrl": entry.and_then(|member| member.peer_urls.first()),
         "voter": raft.configuration.is_voter(id),
         "witness": raft.configuration.kind(id) == MemberKind::Witness,
-        "connected": id == raft.id || node.metrics().peers.is_connected(id),
-        "active": progress.map(|peer| peer.active),
         "lag": progress.map(|peer| raft.commit_index.0.saturating_sub(peer.match_index.0)),
-        "snapshot": progress.map(|peer| peer.mode == PeerMode::Snapshot),
     })
 }

@@ -1,14 +1,17 @@
 //! Reads request bodies, with limits on their size and on the time that the client takes.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::BodyDataStream;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
+
+use crate::budget::{Account, Charge, Share};
 
 /// The limits on a request body.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +29,8 @@ pub(crate) enum BodyError {
     TooLong,
     /// Too little arrived within this time.
     Stalled(Duration),
+    /// The member has no memory for it.
+    Refused(Status),
     /// The connection broke.
     Broken(axum::Error),
 }
@@ -36,6 +41,7 @@ impl From<BodyError> for Status {
         match error {
             BodyError::TooLong => Status::resource_exhausted("quorate: the request is too long"),
             BodyError::Stalled(patience) => Status::cancelled(stalled(patience)),
+            BodyError::Refused(status) => status,
             BodyError::Broken(error) => {
                 Status::invalid_argument(format!("quorate: the request broke off: {error}"))
             }
@@ -97,6 +103,31 @@ impl Pieces {
         }
     }
 
+    /// Reads all parts. `charge` is for the `announced` bytes, and grows if there are more.
+    async fn read(
+        &mut self,
+        announced: usize,
+        max_bytes: usize,
+        mut charge: Charge,
+    ) -> Result<(Bytes, Charge), BodyError> {
+        let mut read = BytesMut::with_capacity(announced);
+        charge.set_owed(announced);
+        while let Some(piece) = self.next().await {
+            read.extend_from_slice(&piece?);
+            if read.len() > max_bytes {
+                return Err(BodyError::TooLong);
+            }
+            if read.len() > announced {
+                let more = charge
+                    .account()
+                    .reserve_or_refuse(Share::Requests, COPIES * read.len() - charge.bytes());
+                charge.absorb(more.map_err(BodyError::Refused)?);
+            }
+            charge.set_owed(announced.saturating_sub(read.len()));
+        }
+        Ok((read.freeze(), charge))
+    }
+
     fn keep_pace(&mut self, bytes: usize) {
         self.unpaced += bytes;
         if self.unpaced >= PACE_BYTES {
@@ -106,27 +137,32 @@ impl Pieces {
     }
 }
 
-/// Reads a body to its end. Even if it is too long, the rest is read up to a limit, because many clients read
-/// no response before they have sent everything.
-pub(crate) async fn read_whole(body: Incoming, limits: BodyLimits) -> Result<Bytes, BodyError> {
-    let mut pieces = Pieces::of(body, limits.patience);
-    let mut read = BytesMut::new();
-    let mut length = 0_usize;
-    while let Some(piece) = pieces.next().await {
-        let piece = piece?;
-        length = length.saturating_add(piece.len());
-        if length <= limits.max_bytes {
-            read.extend_from_slice(&piece);
-        } else if length > limits.max_bytes.saturating_add(MAX_DISCARDED_BYTES) {
-            break;
+/// Reads a body to its end, and returns it with the charge for parsing it. Even if it is refused, the rest is read up
+/// to a limit, because many clients read no response before they have sent everything.
+pub(crate) async fn read_whole(
+    body: Incoming,
+    limits: BodyLimits,
+    account: &Arc<Account>,
+) -> Result<(Bytes, Charge), BodyError> {
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let reserved = match announced <= limits.max_bytes {
+        true => {
+            let early_bytes = announced.min(account.budget().stream_window());
+            let reserved = Arc::clone(account).reserve_request(COPIES * announced, early_bytes);
+            reserved.await.map_err(BodyError::Refused)
         }
+        false => Err(BodyError::TooLong),
+    };
+    let mut pieces = Pieces::of(body, limits.patience);
+    let outcome = async { pieces.read(announced, limits.max_bytes, reserved?).await }.await;
+    if let Err(BodyError::TooLong | BodyError::Refused(_)) = outcome {
+        pieces.discard().await;
     }
-    if length > limits.max_bytes {
-        return Err(BodyError::TooLong);
-    }
-    Ok(read.freeze())
+    outcome
 }
 
+/// The copies of a request while it is parsed: the text, its strings, and their bytes.
+const COPIES: usize = 3;
 /// The number of excess bytes to read, so that the client sees the error.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
 /// The minimum number of bytes per deadline.

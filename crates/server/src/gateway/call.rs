@@ -1,6 +1,5 @@
 //! One request through the gateway: reads the body, calls the method, and writes the response.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +8,19 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http_body::Frame;
 use hyper::body::Incoming;
+use quorate_etcd_json::{JsonObjects, Route, Streams};
 use tokio::sync::oneshot;
 use tonic::body::Body;
-use tonic::client::Grpc;
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Status, Streaming};
+use tonic::{Extensions, Status};
 
+use super::answers::{Answers, Ended};
 use super::body::{BodyError, BodyLimits, Pieces, read_whole};
-use super::documents::JsonObjects;
 use super::error;
-use super::raw::RawCodec;
-use super::routes::{Route, Streams};
+use crate::budget::{Account, Charge, Share, account};
 use crate::gateway::GATEWAY_MARK;
+use crate::reply::{Encoding, prefix};
 use crate::routing::request_router::{InProcess, ResponseFuture};
 
 /// A call of a method through the gateway.
@@ -36,66 +35,38 @@ impl Call {
     pub(super) async fn answer(self, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         let caller = Caller::of(&parts.headers, parts.extensions);
-        match self.route.streams {
-            Streams::Neither => match self.unary(caller, body).await {
-                Ok(json) => json_response(axum::body::Body::from(json)),
-                Err(Refusal::Failed(status)) => error::unary(&status),
-                Err(Refusal::Unread(error)) => self.unread(&error),
-            },
-            Streams::Responses => match self.read_one(body).await {
-                Ok(message) => self.stream(caller, futures::stream::iter([message]), None).await,
-                Err(Refusal::Failed(status)) => error::unary(&status),
-                Err(Refusal::Unread(error)) => self.unread(&error),
+        let account = Arc::clone(account(&caller.extensions));
+        let (messages, refused) = match self.route.streams {
+            Streams::Neither | Streams::Responses => match self.read_one(body, &account).await {
+                Ok(message) => (futures::stream::iter([message]).boxed(), None),
+                Err(Refusal::Failed(status)) => return error::unary(&status),
+                Err(Refusal::Unread(error)) => return self.unread(&error),
             },
             Streams::Both => {
                 let (refuse, refused) = oneshot::channel();
-                let messages = self.read_many(body, refuse);
-                self.stream(caller, messages, Some(refused)).await
+                (self.read_many(body, &account, refuse), Some(refused))
             }
-        }
-    }
-
-    async fn unary(&self, caller: Caller, body: Incoming) -> Result<Vec<u8>, Refusal> {
-        let message = self.read_one(body).await?;
-        let path = self.route.grpc_path.clone();
-        let answer = self.grpc().unary(caller.request(message), path, RawCodec).await?;
-        let mut json = Vec::new();
-        self.route
-            .response
-            .write(answer.into_inner(), &mut json)
-            .map_err(Status::from)?;
-        Ok(json)
-    }
-
-    /// Calls a method whose responses form a stream. `refused` reports that the client's messages have become
-    /// unreadable.
-    async fn stream(
-        &self,
-        caller: Caller,
-        messages: impl Stream<Item = Bytes> + Send + 'static,
-        refused: Option<oneshot::Receiver<Status>>,
-    ) -> Response<Body> {
-        let path = self.route.grpc_path.clone();
-        let answers = self
-            .grpc()
-            .streaming(caller.request(messages), path, RawCodec)
-            .await;
-        let mut lines = match answers {
-            Ok(answers) => Lines {
-                answers: answers.into_inner(),
-                refused,
-                route: Arc::clone(&self.route),
-            },
-            Err(status) => return error::stream(&status),
+        };
+        let response = self.surface.call(caller.request(&self.route, messages)).await;
+        let failed = match self.route.streams {
+            Streams::Neither => error::unary,
+            Streams::Responses | Streams::Both => error::stream,
+        };
+        let mut answers = match Answers::of((self.surface.node(), account), &self.route, response, refused) {
+            Ok(answers) => answers,
+            Err(status) => return failed(&status),
         };
         // The HTTP status is sent before the first message, so the response must wait for it.
-        match lines.next().await {
-            None => json_response(axum::body::Body::empty()),
-            Some(Err(Ended::Unreadable(status))) => error::unary(&status),
-            Some(Err(Ended::Failed(status))) => error::stream(&status),
-            Some(Ok(first)) => {
-                let first = futures::stream::iter([Ok::<_, Infallible>(Bytes::from(first))]);
-                json_response(axum::body::Body::from_stream(first.chain(lines.stream())))
+        match answers.next().await {
+            Err(Ended::Unreadable(status)) => error::unary(&status),
+            Err(Ended::Failed(status)) => failed(&status),
+            Ok(None) => json_response(axum::body::Body::empty()),
+            Ok(Some(whole)) if self.route.streams == Streams::Neither && !answers.is_within_message() => {
+                json_response(whole.into())
+            }
+            Ok(Some(first)) => {
+                let pieces = futures::stream::iter([Ok(first)]).chain(answers.stream());
+                json_response(axum::body::Body::from_stream(pieces))
             }
         }
     }
@@ -104,31 +75,41 @@ impl Call {
         match error {
             BodyError::TooLong => error::too_long(self.limits.max_bytes),
             BodyError::Stalled(patience) => error::stalled(*patience),
+            BodyError::Refused(status) => error::unary(status),
             BodyError::Broken(source) => error::broken(source),
         }
     }
 
-    fn grpc(&self) -> Grpc<InProcess> {
-        // The router has already limited the request, and its own responses need no limit.
-        Grpc::new(self.surface.clone()).max_decoding_message_size(usize::MAX)
-    }
-
     /// Reads the whole body as one message.
-    async fn read_one(&self, body: Incoming) -> Result<Bytes, Refusal> {
-        let json = read_whole(body, self.limits).await.map_err(Refusal::Unread)?;
-        Ok(self.route.request.read(&json).map_err(Status::from)?)
+    async fn read_one(&self, body: Incoming, account: &Arc<Account>) -> Result<Bytes, Refusal> {
+        let (json, charge) = read_whole(body, self.limits, account)
+            .await
+            .map_err(Refusal::Unread)?;
+        let route = Arc::clone(&self.route);
+        let is_quick = json.len() <= QUICK_BYTES;
+        let read = move || {
+            let _until_it_is_read = charge;
+            route.request.read(&json)
+        };
+        let message = match is_quick {
+            true => read(),
+            false => self.surface.node().read_files(read).await?,
+        };
+        Ok(message.map_err(Status::from)?)
     }
 
     /// Reads messages as they arrive, until the client ends the body or a message is unreadable.
     fn read_many(
         &self,
         body: Incoming,
+        account: &Arc<Account>,
         refuse: oneshot::Sender<Status>,
     ) -> Pin<Box<dyn Stream<Item = Bytes> + Send>> {
         let reading = Reading {
             pieces: Pieces::of(body, self.limits.patience),
             documents: JsonObjects::new(self.limits.max_bytes),
             has_begun: false,
+            unfinished: account.charge(Share::Streams, 0),
             route: Arc::clone(&self.route),
         };
         let state = Some((reading, refuse));
@@ -157,13 +138,9 @@ pub(super) fn refuse(
     response: Response<Body>,
     patience: Duration,
 ) -> ResponseFuture {
-    let nothing = BodyLimits {
-        max_bytes: 0,
-        patience,
-    };
     Box::pin(async move {
         // The body must be read in any case, or the connection could not be used for the next request.
-        let _ = read_whole(request.into_body(), nothing).await;
+        Pieces::of(request.into_body(), patience).discard().await;
         Ok(response)
     })
 }
@@ -184,7 +161,7 @@ impl From<Status> for Refusal {
 
 /// The caller of a method, as the service sees it.
 struct Caller {
-    metadata: MetadataMap,
+    metadata: HeaderMap,
     extensions: Extensions,
 }
 
@@ -204,14 +181,20 @@ impl Caller {
         let accept = headers.get(header::ACCEPT).cloned().unwrap_or_else(anything);
         // Inserted last, so that it replaces one that the client has sent as metadata.
         metadata.insert(GATEWAY_MARK, accept);
-        Caller {
-            metadata: MetadataMap::from_headers(metadata),
-            extensions,
-        }
+        Caller { metadata, extensions }
     }
 
-    fn request<T>(self, message: T) -> tonic::Request<T> {
-        tonic::Request::from_parts(self.metadata, self.extensions, message)
+    /// The gRPC request with these messages.
+    fn request(self, route: &Route, messages: Pin<Box<dyn Stream<Item = Bytes> + Send>>) -> Request<Body> {
+        let framed = messages.map(|message| {
+            let prefix = prefix(Encoding::Plain, message.len())?;
+            Ok::<_, Status>(Frame::data(Bytes::from([&prefix[..], &message].concat())))
+        });
+        let mut request = Request::new(Body::new(http_body_util::StreamBody::new(framed)));
+        *request.uri_mut() = route.grpc_path.clone().into();
+        *request.headers_mut() = self.metadata;
+        *request.extensions_mut() = self.extensions;
+        request
     }
 }
 
@@ -225,88 +208,23 @@ fn metadata_name(name: &HeaderName) -> Option<HeaderName> {
     name.parse().ok()
 }
 
-/// The responses of a stream, as one JSON object per line.
-struct Lines {
-    answers: Streaming<Bytes>,
-    refused: Option<oneshot::Receiver<Status>>,
-    route: Arc<Route>,
-}
-
-/// The reason why a stream of responses ended with an error.
-enum Ended {
-    /// A message of the client was unreadable.
-    Unreadable(Status),
-    /// The method failed.
-    Failed(Status),
-}
-
-impl Lines {
-    async fn next(&mut self) -> Option<Result<Vec<u8>, Ended>> {
-        let answer = tokio::select! {
-            // An unreadable message explains more than the end of the call that it causes.
-            biased;
-            status = refusal(&mut self.refused) => return Some(Err(Ended::Unreadable(status))),
-            answer = self.answers.message() => answer,
-        };
-        match answer {
-            Ok(Some(message)) => Some(self.line(message).map_err(Ended::Failed)),
-            // The method may have ended only because the client's messages did. In that case their error is
-            // the reason.
-            Ok(None) => {
-                let status = self.refused.as_mut()?.try_recv().ok()?;
-                Some(Err(Ended::Unreadable(status)))
-            }
-            Err(status) => Some(Err(Ended::Failed(status))),
-        }
-    }
-
-    fn line(&self, message: Bytes) -> Result<Vec<u8>, Status> {
-        let mut line = b"{\"result\":".to_vec();
-        self.route.response.write(message, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(line)
-    }
-
-    /// The remaining lines. If the stream ends with an error, the last line contains it.
-    fn stream(self) -> impl Stream<Item = Result<Bytes, Infallible>> {
-        futures::stream::unfold(Some(self), async |lines| {
-            let mut lines = lines?;
-            match lines.next().await? {
-                Ok(line) => Some((Ok(line.into()), Some(lines))),
-                Err(Ended::Unreadable(status) | Ended::Failed(status)) => {
-                    let line = error::last_line(&status);
-                    Some((Ok(line.into()), None))
-                }
-            }
-        })
-    }
-}
-
-/// Waits until a message of the client is unreadable, and returns the error. Never returns otherwise.
-async fn refusal(refused: &mut Option<oneshot::Receiver<Status>>) -> Status {
-    if let Some(refusal) = refused
-        && let Ok(status) = refusal.await
-    {
-        return status;
-    }
-    *refused = None;
-    std::future::pending().await
-}
-
 /// The messages that a client sends as a stream.
 struct Reading {
     pieces: Pieces,
     documents: JsonObjects,
     /// True after the first message. From then on the client may pause between messages for any time.
     has_begun: bool,
+    /// The memory of a message that is not complete.
+    unfinished: Charge,
     route: Arc<Route>,
 }
 
 impl Reading {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(json) = self.documents.next()? {
+            if let Some(json) = self.documents.next_object()? {
                 self.has_begun = true;
+                self.unfinished.resize(0);
                 return Ok(Some(self.route.request.read(&json)?));
             }
             let piece = match self.has_begun && self.documents.is_between() {
@@ -314,7 +232,15 @@ impl Reading {
                 false => self.pieces.next().await,
             };
             match piece {
-                Some(piece) => self.documents.push(&piece?),
+                Some(piece) => {
+                    let piece = piece?;
+                    let more = self
+                        .unfinished
+                        .account()
+                        .reserve_or_refuse(Share::Streams, piece.len())?;
+                    self.unfinished.absorb(more);
+                    self.documents.push(&piece);
+                }
                 None => {
                     self.documents.end()?;
                     return Ok(None);
@@ -328,6 +254,9 @@ fn json_response(body: axum::body::Body) -> Response<Body> {
     let content_type = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     (content_type, body).into_response().map(Body::new)
 }
+
+/// The most bytes of a request that are parsed on the connection's thread.
+const QUICK_BYTES: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -346,9 +275,7 @@ mod tests {
         ] {
             headers.insert(name, HeaderValue::from_static(value));
         }
-        let metadata = Caller::of(&headers, Extensions::default())
-            .metadata
-            .into_headers();
+        let metadata = Caller::of(&headers, Extensions::default()).metadata;
         let mut found: Vec<(&str, &[u8])> = metadata
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))

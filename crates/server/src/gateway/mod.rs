@@ -1,34 +1,26 @@
 //! etcd's JSON gateway, which offers every method of the API as `POST /v3/...` on the client port.
 //!
-//! - Its routes are generated from the API's descriptors at the start, so new methods are included
-//!   automatically. A test compares the paths with those that etcd documents.
+//! - `quorate_etcd_json` has its paths, and translates between JSON and protobuf.
 //! - A call goes through the [`RequestRouter`](crate::routing::request_router::RequestRouter) within this process, like one over gRPC. So
 //!   it is counted, limited and authorized in the same place.
 //! - Malformed requests are answered with an error in etcd's format, and the connection stays usable.
 //!
 //! Streams over WebSocket, which etcd's gateway also offers, are not supported.
 
+mod answers;
 mod body;
 mod call;
-mod documents;
 mod error;
-#[cfg(feature = "fuzzing")]
-pub(crate) mod fuzzing;
-mod json;
-mod raw;
-#[cfg(test)]
-mod round_trip;
-mod routes;
 
 use std::sync::Arc;
 
 use http::{HeaderName, Method, Request};
 use hyper::body::Incoming;
+use quorate_etcd_json::Routes;
 
 pub(crate) use body::{BodyLimits, read_whole};
 use call::Call;
 pub(crate) use error::unary as refused;
-use routes::Routes;
 
 use crate::routing::request_router::{InProcess, ResponseFuture};
 
@@ -52,7 +44,7 @@ impl Gateway {
 
     /// True if the path belongs to the gateway.
     pub(crate) fn is_for(&self, path: &str) -> bool {
-        routes::relative(path).is_some()
+        self.routes.is_for(path)
     }
 
     /// Answers one request by calling a method through `surface`.
@@ -71,5 +63,32 @@ impl Gateway {
             limits: self.limits,
         };
         Box::pin(async move { Ok(call.answer(request).await) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use quorate_etcd_api::etcdserverpb::TxnRequest;
+    use quorate_kv::{Command, Limits};
+
+    use super::*;
+
+    /// Runs on a thread whose stack is as large as that of the threads which serve requests.
+    #[test]
+    fn transactions_are_read_as_deep_as_json_is_and_refused_by_the_keyspace() {
+        let routes = Routes::new();
+        let shape = &routes.find("/v3/kv/txn").unwrap().request;
+        let nested = |depth: usize| {
+            let (begin, end) = (r#"{"success":[{"request_txn":"#, "}]}");
+            format!("{}{{}}{}", begin.repeat(depth), end.repeat(depth))
+        };
+        let read = shape.read(nested(42).as_bytes()).unwrap();
+        let request = TxnRequest::decode(read).unwrap();
+        let txn = crate::translate::txn(request, usize::MAX).unwrap();
+        let refused = Command::Txn(txn).check(&Limits::default());
+        assert_eq!(refused, Err(quorate_kv::Error::TooManyOps));
+        let error = shape.read(nested(43).as_bytes()).unwrap_err().to_string();
+        assert!(error.contains("recursion limit"), "{error}");
     }
 }

@@ -5,25 +5,28 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorate::segments::Segments;
+use quorate::tuning::REMOVED_AT_ONCE;
 use quorate_kv::{
-    Action, Caller, CatchUp, Command, Compacted, Error, HistoryLimits, LeaseId, Range, ReadTxn, Reader,
+    Action, Caller, CatchUp, Command, Compacted, Error, HistoryLimits, LeaseId, Listing, Range,
+    RangeResponse, ReadTxn, Reader,
 };
 
 use super::deletions::deleted_ranges;
 use super::machine::{BackupView, KvMachine, Shared};
 use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
 use crate::auth::{answer_auth, permit_leases};
-use crate::background::removal_pace::REMOVED_AT_ONCE;
 use crate::corruption::HASHED_AT_ONCE;
 use crate::metrics::RemovalStep;
+use crate::reply::{Origin, Unread};
 
 impl KvMachine {
     pub(super) fn answer(&mut self, query: Query) -> Answer {
         let revision = self.keyspace.revision();
         match query {
             Query::Nothing => Answer::Nothing,
-            Query::Range(caller, range) => self.range(&caller, range),
+            Query::Range(caller, range) => Answer::Range(self.range(&caller, &range)),
             Query::Txn(caller, txn) => self.read_txn(&caller, txn),
+            Query::Reader => Answer::Reader(self.keyspace.reader()),
             Query::DeletionCost(caller, command) => self.deletion_cost(&caller, command),
             Query::ReadAhead(caller, command) => self.read_ahead(&caller, &command),
             Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
@@ -35,6 +38,7 @@ impl KvMachine {
                 let permitted = permit_leases(&self.keyspace, &caller);
                 Answer::Leases(permitted.map(|()| (revision, self.shared.leases.lock().by_expiry())))
             }
+            Query::ExpiredLeases => Answer::ExpiredLeases(self.expired_leases()),
             Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
             Query::LeaseWithKeys(caller, id) => {
                 let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
@@ -44,6 +48,13 @@ impl KvMachine {
             Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
             Query::Alarms => Answer::Alarms(self.keyspace.alarms().collect()),
             Query::Shortage(alarm) => Answer::Shortage(self.keyspace.shortage(&alarm)),
+            Query::LostVersions(known) => match self.keyspace.lost_records() {
+                lost if lost == known => Answer::LostVersions(None),
+                lost => self.later(move |reader| {
+                    let versions = reader.lost_versions(&lost);
+                    Answer::LostVersions(Some((lost, versions)))
+                }),
+            },
             Query::KeyspaceStats => Answer::KeyspaceStats(self.figures()),
             Query::Page(caller, keys, page) => match self.keyspace.permit(&caller, Action::Read(&keys)) {
                 Ok(()) => self.later(move |reader| Answer::Page(reader.page(&page))),
@@ -70,16 +81,15 @@ impl KvMachine {
         }))
     }
 
-    fn range(&self, caller: &Caller, range: Arc<Range>) -> Answer {
+    fn range(&self, caller: &Caller, range: &Range) -> Result<(RangeResponse, Option<Box<Unread>>), Error> {
         // Checked on the state that is read, so that no change of users can come in between (ADR 0014).
-        let permitted = self.keyspace.permit(caller, Action::Read(&range.keys));
-        match permitted
-            .map(|()| self.keyspace.range_at_once(&range))
-            .transpose()
-        {
-            Some(response) => Answer::Range(response),
-            None => self.later(move |reader| Answer::Range(reader.range(&range))),
+        self.keyspace.permit(caller, Action::Read(&range.keys))?;
+        if let Some(response) = self.keyspace.range_at_once(range) {
+            return Ok((response, None));
         }
+        let reader = self.keyspace.reader();
+        let response = RangeResponse::unread(reader.revision());
+        Ok((response, unread(vec![reader.list(range)?], reader)))
     }
 
     fn read_txn(&self, caller: &Caller, txn: Arc<ReadTxn>) -> Answer {
@@ -88,8 +98,11 @@ impl KvMachine {
             .map(|()| self.keyspace.read_txn_at_once(&txn))
             .transpose()
         {
-            Some(response) => Answer::Txn(response),
-            None => self.later(move |reader| Answer::Txn(reader.read_txn(&txn))),
+            Some(response) => Answer::Txn(response.map(|response| (response, None))),
+            None => self.later(move |reader| {
+                let listed = reader.list_txn(&txn);
+                Answer::Txn(listed.map(|(response, listings)| (response, unread(listings, reader.clone()))))
+            }),
         }
     }
 
@@ -106,12 +119,9 @@ impl KvMachine {
         // A caller without the rights must not learn from the delay that a key exists.
         let permitted = self.keyspace.permit(caller, Action::Apply(command)).ok();
         let Some(values) = permitted.and_then(|()| self.keyspace.read_ahead(command)) else {
-            return Answer::Nothing;
+            return Answer::ReadAhead(Ok(()));
         };
-        Answer::Later(Box::new(move || {
-            values.read();
-            Answer::Nothing
-        }))
+        Answer::Later(Box::new(move || Answer::ReadAhead(values.try_read())))
     }
 
     fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {
@@ -126,12 +136,16 @@ impl KvMachine {
 
     fn figures(&self) -> KeyspaceStats {
         let size = self.keyspace.size();
+        let stored = size
+            .total_bytes
+            .saturating_sub(self.keyspace.last_deletions().bytes);
         KeyspaceStats {
             revision: self.keyspace.revision(),
             compacted: self.keyspace.compacted(),
             keys: count(size.keys),
-            total_bytes: count(EMPTY_BYTES + size.total_bytes),
+            total_bytes: count(EMPTY_BYTES + stored),
             live_bytes: count(size.live_bytes),
+            history_bytes: count(stored.saturating_sub(size.live_bytes)),
             index_bytes: count(self.keyspace.index_bytes()),
             files: self.segments.as_ref().map(Segments::usage).unwrap_or_default(),
             alarms: self.keyspace.alarms().collect(),
@@ -184,9 +198,21 @@ impl KvMachine {
     }
 }
 
+/// The listings of all ranges of a read.
+fn unread(listings: Vec<Listing>, reader: Reader) -> Option<Box<Unread>> {
+    Some(Box::new(Unread {
+        listings: listings.into_iter().enumerate().collect(),
+        reader: Some(reader),
+        origin: Origin::Read,
+    }))
+}
+
 fn send_history(shared: &Shared, reader: &Reader, request: CatchUp) -> Answer {
+    // More than a stream may queue would be read in vain.
+    let most = HistoryLimits::default();
+    let bytes = shared.budget.events().stream_bytes(most.bytes);
     // The hub is unlocked while history is read, because the tasks of all watch streams need it.
-    let history = match reader.history(request.keys(), request.from(), &HistoryLimits::default()) {
+    let history = match reader.history(request.keys(), request.from(), &HistoryLimits { bytes, ..most }) {
         Ok(batch) => Ok(batch),
         Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
         Err(error) => {

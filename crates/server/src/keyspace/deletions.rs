@@ -4,7 +4,7 @@
 //! because it is committed by then. So it is refused before it is proposed. The keys of leases cannot be refused when
 //! they expire, so the room for that is part of [`quorate_kv::Keyspace::index_bytes`].
 
-use quorate_kv::{Caller, Command, DeleteRange, DeletionCost, KeyRange, Op, Txn};
+use quorate_kv::{Caller, Command, DeleteRange, KeyRange, Op, Txn};
 use tonic::Status;
 
 use crate::keyspace::query::Query;
@@ -12,28 +12,17 @@ use crate::node::{Node, answer};
 use crate::translate;
 
 impl Node {
-    /// Refuses a command that may delete, or return as deleted, more than this member has memory for.
+    /// Refuses a command that may delete more than this member has memory for.
     pub(crate) async fn check_deletions(&self, caller: &Caller, command: &Command) -> Result<(), Status> {
         let query = Query::DeletionCost(caller.clone(), Box::new(command.clone()));
         let cost =
             answer!(self.read(query).await?, DeletionCost).map_err(|error| translate::refused(&error))?;
-        let (
-            DeletionCost {
-                keys,
-                revision_bytes,
-                response_bytes,
-            },
-            memory,
-        ) = (cost, self.shared().memory);
-        let advice = if revision_bytes > memory.deletion_bytes() {
-            "in smaller ranges"
-        } else if response_bytes > memory.response_bytes() {
-            "in smaller ranges, or without asking for their values"
-        } else {
+        if cost.revision_bytes <= self.shared().memory.deletion_bytes() {
             return Ok(());
-        };
+        }
+        let keys = cost.keys;
         Err(Status::resource_exhausted(format!(
-            "quorate: the request would delete {keys} keys at once, which is more than this member has memory for; delete them {advice}"
+            "quorate: the request would delete {keys} keys at once, which is more than this member has memory for; delete them in smaller ranges"
         )))
     }
 }

@@ -7,20 +7,22 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::EntryId;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate::segments::{self, Segments};
+use quorate::tuning::CHUNK_BYTES;
 use quorate_kv::{
-    Applied, AuthStatus, Backup, Change, DeferredReads, Error, EventTime, Keyspace, LeaseClock, LeaseEvent,
-    Member, Proposal, Response, Revision, Snapshot, Storage, TokenEvent, TokenTable, UnixSeconds, Waker,
-    WatchConfig, WatchHub,
+    Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
+    LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
+    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
 };
 use tokio::sync::{Notify, watch};
 
+use crate::budget::Budget;
 use crate::corruption::{Announcements, ReceivedAnnouncement, StateHasher};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
@@ -42,10 +44,14 @@ pub(crate) struct Shared {
     bytes: AtomicUsize,
     /// The memory of its index.
     index_bytes: AtomicUsize,
+    /// The deletions that are left out of both.
+    pub(crate) last_deletions: Mutex<quorate_kv::LastDeletions>,
 
     /// The number of versions that were written since the start.
     written: AtomicUsize,
     pub(crate) memory: Memory,
+    /// What clients hold of the memory.
+    pub(crate) budget: Arc<Budget>,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
     /// Notified when watchers need history.
@@ -61,17 +67,18 @@ impl Shared {
         let catch_ups = Arc::new(Notify::new());
         let waker = Arc::clone(&catch_ups);
         let catch_up_waker: Waker = Arc::new(move || waker.notify_one());
+        let hub = WatchHub::new(config, Revision::FIRST, catch_up_waker)
+            .with_max_previous_bytes(memory.previous_bytes());
         Shared {
-            watches: Mutex::new(
-                WatchHub::new(config, Revision::FIRST, catch_up_waker)
-                    .with_max_previous_bytes(memory.response_bytes()),
-            ),
+            budget: Budget::new(memory.resources(0), Arc::clone(hub.memory())),
+            watches: Mutex::new(hub),
             leases: Mutex::new(LeaseClock::new()),
-            sessions: Mutex::new(TokenTable::new(token_ttl)),
+            sessions: Mutex::new(TokenTable::new(token_ttl).with_max_bytes(memory.token_bytes())),
             auth: watch::Sender::new(Keyspace::new().auth().status()),
             revision: AtomicI64::new(Revision::FIRST.0),
             bytes: AtomicUsize::new(0),
             index_bytes: AtomicUsize::new(0),
+            last_deletions: Mutex::default(),
             written: AtomicUsize::new(0),
 
             memory,
@@ -171,56 +178,25 @@ impl KvMachine {
     }
 
     pub(super) fn publish_size(&self) {
-        self.shared.bytes.store(self.keyspace.bytes(), Ordering::Relaxed);
-        self.shared
-            .index_bytes
-            .store(self.keyspace.index_bytes(), Ordering::Relaxed);
+        // Left out, because no client can get rid of them while puts are refused.
+        let kept = self.keyspace.last_deletions();
+        let (bytes, index_bytes) = (
+            self.keyspace.bytes() - kept.bytes,
+            self.keyspace.index_bytes() - kept.index_bytes,
+        );
+        self.shared.bytes.store(bytes, Ordering::Relaxed);
+        self.shared.index_bytes.store(index_bytes, Ordering::Relaxed);
+        *self.shared.last_deletions.lock() = kept;
     }
 
-    /// Revokes tokens before the new state is published: whoever sees the new state must not find a token
-    /// that it made invalid.
-    fn publish_auth(&mut self) {
-        if !self.session_events.is_empty() {
-            let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let now = EventTime {
-                steady: self.shared.now(),
-                wall: UnixSeconds(wall.as_secs()),
-            };
-            let mut sessions = self.shared.sessions.lock();
-            let events = self.session_events.drain(..);
-            events.for_each(|event| sessions.observe(&event, now));
-        }
-        let status = self.keyspace.auth().status();
-        self.shared.auth.send_if_modified(|known| {
-            let is_new = *known != status;
-            *known = status;
-            is_new
-        });
-    }
-}
-
-impl Machine for KvMachine {
-    /// An encoded command.
-    type Command = Bytes;
-    type Response = Outcome;
-    type Query = Query;
-    type Answer = Answer;
-    type Snapshot = View;
-
-    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
-        Ok(command)
-    }
-
-    fn is_unique(command: &[u8]) -> bool {
-        // Marked proposals never have equal bytes, so the replica can recognize its own entries in the log.
-        Proposal::has_nonce(command)
-    }
-
-    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Outcome, ApplyError> {
-        let bytes = command.len();
-        // An unknown command stops the member: if it skipped what others apply, their states would differ.
-        let proposal =
-            Proposal::decode(command).map_err(|error| ApplyError(format!("entry {id}: {error}")))?;
+    /// Applies one command of the entry `id`, in which it takes `bytes`.
+    #[inline]
+    fn apply_proposal(
+        &mut self,
+        id: EntryId,
+        proposal: Proposal,
+        bytes: usize,
+    ) -> Result<Outcome, ApplyError> {
         let work = Work::begin(&proposal.command, bytes);
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
         let (applied, deferred) = self.keyspace.apply_deferring(proposal);
@@ -257,6 +233,88 @@ impl Machine for KvMachine {
         })
     }
 
+    fn apply_expiries(&mut self, id: EntryId, expired: Vec<(LeaseId, LeaseEpoch)>) -> Result<(), ApplyError> {
+        for lease in expired {
+            self.apply_proposal(id, Command::expiry(lease).into(), size_of_val(&lease))?;
+        }
+        // The proposer looks at the clock to see which leases have ended.
+        self.publish_leases();
+        Ok(())
+    }
+
+    fn apply_checkpoint(&mut self, id: EntryId, checkpoint: LeaseCheckpoint) {
+        self.publish_leases();
+        self.keyspace.apply_checkpoint(id.index.0, checkpoint);
+        self.applied = id;
+        let mut clock = self.shared.leases.lock();
+        clock.observe_checkpoint(&self.keyspace, self.shared.now());
+    }
+
+    /// Passes the grants, renewals and revocations so far to the lease clock.
+    fn publish_leases(&mut self) {
+        if !self.lease_events.is_empty() {
+            let (mut clock, now) = (self.shared.leases.lock(), self.shared.now());
+            let events = self.lease_events.drain(..);
+            events.for_each(|event| clock.observe(&event, now));
+        }
+    }
+
+    /// The next batch of leases whose end is to be proposed.
+    pub(super) fn expired_leases(&self) -> Vec<(LeaseId, LeaseEpoch)> {
+        let mut clock = self.shared.leases.lock();
+        clock.expired_batch(&self.keyspace, self.shared.now())
+    }
+
+    /// Revokes tokens before the new state is published: whoever sees the new state must not find a token
+    /// that it made invalid.
+    fn publish_auth(&mut self) {
+        if !self.session_events.is_empty() {
+            let (mut sessions, now) = (self.shared.sessions.lock(), self.shared.now());
+            let events = self.session_events.drain(..);
+            events.for_each(|event| sessions.apply(&event, now));
+        }
+        let status = self.keyspace.auth().status();
+        self.shared.auth.send_if_modified(|known| {
+            let is_new = *known != status;
+            *known = status;
+            is_new
+        });
+    }
+}
+
+impl Machine for KvMachine {
+    /// An encoded command.
+    type Command = Bytes;
+    type Response = Outcome;
+    type Query = Query;
+    type Answer = Answer;
+    type Snapshot = View;
+
+    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
+        Ok(command)
+    }
+
+    fn is_unique(command: &[u8]) -> bool {
+        // Marked proposals never have equal bytes, so the replica can recognize its own entries in the log.
+        Proposal::has_nonce(command)
+    }
+
+    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Outcome, ApplyError> {
+        let bytes = command.len();
+        // An unknown command stops the member: if it skipped what others apply, their states would differ.
+        match LogEntry::decode(command).map_err(|error| ApplyError(format!("entry {id}: {error}")))? {
+            LogEntry::Proposal(proposal) => return self.apply_proposal(id, proposal, bytes),
+            LogEntry::Expiries(expired) => self.apply_expiries(id, expired)?,
+            LogEntry::Checkpoint(checkpoint) => self.apply_checkpoint(id, checkpoint),
+        }
+        // No client waits for these entries.
+        Ok(Outcome {
+            revision: self.keyspace.revision(),
+            result: Ok(Response::LeaseRenew(Vec::new())),
+            deferred: None,
+        })
+    }
+
     fn batch_applied(&mut self) {
         let revision = self.keyspace.revision();
         self.shared.revision.store(revision.0, Ordering::Release);
@@ -271,13 +329,7 @@ impl Machine for KvMachine {
             self.shared.watches.lock().publish(&self.changes, revision);
             self.changes.clear();
         }
-        if !self.lease_events.is_empty() {
-            let now = self.shared.now();
-            let mut clock = self.shared.leases.lock();
-            self.lease_events
-                .drain(..)
-                .for_each(|event| clock.observe(&event, now));
-        }
+        self.publish_leases();
         if self.keyspace.needs_compact_step() {
             self.shared.removals.notify_one();
         }
@@ -286,6 +338,12 @@ impl Machine for KvMachine {
 
     fn query(&mut self, query: Query) -> Answer {
         let begun = Instant::now();
+        if matches!(
+            query,
+            Query::Lease(_) | Query::LeaseWithKeys(..) | Query::Leases(_)
+        ) {
+            self.shared.leases.lock().catch_up(&self.keyspace);
+        }
         let answer = self.answer(query);
         self.meter.answered(begun, &answer);
         answer
@@ -357,9 +415,8 @@ impl Machine for KvMachine {
         let revision = self.keyspace.revision();
         self.shared.revision.store(revision.0, Ordering::Release);
         self.publish_size();
-        // Leases get their full time, because clocks are no part of the replicated state (ADR 0005).
         let now = self.shared.now();
-        self.shared.leases.lock().restart(self.keyspace.leases(), now);
+        self.shared.leases.lock().restore(&self.keyspace, now);
         self.shared.watches.lock().restored(revision);
         self.shared.removals.notify_one();
         Ok(())
@@ -376,7 +433,5 @@ pub(crate) struct Outcome {
     pub(crate) deferred: Option<DeferredReads>,
 }
 
-/// The bytes of a chunk of a whole snapshot.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The number of changes from which they are published in the middle of a batch.
 const MOST_CHANGES: usize = 10_000;

@@ -85,14 +85,21 @@ impl Meter {
                 "read-only range"
             }
             Answer::Txn(txn) => {
-                applied.count_read_txn(took, txn.as_ref().ok());
+                applied.count_read_txn(took, txn.as_ref().ok().map(|(txn, _)| txn));
                 "read-only txn"
             }
-            Answer::Later(_) | Answer::DeletionCost(_) => return,
+            Answer::Later(_)
+            | Answer::Reader(_)
+            | Answer::ReadAhead(_)
+            | Answer::DeletionCost(_)
+            | Answer::ExpiredLeases(_) => {
+                return;
+            }
             Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::Auth(_) => return,
             Answer::Members(_)
             | Answer::Alarms(_)
             | Answer::Shortage(_)
+            | Answer::LostVersions(_)
             | Answer::KeyspaceStats(_)
             | Answer::DeferredWork(_) => {
                 return;

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::segments::Usage;
+use quorate::segments::{Position, Usage};
 use quorate_kv::{
     Alarm, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress, HashStep,
-    KeyRange, LeaseId, Member, Page, PageRequest, Range, RangeResponse, ReadTxn, Resource, Revision,
-    TxnResponse,
+    KeyRange, LeaseEpoch, LeaseId, LostVersion, Member, Page, PageRequest, Range, RangeResponse, ReadTxn,
+    Reader, Resource, Revision, TxnResponse,
 };
 
 use crate::auth::{AuthAnswer, AuthQuestion};
 use crate::keyspace::machine::BackupView;
+use crate::reply::Unread;
 
 /// A query to the keyspace.
 pub(crate) enum Query {
@@ -21,9 +22,11 @@ pub(crate) enum Query {
     Range(Caller, Arc<Range>),
     /// Runs a read-only transaction on behalf of a caller.
     Txn(Caller, Arc<ReadTxn>),
+    /// Takes a reader, for a caller whose rights have been checked.
+    Reader,
     /// Adds up the cost of the ranges that a command may delete, for a caller who may propose it.
     DeletionCost(Caller, Box<Command>),
-    /// Caches the values that a command compares or keeps. The answer is [`Answer::Nothing`].
+    /// Caches the values that a command compares or keeps.
     ReadAhead(Caller, Box<Command>),
     /// Begins to hash the keyspace at a revision; `None` means the current one.
     BeginHash(Option<Revision>),
@@ -31,6 +34,8 @@ pub(crate) enum Query {
     HashSome(HashProgress),
     /// Lists all leases in the order in which they expire, for a caller who may read all their keys.
     Leases(Caller),
+    /// Takes the next batch of leases whose end is to be proposed.
+    ExpiredLeases,
     /// Reads one lease without its keys, which needs no rights.
     Lease(LeaseId),
     /// Reads one lease with its keys, on behalf of a caller.
@@ -43,6 +48,8 @@ pub(crate) enum Query {
     Alarms,
     /// Reads the resource whose shortage has led to an alarm.
     Shortage(Alarm),
+    /// Lists the lost records with their keys, unless they are these.
+    LostVersions(Vec<Position>),
     /// Reads the sizes and counts for metrics.
     KeyspaceStats,
     /// Reads one page of a range, for a caller who may read all its keys.
@@ -62,17 +69,22 @@ pub(crate) enum Answer {
     /// The work that makes the answer, and may block. [`crate::node::Node`] does it, so services never see this.
     Later(Box<dyn FnOnce() -> Answer + Send + Sync>),
     Nothing,
-    Range(Result<RangeResponse, Error>),
-    Txn(Result<TxnResponse, Error>),
+    /// The response has no keys and no count yet if they are unread.
+    Range(Result<(RangeResponse, Option<Box<Unread>>), Error>),
+    Txn(Result<(TxnResponse, Option<Box<Unread>>), Error>),
+    Reader(Reader),
+    ReadAhead(Result<(), Error>),
     DeletionCost(Result<DeletionCost, Error>),
     BeginHash(Result<HashProgress, Error>),
     HashSome((Revision, HashProgress, Result<HashStep, Error>)),
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
+    ExpiredLeases(Vec<(LeaseId, LeaseEpoch)>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
     Auth(AuthAnswer),
     Members(Vec<Member>),
     Alarms(Vec<Alarm>),
     Shortage(Option<Resource>),
+    LostVersions(Option<(Vec<Position>, Vec<LostVersion>)>),
     KeyspaceStats(KeyspaceStats),
     Page(Result<Page, Error>),
     Backup(BackupView),
@@ -100,6 +112,8 @@ pub(crate) struct KeyspaceStats {
     pub(crate) total_bytes: i64,
     /// The part of that size which no compaction can free.
     pub(crate) live_bytes: i64,
+    /// The part of that size which a compaction can free.
+    pub(crate) history_bytes: i64,
     /// The memory of the index and the leases.
     pub(crate) index_bytes: i64,
     pub(crate) files: Usage,

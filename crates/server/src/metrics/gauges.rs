@@ -5,6 +5,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::features::FeatureGauges;
 use super::peers::Hex;
 use super::register::{add, gauge};
 use crate::ETCD_VERSION;
@@ -19,6 +20,7 @@ pub(super) struct Gauges {
     store: StoreGauges,
     files: FileGauges,
     watches: WatchGauges,
+    features: FeatureGauges,
 }
 
 struct MemberGauges {
@@ -66,6 +68,7 @@ impl Gauges {
             store: StoreGauges::new(r),
             files: FileGauges::new(r),
             watches: WatchGauges::new(r),
+            features: FeatureGauges::new(r),
         }
     }
 
@@ -76,6 +79,7 @@ impl Gauges {
         let quota = node.quota_bytes();
         self.store.quota.set(signed(quota));
         self.watches.set(node);
+        self.features.set(node.config());
         if let Some(figures) = figures {
             self.store.set(figures);
             self.files.set(figures);

@@ -1,12 +1,22 @@
-//! Metrics of the health checks.
+//! Metrics of the health checks, and of the verdict.
 
-use prometheus_client::encoding::EncodeLabelSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use quorate::NodeId;
+use quorate::health::{MemberHealth, State, Verdict};
 
 use super::register::{BareCounter, add};
+use crate::node::Node;
 
 /// Metrics of the health checks.
 pub(crate) struct HealthCounts {
@@ -16,11 +26,15 @@ pub(crate) struct HealthCounts {
     pub(crate) failures: BareCounter,
     last: Family<CheckLabels, Gauge>,
     checks: Family<OutcomeLabels, Counter>,
+    shown: Shown,
 }
 
 impl HealthCounts {
     pub(super) fn new(r: &mut Registry) -> HealthCounts {
+        let shown = Shown::default();
+        r.register_collector(Box::new(shown.clone()));
         HealthCounts {
+            shown,
             successes: add(
                 r,
                 "etcd_server_health_success",
@@ -48,6 +62,18 @@ impl HealthCounts {
         }
     }
 
+    /// Takes the present verdict for the next page.
+    pub(crate) fn show(&self, node: &Node) {
+        let verdict = node.replica().health();
+        let named = verdict.findings.iter().filter_map(|finding| finding.member);
+        let members = verdict.members.keys().copied().chain(named);
+        // The encoder does not escape the values of labels.
+        let names = members
+            .map(|id| (id, node.name_of(id).replace(['"', '\\', '\n'], "_")))
+            .collect();
+        *self.shown.0.lock() = Some((verdict, names));
+    }
+
     /// Counts the outcome of a check on the page with this name.
     pub(crate) fn count_check<E>(&self, page: &'static str, name: &'static str, outcome: &Result<(), E>) {
         let (status, value) = match outcome {
@@ -65,6 +91,82 @@ impl HealthCounts {
         self.checks.get_or_create(&labels).inc();
     }
 }
+
+/// The verdict on the page, with the names of its members.
+#[derive(Clone, Debug, Default)]
+struct Shown(Arc<Mutex<Option<NamedVerdict>>>);
+
+type NamedVerdict = (Arc<Verdict>, Names);
+type Names = BTreeMap<NodeId, String>;
+type Figure = fn(&MemberHealth) -> Option<f64>;
+
+impl Collector for Shown {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let Some((verdict, names)) = self.0.lock().clone() else {
+            return Ok(());
+        };
+        let name = |id: Option<NodeId>| id.and_then(|id| names.get(&id)).map_or("", String::as_str);
+        let help = "The verdict of this member: 1 for its present state.";
+        let mut states = encoder.encode_descriptor("quorate_health", help, None, MetricType::Gauge)?;
+        for state in [State::Well, State::Unknown, State::Degraded, State::Failing] {
+            let value = i64::from(state == verdict.state);
+            states
+                .encode_family(&[("state", state.name())])?
+                .encode_gauge(&value)?;
+        }
+        let help = "1 for each known trouble of any member; 0 for a member without one.";
+        let mut troubles =
+            encoder.encode_descriptor("quorate_health_trouble", help, None, MetricType::Gauge)?;
+        let findings = verdict.findings.iter();
+        let known: BTreeSet<_> = findings
+            .map(|finding| (name(finding.member), finding.cause.name()))
+            .collect();
+        let is_sound = |member: &&str| known.iter().all(|(troubled, _)| troubled != member);
+        let sound: BTreeSet<_> = names.values().map(String::as_str).filter(is_sound).collect();
+        for member in sound {
+            troubles
+                .encode_family(&[("member", member), ("cause", "none")])?
+                .encode_gauge(&0_i64)?;
+        }
+        for (member, cause) in known {
+            troubles
+                .encode_family(&[("member", member), ("cause", cause)])?
+                .encode_gauge(&1_i64)?;
+        }
+        for (metric, help, figure) in FIGURES {
+            let mut family = encoder.encode_descriptor(metric, help, None, MetricType::Gauge)?;
+            // Nothing forbids two members the same name, and a series must not be on a page twice.
+            let members = verdict.members.iter().filter(|(_, member)| member.has_report);
+            let values: BTreeMap<_, _> = members
+                .filter_map(|(id, member)| Some((name(Some(*id)), figure(member)?)))
+                .collect();
+            for (member, value) in values {
+                family
+                    .encode_family(&[("member", member)])?
+                    .encode_gauge(&value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+const FIGURES: [(&str, &str, Figure); 3] = [
+    (
+        "quorate_health_disk_wait_seconds",
+        "The age of each member's oldest unfinished disk operation.",
+        |member| Some(member.disk_wait.as_secs_f64()),
+    ),
+    (
+        "quorate_health_commit_wait_seconds",
+        "The age of each member's oldest uncommitted entry.",
+        |member| Some(member.commit_wait.as_secs_f64()),
+    ),
+    (
+        "quorate_health_clock_offset_seconds",
+        "The time by which each member's clock is ahead of this one's.",
+        |member| Some(member.clock_offset_millis? as f64 / 1000.0),
+    ),
+];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CheckLabels {

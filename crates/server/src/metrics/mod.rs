@@ -7,19 +7,22 @@
 //!   under their full name.
 
 mod applied;
+mod features;
 mod gauges;
 mod health;
 mod peers;
 mod process;
 mod register;
 mod text;
+mod watch_loop;
 
 pub(crate) use applied::{Applied, LastCommand, RemovalStep};
 pub(crate) use health::HealthCounts;
 pub(crate) use peers::PeerCounts;
-pub(crate) use process::{max_fds, memory_limit};
-pub(crate) use register::{add, counter};
+pub(crate) use process::{max_fds, memory_limit, resident_bytes};
+pub(crate) use register::{add, counter, disk_histogram};
 pub(crate) use text::Format;
+pub(crate) use watch_loop::WatchLoop;
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -32,10 +35,10 @@ use prometheus_client::registry::Registry;
 
 use self::gauges::Gauges;
 use self::process::Process;
-use self::register::{BareCounter, disk_histogram, gauge};
-use crate::dashboard::Latencies;
+use self::register::{BareCounter, gauge};
 use crate::keyspace::machine::KeyspaceStats;
 use crate::node::Node;
+use crate::usage::Latencies;
 
 /// The metrics of a member.
 pub(crate) struct Metrics {
@@ -63,6 +66,8 @@ pub(crate) struct Metrics {
     pub(crate) leases_expired: Counter,
     /// Events sent to watchers.
     pub(crate) events: Counter,
+    /// The time that streams spend on their responses.
+    pub(crate) watch_loop: WatchLoop,
     /// Connections closed because their address had too many.
     pub(crate) connections_refused: Counter,
     /// The duration of syncs of the log, in seconds.
@@ -100,6 +105,7 @@ impl Metrics {
                 "Leases that expired while this member led",
             ),
             events: counter(r, "etcd_debugging_mvcc_events", "Events sent to watchers"),
+            watch_loop: WatchLoop::new(r),
             connections_refused: counter(
                 r,
                 "quorate_connections_refused",

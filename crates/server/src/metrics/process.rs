@@ -134,6 +134,13 @@ pub(crate) fn max_fds() -> Option<u64> {
     soft_limit("Max open files")?.parse().ok()
 }
 
+/// The resident memory of this process in bytes, if the system says.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let kilobytes: u64 = number(status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?)?;
+    Some(kilobytes << 10)
+}
+
 fn open_fds() -> Option<f64> {
     let entries = fs::read_dir("/proc/self/fd").ok()?;
     u32::try_from(entries.count()).ok().map(f64::from)
@@ -156,10 +163,11 @@ fn limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (root, name) = match fields.next() {
-            Some("") => ("/sys/fs/cgroup", "memory.max"),
+        let (root, names) = match fields.next() {
+            // Beyond `memory.high` a process is not killed, but slowed down until it is of no use.
+            Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
             Some(controllers) if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..])
             }
             _ => continue,
         };
@@ -167,7 +175,12 @@ fn limit_files(groups: &str) -> Vec<PathBuf> {
         let ancestors = group
             .ancestors()
             .map(|group| group.strip_prefix("/").unwrap_or(group));
-        files.extend(ancestors.map(|group| Path::new(root).join(group).join(name)));
+        let limits = |group| {
+            names
+                .iter()
+                .map(move |name| Path::new(root).join(group).join(name))
+        };
+        files.extend(ancestors.flat_map(limits));
     }
     files
 }
@@ -194,8 +207,11 @@ mod tests {
             v2,
             [
                 "/sys/fs/cgroup/a/b/memory.max",
+                "/sys/fs/cgroup/a/b/memory.high",
                 "/sys/fs/cgroup/a/memory.max",
-                "/sys/fs/cgroup/memory.max"
+                "/sys/fs/cgroup/a/memory.high",
+                "/sys/fs/cgroup/memory.max",
+                "/sys/fs/cgroup/memory.high"
             ]
         );
         let v1 = limit_files("5:cpu,memory:/a\n4:cpuset:/b\n");

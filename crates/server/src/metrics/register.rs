@@ -23,7 +23,7 @@ pub(crate) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counte
 }
 
 /// Etcd's buckets for disk operations: from 1 ms to 8 s, doubling at each step.
-pub(super) fn disk_histogram() -> Histogram {
+pub(crate) fn disk_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 14))
 }
 

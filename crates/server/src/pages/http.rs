@@ -119,6 +119,7 @@ async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Res
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     // A busy member, for example one that installs a snapshot, still returns its other metrics.
     let figures = tokio::time::timeout(FIGURES_PATIENCE, figures(&state.node)).await;
+    state.metrics.health.show(&state.node);
     let page = state
         .metrics
         .page(&state.node, figures.ok().flatten().as_ref(), format);

@@ -2,4 +2,5 @@
 
 pub(crate) mod http;
 pub(crate) mod probes;
+pub(crate) mod verdict;
 pub(crate) mod web;

@@ -4,6 +4,8 @@
 //! - `/livez` does not depend on other members. Otherwise a lost majority would make probes restart healthy
 //!   processes.
 //! - Unlike etcd's, no check waits for a leader when none is known: the probe simply comes again.
+//! - A read needs no disk, so the checks that read linearizably also ask the verdict whether writes go on. No check
+//!   goes on waiting once the verdict knows why.
 
 use std::fmt::Write;
 
@@ -21,6 +23,7 @@ use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::pages::http::{PageState, error, plain};
+use crate::pages::verdict::{self, unless_disk_hangs, unless_failing, unless_stuck};
 use crate::translate::alarm_name;
 
 /// The routes of the health checks.
@@ -77,15 +80,16 @@ async fn health(State(state): State<PageState>, UrlQuery(asked): UrlQuery<Vec<Pa
         unhealthy_because(&state.node, &asked).await,
         &state.metrics.health,
     );
+    let mut body = json!({"health": problem.is_none().to_string(), "reason": ""});
+    if asked.first("verbose").is_some() {
+        body["verdict"] = verdict::json(&state.node);
+    }
     let Some(Problem { reason, source }) = problem else {
         counts.successes.inc();
-        return plain(
-            StatusCode::OK,
-            json!({"health": "true", "reason": ""}).to_string(),
-        );
+        return plain(StatusCode::OK, body.to_string());
     };
     counts.failures.inc();
-    let mut body = json!({"health": "false", "reason": reason});
+    body["reason"] = reason.into();
     if let Some(source) = source {
         body["source"] = source.into();
     }
@@ -94,9 +98,9 @@ async fn health(State(state): State<PageState>, UrlQuery(asked): UrlQuery<Vec<Pa
 
 /// The reason why a member is not healthy.
 struct Problem {
-    /// In etcd's words.
+    /// In etcd's words, where it has any.
     reason: String,
-    /// The member that raised the alarm and the cause, if the reason is an alarm. etcd does not tell them.
+    /// The members that are the reason, and their troubles. etcd does not tell them.
     source: Option<String>,
 }
 
@@ -108,30 +112,48 @@ impl From<String> for Problem {
 }
 
 async fn unhealthy_because(node: &Node, asked: &Vec<Parameter>) -> Option<Problem> {
-    let failed = |status: Status| Problem::from(format!("RANGE ERROR:{}", status.message()));
-    let is_local = asked.first("serializable") == Some("true");
-    let alarms = match is_local {
-        true => alarms(node).await,
-        false => current_alarms(node).await,
+    let failed = |status: Status| Some(Problem::from(format!("RANGE ERROR:{}", status.message())));
+    if asked.first("serializable") == Some("true") {
+        return unless_disk_hangs(node, alarm(node, asked))
+            .await?
+            .unwrap_or_else(failed);
+    }
+    let checks = async {
+        // Without a leader to confirm them, the last known alarms count.
+        if node.is_catching_up() {
+            confirm_current(node).await?;
+        }
+        match alarm(node, asked).await? {
+            Some(alarm) => Ok(Some(alarm)),
+            None if !node.is_led().await => Ok(Some(NO_LEADER.to_owned().into())),
+            None => confirm_current(node).await.map(|()| None),
+        }
     };
-    let alarms = match alarms {
-        Ok(alarms) => alarms,
-        Err(status) => return Some(failed(status)),
-    };
+    match unless_failing(node, checks).await {
+        Ok(outcome) => outcome.unwrap_or_else(failed),
+        Err(troubles) => Some(Problem {
+            reason: if node.has_leader() {
+                "NO PROGRESS"
+            } else {
+                NO_LEADER
+            }
+            .to_owned(),
+            source: Some(troubles),
+        }),
+    }
+}
+
+/// The first alarm that the probe does not exclude.
+async fn alarm(node: &Node, asked: &Vec<Parameter>) -> Result<Option<Problem>, Status> {
     let is_excluded = |name: &str| asked.values("exclude").any(|excluded| excluded == name);
-    if let Some(alarm) = alarms.iter().find(|alarm| !is_excluded(alarm_name(alarm.kind))) {
-        return Some(Problem {
-            reason: format!("ALARM {}", alarm_name(alarm.kind)),
-            source: source(node, alarm).await.ok(),
-        });
-    }
-    if is_local {
-        return None;
-    }
-    if !node.is_led().await {
-        return Some("RAFT NO LEADER".to_owned().into());
-    }
-    confirm_current(node).await.err().map(failed)
+    let alarms = alarms(node).await?;
+    let Some(alarm) = alarms.iter().find(|alarm| !is_excluded(alarm_name(alarm.kind))) else {
+        return Ok(None);
+    };
+    Ok(Some(Problem {
+        reason: format!("ALARM {}", alarm_name(alarm.kind)),
+        source: source(node, alarm).await.ok(),
+    }))
 }
 
 /// Checks that linearizable reads work. For a witness, which has no data to read, a known leader is enough.
@@ -145,6 +167,15 @@ async fn confirm_current(node: &Node) -> Result<(), Status> {
     node.confirm_current().await
 }
 
+/// Checks that linearizable reads work, and that writes do not fail.
+async fn check_progress(node: &Node) -> Result<(), Status> {
+    let checked = unless_failing(node, confirm_current(node)).await;
+    checked.unwrap_or_else(|_troubles| match node.has_leader() {
+        true => Err(Status::unavailable("quorate: writes fail")),
+        false => Err(EtcdError::NoLeader.into()),
+    })
+}
+
 async fn alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
     Ok(answer!(node.read_local(Query::Alarms).await?, Alarms))
 }
@@ -153,9 +184,9 @@ async fn alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
 /// ones.
 async fn current_alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
     if node.is_catching_up() {
-        confirm_current(node).await?;
+        check_progress(node).await?;
     }
-    alarms(node).await
+    unless_stuck(node, alarms(node)).await
 }
 
 /// A page with the outcome of some checks.
@@ -163,12 +194,15 @@ async fn current_alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
 struct Page {
     name: &'static str,
     checks: &'static [Check],
+    /// True if the list of checks is followed by the troubles of all members.
+    names_troubles: bool,
 }
 
 /// Healthy if the process works.
 const LIVEZ: Page = Page {
     name: "livez",
-    checks: &[Check::SerializableRead],
+    checks: &[Check::Liveness],
+    names_troubles: false,
 };
 
 /// Healthy if the member can serve clients.
@@ -180,6 +214,7 @@ const READYZ: Page = Page {
         Check::LinearizableRead,
         Check::NonLearner,
     ],
+    names_troubles: true,
 };
 
 impl Page {
@@ -198,6 +233,11 @@ impl Page {
                 }
             };
         }
+        if self.names_troubles {
+            for trouble in verdict::troubles(&state.node, &state.node.replica().health()) {
+                let _infallible = writeln!(all, "[!]{trouble}");
+            }
+        }
         if !is_good {
             return error(StatusCode::SERVICE_UNAVAILABLE, &all);
         }
@@ -213,6 +253,8 @@ impl Page {
 enum Check {
     DataCorruption,
     SerializableRead,
+    /// The same read, which may take its time and passes if the disk hangs.
+    Liveness,
     LinearizableRead,
     NonLearner,
 }
@@ -221,7 +263,7 @@ impl Check {
     fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
-            Check::SerializableRead => "serializable_read",
+            Check::SerializableRead | Check::Liveness => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
         }
@@ -239,10 +281,19 @@ impl Check {
                     false => Ok(()),
                 }
             }
-            Check::SerializableRead => node.read_local(Query::Nothing).await.map(drop).map_err(told),
-            Check::LinearizableRead => confirm_current(node).await.map_err(told),
+            Check::SerializableRead => unless_stuck(node, node.read_local(Query::Nothing))
+                .await
+                .map(drop)
+                .map_err(told),
+            Check::Liveness => {
+                let read = unless_disk_hangs(node, node.read_local(Query::Nothing)).await;
+                read.transpose().map(drop).map_err(told)
+            }
+            Check::LinearizableRead => check_progress(node).await.map_err(told),
             Check::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
             Check::NonLearner => Ok(()),
         }
     }
 }
+
+const NO_LEADER: &str = "RAFT NO LEADER";

@@ -40,7 +40,7 @@ impl Default for Web {
 pub(crate) struct ByTls;
 
 impl Web {
-    /// The answer to a request that needs no further handling: one with a host name that is not accepted, or
+    /// The answer to a request that needs no further handling: one with a host name or from a page that is not accepted, or
     /// the preflight request of a browser. `None` for all others.
     pub(crate) fn turn_away<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         if request.extensions().get::<ByTls>().is_none() && !self.knows(host(request)) {
@@ -50,6 +50,16 @@ impl Web {
             );
             let body = Body::new(axum::body::Body::from(text));
             return Some(with_status(StatusCode::MISDIRECTED_REQUEST, body));
+        }
+        if request.method() == Method::POST
+            && request.extensions().get::<ByTls>().is_none()
+            && !self.may_post(request.headers())
+        {
+            let text = "quorate: this member takes no request from a page of this origin: add it to --cors\n";
+            return Some(with_status(
+                StatusCode::FORBIDDEN,
+                Body::new(axum::body::Body::from(text)),
+            ));
         }
         // Browsers read the answer to a preflight request from the CORS headers, or from their absence.
         let asks = request.method() == Method::OPTIONS;
@@ -65,6 +75,17 @@ impl Web {
         let origin = headers.get(ORIGIN)?;
         let is_known = origin.to_str().is_ok_and(|origin| self.origins.contains(origin));
         is_known.then(|| origin.clone())
+    }
+
+    /// False for a page that is neither on an accepted host nor of an allowed origin. A browser sends the POST of
+    /// such a page without asking first, and only hides the answer.
+    fn may_post(&self, headers: &HeaderMap) -> bool {
+        let Some(origin) = headers.get(ORIGIN) else {
+            return true;
+        };
+        let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+        self.knows(authority.and_then(|(_, authority)| host_of(authority)))
+            || self.allowed_origin(headers).is_some()
     }
 
     fn knows(&self, host: Option<&str>) -> bool {
@@ -89,6 +110,10 @@ pub(crate) fn allow_origin<B>(response: &mut Response<B>, origin: HeaderValue) {
 fn host<B>(request: &Request<B>) -> Option<&str> {
     let named = request.uri().authority().map(http::uri::Authority::as_str);
     let named = named.or_else(|| request.headers().get(HOST)?.to_str().ok())?;
+    host_of(named)
+}
+
+fn host_of(named: &str) -> Option<&str> {
     // A user name in front of the host must not pass for the host.
     let named = named.rsplit_once('@').map_or(named, |(_, host)| host);
     match named.strip_prefix('[') {
@@ -147,6 +172,23 @@ mod tests {
         assert_eq!(status(&listed, &secured), None);
         let bare = Request::get("/health").body(()).unwrap();
         assert_eq!(status(&listed, &bare), Some(StatusCode::MISDIRECTED_REQUEST));
+    }
+
+    #[test]
+    fn with_a_list_of_names_a_foreign_page_cannot_post() {
+        let post = |web: &Web, origin| {
+            let request = Request::post("/v3/kv/put").header(HOST, "localhost:2379");
+            status(web, &request.header(ORIGIN, origin).body(()).unwrap())
+        };
+        let listed = web(&["localhost"], &["http://a.example"]);
+        for origin in ["http://b.example", "http://localhost.example", "null"] {
+            assert_eq!(post(&listed, origin), Some(StatusCode::FORBIDDEN), "{origin}");
+            assert_eq!(post(&web(&[], &[]), origin), None);
+        }
+        assert_eq!(
+            post(&listed, "http://a.example").or(post(&listed, "http://localhost:22379")),
+            None
+        );
     }
 
     #[test]

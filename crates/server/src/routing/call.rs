@@ -1,24 +1,31 @@
-//! Metrics of one call, from its first byte to its last.
+//! One call from its first byte to its last: its metrics, its part in the traffic, and its place in the budget.
 //!
 //! - A unary call ends when its response is ready, a stream when its body ends. If the client goes away
 //!   before that, the call counts as cancelled.
 //! - Messages and their bytes are counted as they pass, without the five-byte prefix of each message.
-//! - Slow unary calls are logged with their method, duration and size, but never with their contents.
+//! - A large request is read only once its memory is reserved.
+//! - Slow unary calls are logged with their method, client, first key, duration and size, but never with values.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::Mutex;
+use quorate_kv::{Caller, UserName};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::budget::{Charge, Share};
+use crate::connection::security::ClientName;
 use crate::routing::headers::header;
 use crate::routing::rpc::{Kind, Method, code_label};
+use crate::usage::{Client, CountedCall, KeyStart, Operation, Trouble};
 
 /// A call that has not been answered yet. If it is dropped, the call counts as cancelled.
 pub(crate) struct Call(Option<Arc<State>>);
@@ -27,21 +34,38 @@ struct State {
     method: Arc<Method>,
     begun: Instant,
     request_bytes: AtomicU64,
+    admission: Charge,
+    certificate: Option<ClientName>,
+    user: OnceLock<UserName>,
+    request: Mutex<HeldRequest>,
+}
+
+/// What a call keeps of its request until the response is ready.
+#[derive(Default)]
+struct HeldRequest {
+    /// The first bytes of the message, if the call has only one.
+    start: Option<Bytes>,
+    /// The memory of a large message.
+    charge: Option<Charge>,
 }
 
 impl Call {
-    /// Counts the start of a call whose request has these headers.
-    pub(crate) fn begin(method: &Arc<Method>, headers: &HeaderMap) -> Call {
-        method.count_started(headers);
+    /// Counts the start of a call with this request.
+    pub(crate) fn begin(method: &Arc<Method>, request: &Request<Body>, admission: Charge) -> Call {
+        method.count_started(request.headers());
         Call(Some(Arc::new(State {
             method: Arc::clone(method),
             begun: Instant::now(),
             request_bytes: AtomicU64::new(0),
+            admission,
+            certificate: request.extensions().get().cloned(),
+            user: OnceLock::new(),
+            request: Mutex::default(),
         })))
     }
 
-    /// Wraps the request so that its messages are counted as they are read.
-    pub(crate) fn receive(&self, request: Request<Body>) -> Request<Body> {
+    /// Wraps the request so that its messages are counted as they are read. Those above `max_bytes` will be refused.
+    pub(crate) fn receive(&self, request: Request<Body>, max_bytes: usize) -> Request<Body> {
         let Some(state) = self.0.clone() else {
             // Cannot happen: only the end of a call takes its state.
             return request;
@@ -51,6 +75,8 @@ impl Call {
             Body::new(RequestBody {
                 body,
                 messages,
+                max_bytes,
+                waiting: None,
                 state,
             })
         })
@@ -62,50 +88,126 @@ impl Call {
             return response;
         };
         // A refused call has no body, so its status is already in the headers.
-        let rest = match (status_of(response.headers()), state.method.kind) {
-            (Some(code), _) => state.end(code),
-            (None, Kind::Unary) => state.end(Code::Ok),
-            (None, Kind::ServerStream | Kind::BidiStream) => AfterResponse::End,
+        let ending = match (status_of(response.headers()), state.method.kind) {
+            (Some(code), _) => Some(state.end(code, Some(response.headers()))),
+            (None, Kind::Unary) => Some(state.end(Code::Ok, None)),
+            (None, Kind::ServerStream | Kind::BidiStream) => None,
         };
         response.map(|body| {
             Body::new(ResponseBody {
                 body,
                 messages: Messages::default(),
                 bytes: 0,
-                rest,
+                ending,
                 state,
             })
         })
+    }
+
+    /// The place for the name of the caller, which is known only later.
+    pub(crate) fn user_slot(&self) -> Option<UserSlot> {
+        self.0.clone().map(UserSlot)
+    }
+}
+
+/// An extension of a request, by which the check of the caller tells the call who that is.
+#[derive(Clone)]
+pub(crate) struct UserSlot(Arc<State>);
+
+impl UserSlot {
+    pub(crate) fn fill(self, caller: &Caller) {
+        if let Caller::User(credentials) = caller {
+            self.0.user.get_or_init(|| credentials.user.clone());
+        }
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
         if let Some(state) = self.0.take() {
-            state.end(Code::Cancelled);
+            state.report(&state.end(Code::Cancelled, None), 0);
         }
     }
 }
 
 impl State {
-    /// Counts the end of the call.
-    fn end(&self, code: Code) -> AfterResponse {
-        let took = self.begun.elapsed();
-        self.method.count_handled(code, took);
-        if self.method.kind == Kind::Unary && self.method.is_slow(took) {
-            AfterResponse::Tell(code, took)
-        } else {
-            AfterResponse::Nothing
+    /// Counts the end of the call. `headers` have its error, unless its client has gone.
+    fn end(&self, code: Code, headers: Option<&HeaderMap>) -> Ending {
+        let (took, method) = (self.begun.elapsed(), &self.method);
+        method.count_handled(code, took);
+        let HeldRequest { start, .. } = std::mem::take(&mut *self.request.lock());
+        let message = start.as_deref().unwrap_or_default();
+        let (operation, key) = method.form.examine(message);
+        let is_slow = method.kind == Kind::Unary && method.is_slow(took);
+        // Clients end streams, and waits for a lock, by cancelling them.
+        let may_cancel = || method.kind != Kind::Unary || method.waits_for_others();
+        let has_failed = code != Code::Ok && !(code == Code::Cancelled && may_cancel());
+        let error = || match headers.and_then(Status::from_header_map) {
+            Some(status) => status.message().to_owned(),
+            None => "the client gave up".to_owned(),
+        };
+        Ending {
+            operation,
+            key: KeyStart::of(key.unwrap_or_default()),
+            trouble: (is_slow || has_failed).then(|| {
+                Box::new(TroubledCall {
+                    code,
+                    took,
+                    is_slow,
+                    keys: method.form.keys(message),
+                    error: has_failed.then(error),
+                })
+            }),
         }
     }
 
-    fn tell(&self, code: Code, took: Duration, response_bytes: u64) {
-        if self.method.may_warn(Instant::now()) {
-            let (expected, method) = (self.method.warn_after(), self.method.path());
-            let (code, request_bytes) = (code_label(code), self.request_bytes.load(Ordering::Relaxed));
+    /// Adds the call to the member's traffic, once the size of its response is known.
+    fn report(&self, ending: &Ending, response_bytes: u64) {
+        let client = Client {
+            address: self.admission.account().address(),
+            user: self.user.get().map(UserName::as_str),
+            certificate: self.certificate.as_ref().map(ClientName::as_str),
+        };
+        let (method, request_bytes) = (&self.method, self.request_bytes.load(Ordering::Relaxed));
+        method.traffic.count(&CountedCall {
+            client,
+            operation: ending.operation,
+            key: &ending.key,
+            bytes: request_bytes + response_bytes,
+        });
+        let Some(trouble) = &ending.trouble else {
+            return;
+        };
+        let (code, took, key) = (code_label(trouble.code), trouble.took, trouble.keys.as_deref());
+        method.traffic.note_trouble(&Trouble {
+            client,
+            method: method.name,
+            key,
+            error: trouble.error.as_deref().map(|error| (code, error)),
+            is_slow: trouble.is_slow,
+            took,
+            response_bytes,
+        });
+        if trouble.is_slow && method.may_warn(Instant::now()) {
+            let (expected, method, client) = (method.warn_after(), method.path(), client.address);
             tracing::warn!(
-                %method, ?took, ?expected, code, request_bytes, response_bytes, "request took too long"
+                %method, key, %client, ?took, ?expected, code, request_bytes, response_bytes, "request took too long"
             );
+        }
+    }
+
+    /// Reserves the memory of a message of this length.
+    fn reserve(&self, length: usize) -> BoxFuture<'static, Result<Charge, Status>> {
+        let account = Arc::clone(self.admission.account());
+        match self.method.cost() {
+            (Share::Streams, _) => Box::pin(std::future::ready(
+                account.reserve_or_refuse(Share::Streams, length),
+            )),
+            // The message, and the command that is made of it.
+            (_, _) => {
+                let early_bytes = length.min(account.budget().stream_window());
+                Box::pin(account.reserve_request(2 * length, early_bytes))
+            }
         }
     }
 }
@@ -116,20 +218,56 @@ pub(crate) fn status_of(headers: &HeaderMap) -> Option<Code> {
     Some(Code::from_bytes(status.as_bytes()))
 }
 
-/// The work that remains when the response has been written, or its client has gone.
-#[derive(Clone, Copy)]
-enum AfterResponse {
-    Nothing,
-    /// Count the end of a stream.
-    End,
-    /// Log a slow unary call with its status and duration.
-    Tell(Code, Duration),
+/// What is kept of a call that has ended, until its response has been written or its client has gone.
+struct Ending {
+    operation: Operation,
+    key: KeyStart,
+    trouble: Option<Box<TroubledCall>>,
+}
+
+/// A call that was slow or has failed.
+struct TroubledCall {
+    code: Code,
+    took: Duration,
+    is_slow: bool,
+    keys: Option<String>,
+    error: Option<String>,
 }
 
 struct RequestBody {
     body: Body,
     messages: Messages,
+    max_bytes: usize,
+    /// The first bytes of a large message, and the wait for its memory.
+    waiting: Option<(Bytes, BoxFuture<'static, Result<Charge, Status>>)>,
     state: Arc<State>,
+}
+
+impl RequestBody {
+    /// Counts bytes that have arrived. Returns the length of the large message that begins in them, if one does.
+    fn arrive(&mut self, data: &Bytes) -> Option<usize> {
+        let (state, passed) = (&self.state, self.messages.pass(data));
+        let before = state.request_bytes.fetch_add(passed.bytes, Ordering::Relaxed);
+        state.method.count_received(passed);
+        state.admission.account().note_read(data.len());
+        let mut request = state.request.lock();
+        if before == 0 && state.method.kind != Kind::BidiStream && passed.messages <= 1 {
+            // The prefix may have come in a piece of its own. A compressed message has no fields that could be found.
+            let message_bytes = usize::try_from(passed.bytes).unwrap_or(0);
+            request.start = Some(data.slice(data.len() - message_bytes..));
+        }
+        if passed.messages > 0 {
+            // The message before has been dealt with.
+            request.charge = None;
+        }
+        if let Some(charge) = &mut request.charge {
+            charge.set_owed(self.messages.left);
+        }
+        let is_large = |length: &usize| (SMALL_REQUEST..=self.max_bytes).contains(length);
+        (passed.messages > 0)
+            .then_some(self.messages.last_length)
+            .filter(is_large)
+    }
 }
 
 impl HttpBody for RequestBody {
@@ -140,21 +278,25 @@ impl HttpBody for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
-        {
-            let passed = self.messages.pass(data);
-            self.state
-                .request_bytes
-                .fetch_add(passed.bytes, Ordering::Relaxed);
-            self.state.method.count_received(passed);
+        if self.waiting.is_none() {
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+            let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            match data.and_then(|data| Some((self.arrive(data)?, data.clone()))) {
+                Some((length, data)) => self.waiting = Some((data, self.state.reserve(length))),
+                None => return Poll::Ready(frame),
+            }
         }
-        Poll::Ready(frame)
+        let (_, reserving) = self.waiting.as_mut().expect("it has just been set");
+        let reserved = ready!(reserving.as_mut().poll(context));
+        let data = self.waiting.take().map(|(data, _)| Ok(Frame::data(data)));
+        let mut charge = reserved?;
+        charge.set_owed(self.messages.left);
+        self.state.request.lock().charge = Some(charge);
+        Poll::Ready(data)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.waiting.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -166,7 +308,8 @@ struct ResponseBody {
     body: Body,
     messages: Messages,
     bytes: u64,
-    rest: AfterResponse,
+    /// `None` while a stream goes on.
+    ending: Option<Ending>,
     state: Arc<State>,
 }
 
@@ -184,10 +327,10 @@ impl HttpBody for ResponseBody {
                 let passed = self.messages.pass(data);
                 self.bytes += passed.bytes;
                 self.state.method.count_sent(passed);
-            } else if matches!(self.rest, AfterResponse::End)
+            } else if self.ending.is_none()
                 && let Some(code) = frame.trailers_ref().and_then(status_of)
             {
-                self.rest = self.state.end(code);
+                self.ending = Some(self.state.end(code, frame.trailers_ref()));
             }
         }
         Poll::Ready(frame)
@@ -204,13 +347,11 @@ impl HttpBody for ResponseBody {
 
 impl Drop for ResponseBody {
     fn drop(&mut self) {
-        match self.rest {
-            AfterResponse::Nothing => {}
-            AfterResponse::End => {
-                self.state.end(Code::Cancelled);
-            }
-            AfterResponse::Tell(code, took) => self.state.tell(code, took, self.bytes),
-        }
+        let state = &self.state;
+        let ending = self
+            .ending
+            .get_or_insert_with(|| state.end(Code::Cancelled, None));
+        state.report(ending, self.bytes);
     }
 }
 
@@ -222,6 +363,8 @@ struct Messages {
     prefix: usize,
     /// The length read from the prefix so far.
     length: u32,
+    /// The length of the last message whose prefix is complete.
+    last_length: usize,
     /// The number of bytes of the current message still to come.
     left: usize,
 }
@@ -253,6 +396,7 @@ impl Messages {
             if self.prefix == PREFIX {
                 self.prefix = 0;
                 self.left = self.length as usize;
+                self.last_length = self.left;
                 passed.messages += 1;
             }
         }
@@ -261,7 +405,9 @@ impl Messages {
 }
 
 /// The bytes before each message: a flag for compression, and the length.
-pub(super) const PREFIX: usize = 5;
+pub(crate) const PREFIX: usize = 5;
+/// A shorter message is part of the cost of its call.
+pub(crate) const SMALL_REQUEST: usize = 1 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -275,6 +421,7 @@ mod tests {
     use tracing::{Event, Metadata, Subscriber};
 
     use super::*;
+    use crate::budget::Budget;
     use crate::routing::rpc::Methods;
 
     /// Keeps the logged events.
@@ -316,8 +463,13 @@ mod tests {
         let log = Log::default();
         let methods = Methods::new(&mut Registry::default(), warn_after);
         let _until_the_end = tracing::subscriber::set_default(log.clone());
-        let call = Call::begin(methods.find(path).unwrap(), &HeaderMap::new());
-        let request = call.receive(Request::new(message(b"a secret")));
+        let connected = Budget::for_tests(1024)
+            .connect(([10, 0, 0, 1], 7).into())
+            .unwrap();
+        let admission = connected.account().admit_call(Share::Calls, 1).unwrap();
+        let request = Request::new(message(b"\x0a\x01k\x12\x06secret"));
+        let call = Call::begin(methods.find(path).unwrap(), &request, admission);
+        let request = call.receive(request, usize::MAX);
         request.into_body().collect().await.unwrap();
         let response = call.respond(Response::new(message(b"another")));
         response.into_body().collect().await.unwrap();
@@ -325,14 +477,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_call_is_told_of_and_not_what_is_in_it() {
+    async fn a_slow_call_is_logged_with_its_key_and_without_values() {
         let line = logged("/etcdserverpb.KV/Put", Duration::ZERO).await;
         for part in [
             "message=request took too long;",
             "method=/etcdserverpb.KV/Put;",
             "expected=0ns;",
             "code=\"OK\";",
-            "request_bytes=8;",
+            "request_bytes=11;",
+            "key=\"k\";",
+            "client=10.0.0.1:7;",
             "response_bytes=7;",
         ] {
             assert!(line.contains(part), "{part} is missing in {line}");

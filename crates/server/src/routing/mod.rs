@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 pub(crate) mod deadline;
+mod first_key;
 pub(crate) mod headers;
 pub(crate) mod read_filter;
 pub(crate) mod request_router;

@@ -1,7 +1,7 @@
 //! The router of the client port: the path of a request selects a gRPC service, an HTTP page, the
 //! dashboard or the JSON gateway.
 //!
-//! - Calls are counted here and nowhere else. The gateway calls the services through this router, so its
+//! - Calls are admitted to the budget and counted here and nowhere else. The gateway calls the services through this router, so its
 //!   calls are counted as well.
 //! - Callers are authenticated and authorized before the service sees the call: see [`crate::routing::rpc::RequiredRight`].
 //! - A call that requires a leader waits for a running election, and is refused if there is no leader after
@@ -16,21 +16,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response, Version};
+use http::{HeaderMap, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use quorate_etcd_api::EtcdError;
+use quorate_kv::AuthSwitch;
 use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::{Code, Status};
 use tonic_health::server::HealthService;
 
 use crate::auth::{Ended, Record, Session, Who, is_audited};
+use crate::budget::{Account, account};
 use crate::dashboard::Dashboard;
 use crate::gateway::{self, BodyLimits, Gateway};
 use crate::node::Node;
 use crate::pages::http::Pages;
 use crate::pages::web::allow_origin;
-use crate::routing::call::{Call, status_of};
+use crate::reply::charged;
+use crate::routing::call::{Call, UserSlot, status_of};
 use crate::routing::deadline;
 use crate::routing::headers::header;
 use crate::routing::rpc::{Handler, Kind, Method, Methods, ServiceName};
@@ -83,13 +85,12 @@ impl RequestRouter {
             // gRPC requires HTTP/2. etcd answers gRPC paths over HTTP/1.1 like unknown pages.
             return CountedResponse::uncounted(self.answer_web(request));
         }
-        if let Some(method) = self.methods.find(path) {
-            return self.answer_call(method, request.map(Body::new));
-        }
-        CountedResponse::uncounted(if is_grpc(request.headers()) {
-            unknown_method(path)
-        } else {
-            self.answer_web(request)
+        CountedResponse::uncounted(match (self.methods.find(path), is_grpc(request.headers())) {
+            (Some(method), true) => return self.answer_call(method, request.map(Body::new)),
+            // A web page can send other types anywhere without asking first.
+            (Some(_), false) => wrong_content_type(),
+            (None, true) => unknown_method(path),
+            (None, false) => self.answer_web(request),
         })
     }
 
@@ -145,9 +146,22 @@ impl RequestRouter {
         {
             request.headers_mut().remove("grpc-accept-encoding");
         }
-        let call = Call::begin(method, request.headers());
-        let request = call.receive(request);
-        let inner = match (method.kind, deadline::patience(request.headers())) {
+        let (account, (share, bytes)) = (account(request.extensions()), method.cost());
+        let (admission, admitted) = match account.admit_call(share, bytes) {
+            Ok(admission) => (admission, Ok(())),
+            Err(status) => (account.charge(share, 0), Err(status)),
+        };
+        let call = Call::begin(method, &request, admission);
+        if self.node.shared().auth_status().switch == AuthSwitch::On
+            && let Some(slot) = call.user_slot()
+        {
+            request.extensions_mut().insert(slot);
+        }
+        let request = call.receive(request, self.max_message_bytes(method.service));
+        let inner = match (
+            method.kind,
+            admitted.and_then(|()| deadline::patience(request.headers())),
+        ) {
             (_, Err(status)) => refusal(status),
             (Kind::Unary, Ok(Some(patience))) => deadline::within(patience, self.admit(method, request)),
             // A timeout does not apply to streams: their client ends them.
@@ -214,6 +228,9 @@ impl RequestRouter {
             // The record is written to the audit log when it is dropped, so calls that are refused or
             // cancelled appear too.
             let admitted = surface.node.admit(demand, &evidence).await;
+            if let (Some(slot), Ok(caller)) = (request.extensions_mut().remove::<UserSlot>(), &admitted) {
+                slot.fill(caller);
+            }
             let call = request.uri().path().to_owned();
             let who = Who::of(admitted.as_ref().ok(), request.extensions());
             let record = Arc::new(Record::new(call, who, demand));
@@ -233,21 +250,24 @@ impl RequestRouter {
         })
     }
 
-    fn call(&self, service: ServiceName, handler: Handler, request: Request<Body>) -> ResponseFuture {
-        let has_values = matches!(
+    fn max_message_bytes(&self, service: ServiceName) -> usize {
+        let has_keys = matches!(
             service,
-            ServiceName::Kv | ServiceName::Lock | ServiceName::Election
+            ServiceName::Kv | ServiceName::Watch | ServiceName::Lock | ServiceName::Election
         );
-        let max_bytes = match has_values {
+        match has_keys {
             true => self.node.config().limits.max_message_bytes(),
             false => MAX_MESSAGE_BYTES,
-        };
+        }
+    }
+
+    fn call(&self, service: ServiceName, handler: Handler, request: Request<Body>) -> ResponseFuture {
         // The revision of a past time, if the client asks for it.
         let metadata = match service == ServiceName::Maintenance {
             true => self.dashboard.recorder.answer_metadata(request.headers()),
             false => None,
         };
-        let answer = handler.call(&self.services, max_bytes, request);
+        let answer = handler.call(&self.services, self.max_message_bytes(service), request);
         let Some((name, value)) = metadata else {
             return answer;
         };
@@ -269,21 +289,20 @@ impl RequestRouter {
 #[derive(Clone)]
 pub(crate) struct InProcess(Arc<RequestRouter>);
 
-impl Service<Request<Body>> for InProcess {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = CountedResponse;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+impl InProcess {
+    /// Calls the method at the path of the request.
+    pub(crate) async fn call(&self, request: Request<Body>) -> Response<Body> {
+        let path = request.uri().path();
+        let Ok(response) = match self.0.methods.find(path) {
+            Some(method) => self.0.answer_call(method, request).await,
+            None => unknown_method(path).await,
+        };
+        response
     }
 
-    fn call(&mut self, request: Request<Body>) -> CountedResponse {
-        let path = request.uri().path();
-        match self.0.methods.find(path) {
-            Some(method) => self.0.answer_call(method, request),
-            None => CountedResponse::uncounted(unknown_method(path)),
-        }
+    /// The member that answers.
+    pub(crate) fn node(&self) -> &Arc<Node> {
+        &self.0.node
     }
 }
 
@@ -299,6 +318,20 @@ pub(crate) struct CountedResponse {
 impl CountedResponse {
     pub(crate) fn uncounted(inner: ResponseFuture) -> CountedResponse {
         CountedResponse { inner, call: None }
+    }
+
+    /// Counts a request for a page and its response on an account. A call has done that itself.
+    pub(crate) fn charged_to(self, account: &Arc<Account>) -> CountedResponse {
+        if self.call.is_some() {
+            return self;
+        }
+        let admission = account.admit_page(PAGE_BYTES);
+        CountedResponse::uncounted(Box::pin(async move {
+            match admission {
+                Ok(admission) => Ok(self.inner.await?.map(|body| charged(body, admission))),
+                Err(status) => Ok(gateway::refused(&status)),
+            }
+        }))
     }
 }
 
@@ -333,6 +366,15 @@ fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// The answer of Go's gRPC servers to a request that is not gRPC.
+fn wrong_content_type() -> ResponseFuture {
+    let problem =
+        "quorate: this path is gRPC's: send the content type application/grpc, or use JSON under /v3/";
+    let mut response = Status::invalid_argument(problem).into_http();
+    *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    Box::pin(std::future::ready(Ok(response)))
+}
+
 fn unknown_method(path: &str) -> ResponseFuture {
     refusal(Status::unimplemented(format!("unknown method {path}")))
 }
@@ -343,3 +385,5 @@ fn refusal(status: Status) -> ResponseFuture {
 
 /// The limit on requests without values, which is the default of gRPC.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
+/// The memory of a request for a page, besides its body and its response.
+const PAGE_BYTES: usize = 16 << 10;

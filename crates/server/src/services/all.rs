@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use quorate_etcd_api::etcdserverpb::lease_server::LeaseServer;
-use quorate_etcd_api::etcdserverpb::watch_server::WatchServer;
 use tonic::codec::CompressionEncoding;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
@@ -23,8 +22,9 @@ macro_rules! with_gzip {
 
 /// The services of the client port.
 pub(crate) struct Services {
+    pub(crate) node: Arc<Node>,
     pub(crate) kv: Kv,
-    pub(crate) watch: WatchServer<Watch>,
+    pub(crate) watch: Watch,
     pub(crate) lease: Arc<Lease>,
     /// The same service, for its stream of requests.
     pub(crate) keep_alive: LeaseServer<Lease>,
@@ -40,12 +40,12 @@ pub(crate) struct Services {
 impl Services {
     /// Creates the services of `node`.
     pub(crate) fn new(node: &Arc<Node>, health: HealthService) -> Services {
-        let limit = node.config().limits.max_message_bytes();
         let lease = Arc::new(Lease::new(node));
         let queues = Queues::new(node, &lease);
         Services {
+            node: Arc::clone(node),
             kv: Kv::new(node),
-            watch: with_gzip!(WatchServer::new(Watch::new(node))).max_decoding_message_size(limit),
+            watch: Watch::new(node),
             keep_alive: with_gzip!(LeaseServer::from_arc(Arc::clone(&lease))),
             lease,
             cluster: Cluster::new(node),

@@ -4,7 +4,6 @@
 //! - Passwords are hashed here. Only their hashes reach the log.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::Extensions;
 use quorate_etcd_api::EtcdError;
@@ -12,11 +11,12 @@ use quorate_etcd_api::etcdserverpb::auth_server::Auth as AuthRpc;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_kv::{
     AuthCommand, AuthRevision, AuthSwitch, Caller, Command, Credentials, Error, KeyRange, Login,
-    PasswordHash, RoleName, UnixSeconds, UserName,
+    PasswordHash, RoleName, UserName,
 };
 use tonic::{Request, Response, Status};
 
-use crate::auth::{AuthAnswer, AuthQuestion, Token, Tokens, audit_login, session};
+use crate::auth::{AuthAnswer, AuthQuestion, ProvenPasswords, Token, Tokens, audit_login, own_time, session};
+use crate::budget::account;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::services::unexpected;
@@ -103,9 +103,9 @@ impl Auth {
     ) -> Result<(ResponseHeader, Token), Status> {
         let attempts = self.node.attempts();
         let turn = attempts
-            .turn(extensions, &request.name, &request.password)
+            .turn(account(extensions).address(), &request.name, &request.password)
             .await?;
-        let outcome = self.log_in(request).await;
+        let outcome = self.log_in(request, turn.proven()).await;
         match &outcome {
             Ok(_) => turn.succeeded(),
             Err(status) if status.message() == EtcdError::AuthFailed.message() => turn.failed().await,
@@ -116,7 +116,11 @@ impl Auth {
     }
 
     /// Checks a password and issues a token.
-    async fn log_in(&self, request: AuthenticateRequest) -> Result<(ResponseHeader, Token), Status> {
+    async fn log_in(
+        &self,
+        request: AuthenticateRequest,
+        proven: &ProvenPasswords,
+    ) -> Result<(ResponseHeader, Token), Status> {
         let user = match UserName::parse(request.name) {
             Ok(user) => user,
             // No user can have an invalid name. But if authentication is off, that error takes precedence.
@@ -130,12 +134,8 @@ impl Auth {
             if status.switch == AuthSwitch::Off {
                 return Err(EtcdError::AuthNotEnabled.into());
             }
-            if !self
-                .node
-                .passwords()
-                .check(request.password.clone(), hash)
-                .await?
-            {
+            let passwords = self.node.passwords();
+            if !passwords.check_once(&request.password, hash, proven).await? {
                 return Err(EtcdError::AuthFailed.into());
             }
             match self.issue(&user, status.revision).await {
@@ -160,24 +160,23 @@ impl Auth {
         user: &UserName,
         revision: AuthRevision,
     ) -> Result<(ResponseHeader, Token), Status> {
-        let user = user.clone();
+        let (user, issuer) = (user.clone(), quorate_kv::MemberId(self.node.identity().member_id));
         match self.node.tokens() {
             Tokens::Simple => {
-                let token = Token::random()?;
-                let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let token = Token::random(issuer)?;
                 let login = Login {
                     user,
                     revision,
                     // Only the digest is replicated, so that the log does not reveal the token.
                     digest: token.digest(),
-                    issued: UnixSeconds(since_epoch.as_secs()),
+                    issued: own_time(),
                 };
                 let command = Command::Auth(AuthCommand::Login(login));
                 let (header, _) = self.node.propose(Caller::Anonymous, command).await?;
                 Ok((header, token))
             }
             Tokens::Jwt(jwt) => {
-                let token = jwt.sign(&Credentials { user, revision })?;
+                let token = jwt.sign(&Credentials { user, revision }, issuer)?;
                 Ok((self.node.header_now(), token))
             }
         }

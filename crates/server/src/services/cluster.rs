@@ -2,11 +2,15 @@
 //!
 //! - MemberAdd returns when the change has begun, because etcd's clients then start the new member. Removals
 //!   and promotions return when the change is complete, because clients rely on that.
+//! - A learner may promote itself before its client asks for that. The first MemberPromote then succeeds all the
+//!   same: see [`promotion_mark`].
 //! - A change is refused if too few voters are active: see [`quorum_check`](super::quorum_check).
 //! - As in etcd, the limit on learners counts every member that does not vote yet, even if it will be
 //!   promoted automatically.
 //! - Information for which etcd's requests have no field is sent as metadata: the name of a new member,
 //!   whether it is a witness, and the member that it replaces.
+
+mod promotion_mark;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,13 +154,42 @@ impl Cluster {
             return Err(EtcdError::MemberNotFound.into());
         }
         if members.is_voter(node) {
-            return Err(EtcdError::MemberNotLearner.into());
+            return self.clear_promotion_mark(node).await;
         }
         self.check_ready(node).await?;
         let promoted = tokio::time::timeout(PROMOTION, self.node.replica().promote(node)).await;
         match promoted {
-            Ok(outcome) => outcome.map_err(|error| translate::reconfigure_failed(&error)),
-            Err(_elapsed) => self.call_off_promotion(node).await,
+            Ok(outcome) => outcome.map_err(|error| translate::reconfigure_failed(&error))?,
+            Err(_elapsed) => self.call_off_promotion(node).await?,
+        }
+        // Only now, because a client that gives up earlier asks again. A learner of an earlier release has no mark.
+        let _ = self.clear_promotion_mark(node).await;
+        Ok(())
+    }
+
+    /// Records that a client has been told of the promotion of this voter.
+    ///
+    /// # Errors
+    /// If it was not added as a learner, or a client has been told before.
+    async fn clear_promotion_mark(&self, node: NodeId) -> Result<(), Status> {
+        let clear = |members: &Configuration| -> Result<Target, Refused> {
+            let target = Target::of(members);
+            let info = target
+                .info()
+                .get(&node)
+                .filter(|_| target.voters().contains(&node));
+            match info
+                .filter(|info| promotion_mark::is_set(info))
+                .map(promotion_mark::cleared)
+            {
+                Some(info) => Ok(target.with_voter(node, info)?),
+                None => Err(EtcdError::MemberNotLearner.into()),
+            }
+        };
+        match tokio::time::timeout(PROMOTION / 2, self.node.replica().change_members(clear)).await {
+            Ok(Err(Refused::Etcd(error))) => Err(error.into()),
+            // The member votes in any case. A failure might have cleared the mark, and the client would never succeed.
+            Ok(Ok(_) | Err(Refused::Change(_))) | Err(_) => Ok(()),
         }
     }
 
@@ -211,10 +244,13 @@ impl ClusterRpc for Cluster {
             name: extras.name,
             addresses,
         };
-        let info = MemberInfo {
+        let mut info = MemberInfo {
             kind: extras.kind,
             ..context.clone().into_info()
         };
+        if request.is_learner {
+            info = promotion_mark::set(info);
+        }
         let census = match extras.replaces {
             // The new member must catch up before it votes, and it takes the place of another, so the number
             // of active voters does not fall.
@@ -301,10 +337,12 @@ impl ClusterRpc for Cluster {
                 addresses: addresses.clone(),
                 ..MemberContext::of(&info)
             };
-            let info = MemberInfo {
-                context: context.encode(),
-                ..info
-            };
+            let is_marked = promotion_mark::is_set(&info);
+            let context = context.encode();
+            let mut info = MemberInfo { context, ..info };
+            if is_marked {
+                info = promotion_mark::set(info);
+            }
             match target.learners().contains(&node) {
                 true => Ok(target.with_learner(node, info)?),
                 false => Ok(target.with_voter(node, info)?),

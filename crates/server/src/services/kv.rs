@@ -1,17 +1,23 @@
 //! `etcdserverpb.KV`: ranges, puts, deletions, transactions and compaction.
+//!
+//! Keys that need a disk or a long walk are missing from the responses here. [`crate::reply`] reads them as they are sent.
 
 use std::sync::Arc;
 
-use quorate_etcd_api::etcdserverpb::kv_server::Kv as KvRpc;
-use quorate_etcd_api::etcdserverpb::{self as pb, RangeStreamResponse};
-use quorate_kv::{Command, ReadTxn, Response as Applied, Revision};
-use tonic::codegen::BoxStream;
+use futures::Stream;
+use prost::Message;
+use quorate_etcd_api::etcdserverpb as pb;
+use quorate_kv::{Command, DeferredReads, ReadTxn, Response as Applied, Revision};
 use tonic::{Request, Response, Status};
 
 use crate::auth::{Session, session};
+use crate::budget::{Account, Charge, Share, account};
 use crate::keyspace::machine::{Answer, Query};
 use crate::node::{Node, answer};
-use crate::services::{StreamTermination, range_stream, unexpected};
+use crate::pages::verdict;
+use crate::reply::{Origin, Partial, Unread};
+use crate::routing::call::SMALL_REQUEST;
+use crate::services::{RangePart, StreamTermination, range_stream, unexpected};
 use crate::translate;
 
 /// The gRPC service.
@@ -30,10 +36,12 @@ impl Kv {
         &self,
         session: &Session,
         command: &Command,
-    ) -> Result<(pb::ResponseHeader, Applied), Status> {
+    ) -> Result<(pb::ResponseHeader, Applied, Option<DeferredReads>), Status> {
         session.note(command);
         session
-            .act(&self.node, |caller| self.node.propose(caller, command.clone()))
+            .act(&self.node, |caller| {
+                self.node.propose_deferring(caller, command.clone())
+            })
             .await
     }
 
@@ -49,7 +57,7 @@ impl Kv {
         session: &Session,
         txn: ReadTxn,
         is_serializable: IsSerializable,
-    ) -> Result<pb::TxnResponse, Status> {
+    ) -> Result<(pb::TxnResponse, Option<Box<Unread>>), Status> {
         txn.check(self.node.limits())
             .map_err(|error| translate::refused(&error))?;
         session.note(&txn);
@@ -58,21 +66,27 @@ impl Kv {
             let answer = self.read(Query::Txn(caller, Arc::clone(txn)), is_serializable);
             answer!(answer.await?, Txn).map_err(|error| translate::refused(&error))
         };
-        let response = session.act(&self.node, read).await?;
-        Ok(translate::txn_response(
-            self.node.header(response.revision),
-            response,
-        ))
+        let (response, unread) = session.act(&self.node, read).await?;
+        let header = self.node.header(response.revision);
+        Ok((translate::txn_response(header, response), unread))
     }
-}
 
-#[tonic::async_trait]
-impl KvRpc for Kv {
-    type RangeStreamStream = BoxStream<RangeStreamResponse>;
-
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+    pub(crate) async fn range(&self, request: Request<pb::RangeRequest>) -> Answered<pb::RangeResponse> {
+        if verdict::is_health_read(request.get_ref()) {
+            Box::pin(verdict::admit_health_read(&self.node)).await?;
+        }
         let session = session(&request);
         let is_serializable = IsSerializable::from(request.get_ref().serializable);
+        let charge = match has_many_keys(request.get_ref()) {
+            true => Some(
+                Box::pin(reserve_keys(
+                    account(request.extensions()),
+                    request.get_ref().encoded_len(),
+                ))
+                .await,
+            ),
+            false => None,
+        };
         let range = &Arc::new(translate::range(request.into_inner())?);
         session.note(&**range);
         // A future that is created outside the block would be stored twice.
@@ -80,76 +94,139 @@ impl KvRpc for Kv {
             let answer = self.read(Query::Range(caller, Arc::clone(range)), is_serializable);
             answer!(answer.await?, Range).map_err(|error| translate::refused(&error))
         };
-        let response = session.act(&self.node, read).await?;
-        let header = self.node.header(response.revision);
-        Ok(Response::new(translate::range_response(header, response)))
+        let (response, unread) = session.act(&self.node, read).await?;
+        let message = translate::range_response(self.node.header(response.revision), response);
+        Ok(Response::new(Partial {
+            message,
+            unread,
+            charge,
+        }))
     }
 
-    async fn range_stream(
+    pub(crate) async fn range_stream(
         &self,
         request: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    ) -> Result<Response<impl Stream<Item = Result<RangePart, Status>> + use<>>, Status> {
         let ending = StreamTermination::of(&self.node, request.metadata());
         let session = session(&request);
-        let pieces = range_stream::begin(&self.node, session, request.into_inner()).await?;
-        Ok(Response::new(Box::pin(ending.end(pieces))))
+        let account = Arc::clone(account(request.extensions()));
+        let pieces = range_stream::begin(&self.node, session, account, request.into_inner()).await?;
+        Ok(Response::new(ending.end(pieces)))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    pub(crate) async fn put(&self, request: Request<pb::PutRequest>) -> Answered<pb::PutResponse> {
         let session = session(&request);
         let command = Command::Put(translate::put(request.into_inner())?);
-        let (header, Applied::Put(response)) = self.propose(&session, &command).await? else {
+        let (header, Applied::Put(response), deferred) = self.propose(&session, &command).await? else {
             return Err(unexpected());
         };
-        Ok(Response::new(translate::put_response(header, response)))
+        Ok(written(translate::put_response(header, response), deferred, None))
     }
 
-    async fn delete_range(
+    pub(crate) async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Answered<pb::DeleteRangeResponse> {
         let session = session(&request);
         let command = Command::DeleteRange(translate::delete_range(request.into_inner())?);
-        let (header, Applied::DeleteRange(response)) = self.propose(&session, &command).await? else {
+        let (header, Applied::DeleteRange(response), deferred) = self.propose(&session, &command).await?
+        else {
             return Err(unexpected());
         };
-        Ok(Response::new(translate::delete_range_response(header, response)))
+        Ok(written(
+            translate::delete_range_response(header, response),
+            deferred,
+            None,
+        ))
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    pub(crate) async fn txn(&self, request: Request<pb::TxnRequest>) -> Answered<pb::TxnResponse> {
         let session = session(&request);
+        let charge = match ranges(request.get_ref()).flatten().any(has_many_keys) {
+            true => Some(
+                Box::pin(reserve_keys(
+                    account(request.extensions()),
+                    request.get_ref().encoded_len(),
+                ))
+                .await,
+            ),
+            false => None,
+        };
         let request = request.into_inner();
-        let is_serializable = is_serializable(&request);
+        // A transaction is serializable only if all its operations are serializable ranges.
+        let is_serializable =
+            IsSerializable::from(ranges(&request).all(|range| range.is_some_and(|range| range.serializable)));
         // A transaction that writes nothing needs no log entry and is answered like a range.
         let txn = match translate::txn(request, self.node.limits().max_txn_ops)?.into_read_only() {
             Ok(txn) => {
                 // Boxed, so that the future of a writing transaction stays small.
-                return Box::pin(self.read_txn(&session, txn, is_serializable))
-                    .await
-                    .map(Response::new);
+                let (message, unread) = Box::pin(self.read_txn(&session, txn, is_serializable)).await?;
+                return Ok(Response::new(Partial {
+                    message,
+                    unread,
+                    charge,
+                }));
             }
             Err(txn) => txn,
         };
-        let (header, Applied::Txn(response)) = self.propose(&session, &Command::Txn(txn)).await? else {
+        let (header, Applied::Txn(response), deferred) = self.propose(&session, &Command::Txn(txn)).await?
+        else {
             return Err(unexpected());
         };
-        Ok(Response::new(translate::txn_response(header, response)))
+        Ok(written(
+            translate::txn_response(header, response),
+            deferred,
+            charge,
+        ))
     }
 
-    async fn compact(
+    pub(crate) async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let session = session(&request);
         let request = request.into_inner();
         let revision = Revision(request.revision);
-        let (header, _) = self.propose(&session, &Command::Compact { revision }).await?;
+        let (header, ..) = self.propose(&session, &Command::Compact { revision }).await?;
         if request.physical {
             // The client wants to wait until the history is removed, and not only unreadable.
             crate::background::tasks::finish_removal(&self.node).await?;
         }
         let header = Some(header);
         Ok(Response::new(pb::CompactionResponse { header }))
+    }
+}
+
+/// The outcome of a request whose response may have keys.
+pub(crate) type Answered<M> = Result<Response<Partial<M>>, Status>;
+
+/// The response to a write.
+fn written<M>(message: M, deferred: Option<DeferredReads>, charge: Option<Charge>) -> Response<Partial<M>> {
+    let unread = deferred.map(|deferred| {
+        Box::new(Unread {
+            listings: deferred.into_listings(),
+            reader: None,
+            origin: Origin::Write,
+        })
+    });
+    Response::new(Partial {
+        message,
+        unread,
+        charge,
+    })
+}
+
+/// True if the response to a range may take more memory than its call is counted for.
+fn has_many_keys(range: &pb::RangeRequest) -> bool {
+    !range.range_end.is_empty() && !range.count_only && !(1..=FEW_KEYS).contains(&range.limit)
+}
+
+/// Waits for the memory of the keys that the keyspace may return at once.
+async fn reserve_keys(account: &Arc<Account>, request_bytes: usize) -> Charge {
+    match request_bytes < SMALL_REQUEST {
+        true => account.reserve(Share::Requests, KEYS_BYTES).await,
+        // A large request holds a part of this share already, so it must not wait for it again.
+        false => account.charge(Share::Requests, KEYS_BYTES),
     }
 }
 
@@ -169,12 +246,15 @@ impl From<bool> for IsSerializable {
     }
 }
 
-/// A transaction is serializable only if all its operations are serializable ranges.
-fn is_serializable(request: &pb::TxnRequest) -> IsSerializable {
-    let mut ops = request.success.iter().chain(&request.failure);
-    let all = ops.all(|op| match &op.request {
-        Some(pb::request_op::Request::RequestRange(range)) => range.serializable,
-        _ => false,
-    });
-    all.into()
+/// For each operation of a transaction, its range if it is one.
+fn ranges(request: &pb::TxnRequest) -> impl Iterator<Item = Option<&pb::RangeRequest>> {
+    let operations = request.success.iter().chain(&request.failure);
+    operations.map(|operation| match &operation.request {
+        Some(pb::request_op::Request::RequestRange(range)) => Some(range),
+        _ => None,
+    })
 }
+
+const FEW_KEYS: i64 = 16;
+/// The keys of a short range, without their values, which are in memory anyway.
+const KEYS_BYTES: usize = 48 << 10;

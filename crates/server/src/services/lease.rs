@@ -11,7 +11,8 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::{Session, session};
-use crate::background::leases::{LeaseIds, Renewals};
+use crate::background::leases::LeaseIds;
+use crate::background::renewals::Renewals;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::services::{StreamTermination, unexpected};
@@ -129,7 +130,7 @@ impl LeaseRpc for Lease {
                 })
             }
         };
-        let answers = request.into_inner().map(answer).buffered(MAX_PIPELINED);
+        let answers = self.renewals.pipeline(request.into_inner().map(answer));
         Ok(Response::new(Box::pin(ending.end(answers))))
     }
 
@@ -184,6 +185,3 @@ impl LeaseRpc for Lease {
 fn is(status: &Status, error: EtcdError) -> bool {
     status.message() == error.message()
 }
-
-/// The number of keep-alives of one stream that are processed at once.
-const MAX_PIPELINED: usize = 1024;

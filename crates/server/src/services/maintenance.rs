@@ -19,6 +19,7 @@ use crate::background::features::minor;
 use crate::corruption::finish_hash;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::pages::verdict::with_troubles;
 use crate::services::{StreamTermination, snapshot, unexpected};
 use crate::translate;
 
@@ -165,7 +166,10 @@ impl MaintenanceRpc for Maintenance {
         let request = request.into_inner();
         session.note(&About(format!("{:?} {:?}", request.action(), request.alarm())));
         let action = match request.action() {
-            Action::Get => return self.list_alarms(&request).await.map(Response::new),
+            Action::Get => {
+                let alarms = Response::new(self.list_alarms(&request).await?);
+                return Ok(with_troubles(&self.node, alarms));
+            }
             Action::Activate => AlarmAction::Activate,
             Action::Deactivate => AlarmAction::Deactivate,
         };

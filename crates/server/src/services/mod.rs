@@ -27,6 +27,7 @@ pub(crate) use lease::Lease;
 pub(crate) use lock::Lock;
 pub(crate) use maintenance::Maintenance;
 pub(crate) use queue::Queues;
+pub(crate) use range_stream::RangePart;
 pub(crate) use watch::Watch;
 
 use std::pin::Pin;

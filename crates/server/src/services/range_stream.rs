@@ -11,22 +11,24 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use quorate_etcd_api::etcdserverpb::{self as pb, RangeStreamResponse};
 use quorate_kv::{
-    Caller, KeyRange, Page, PageRequest, Projection, Range, RangeResponse, Revision, RevisionFilter,
-    SortOrder, SortTarget,
+    Caller, KeyRange, Page, PageRequest, Projection, Range, Revision, RevisionFilter, SortOrder, SortTarget,
 };
 use tonic::Status;
 
 use crate::auth::Session;
+use crate::budget::{Account, Charge, Share};
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::reply::{Partial, Reply};
 use crate::translate;
 
 /// Starts to read a range. Returns an error if the first part cannot be read.
 pub(super) async fn begin(
     node: &Arc<Node>,
     session: Session,
+    account: Arc<Account>,
     request: pb::RangeRequest,
-) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Status> {
+) -> Result<impl Stream<Item = Result<RangePart, Status>> + use<>, Status> {
     let is_serializable = request.serializable;
     let range = translate::range(request)?;
     check(&range)?;
@@ -34,6 +36,7 @@ pub(super) async fn begin(
     let mut reading = Reading {
         node: Arc::clone(node),
         session,
+        account,
         rest: Some(range.keys.clone()),
         range,
         pinned: None,
@@ -73,6 +76,7 @@ fn check(range: &Range) -> Result<(), Status> {
 struct Reading {
     node: Arc<Node>,
     session: Session,
+    account: Arc<Account>,
     /// The complete range. The caller needs the right to all of it, also to read a part.
     range: Range,
     /// The keys not read yet; `None` after the last part.
@@ -95,14 +99,19 @@ struct Pinned {
 
 impl Reading {
     /// Reads the next part.
-    async fn next(&mut self) -> Result<RangeStreamResponse, Status> {
+    async fn next(&mut self) -> Result<RangePart, Status> {
         // Without keys there is nothing to split.
         if self.range.projection == Projection::CountOnly {
             self.rest = None;
             let response = self.read_range(&self.range).await?;
-            let header = self.node.header(response.revision);
-            return Ok(piece(translate::range_response(header, response)));
+            return Ok(RangePart {
+                response,
+                charge: None,
+            });
         }
+        // A part ends with the value that makes it full, which may be of any size.
+        let most = self.max_bytes() + self.node.config().limits.max_request_bytes;
+        let mut charge = self.account.reserve(Share::Requests, most).await;
         let page = self.page().await?;
         let current = page.revision;
         let at = self.range.at.unwrap_or(current);
@@ -123,7 +132,11 @@ impl Reading {
             response.more = left > 0;
             response.count = i64::try_from(self.sent + left).unwrap_or(i64::MAX);
         }
-        Ok(piece(response))
+        charge.resize(prost::Message::encoded_len(&response) + size_of_val(response.kvs.as_slice()));
+        Ok(RangePart {
+            response,
+            charge: Some(charge),
+        })
     }
 
     async fn page(&self) -> Result<Page, Status> {
@@ -155,15 +168,24 @@ impl Reading {
             ..self.range.clone()
         };
         // The caller has the right to the whole range, hence also to this part.
-        Ok(self.read_range(&range).await?.count)
+        Ok(usize::try_from(self.read_range(&range).await?.count).unwrap_or(0))
     }
 
-    async fn read_range(&self, range: &Range) -> Result<RangeResponse, Status> {
+    async fn read_range(&self, range: &Range) -> Result<pb::RangeResponse, Status> {
         let read = |caller| {
             let answer = self.ask(Query::Range(caller, range.clone().into()));
             async { answer!(answer.await?, Range).map_err(|error| translate::refused(&error)) }
         };
-        self.act(read).await
+        let (response, unread) = self.act(read).await?;
+        let message = translate::range_response(self.node.header(response.revision), response);
+        let charge = None;
+        Partial {
+            message,
+            unread,
+            charge,
+        }
+        .whole(&self.node, &self.account)
+        .await
     }
 
     /// The first read is linearizable. After it, this member has the required revision, so later reads are
@@ -207,9 +229,17 @@ impl Reading {
     }
 }
 
-fn piece(response: pb::RangeResponse) -> RangeStreamResponse {
-    let range_response = Some(response);
-    RangeStreamResponse { range_response }
+/// One message of the stream.
+pub(crate) struct RangePart {
+    pub(crate) response: pb::RangeResponse,
+    charge: Option<Charge>,
+}
+
+impl From<RangePart> for Reply {
+    fn from(RangePart { response, charge }: RangePart) -> Reply {
+        let range_response = Some(response);
+        Reply::from(RangeStreamResponse { range_response }).holding(charge)
+    }
 }
 
 const FIRST_KEYS: usize = 10;

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_backup::export::{Contents, ExportError, measure, write};
+use quorate_backup::members;
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_kv::{Backup, BackupLimits, Member, Version};
 use sha2::{Digest, Sha256};
@@ -20,7 +22,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::backup::{Contents, ExportError, measure, members, write};
 use crate::keyspace::machine::{BackupView, Query};
 use crate::node::{Node, answer};
 
@@ -36,7 +37,7 @@ pub(super) async fn begin(
     }
     let view = answer!(node.read_local(Query::BeginBackup).await?, Backup);
     let (outlet, pieces) = mpsc::channel(PIECES_WAITING);
-    let scheme = node.config().peer_scheme();
+    let scheme = node.config().peer_scheme().prefix();
     let making = BackupStream {
         members: members(&node.raft().configuration, view.members.iter(), Some(scheme)),
         node: Arc::clone(node),
@@ -72,12 +73,8 @@ impl BackupStream {
         }
     }
 
-    fn send(&self) -> Result<(), ExportError> {
-        let contents = Contents {
-            head: self.view.backup.head(),
-            members: &self.members,
-            applied: self.applied(),
-        };
+    fn send(&self) -> Result<(), ExportError<Status>> {
+        let contents = Contents::of(&self.view.backup, &self.members, self.applied());
         let plan = measure(&contents, &mut self.source())?;
         let mut pieces = Pieces {
             making: self,
@@ -85,9 +82,16 @@ impl BackupStream {
             remaining: plan.bytes(),
             digest: Sha256::new(),
         };
+        let bytes = plan.bytes();
         write(&mut pieces, plan, &contents, &mut self.source())?;
         let finished = pieces.finish();
-        finished.map_err(|error| ExportError::Write(error.into()))
+        finished.map_err(|error| ExportError::Write(error.into()))?;
+        // It counts as a backup only once the connection has taken the last part.
+        let emptied = tokio::time::timeout(PATIENCE, self.outlet.reserve_many(PIECES_WAITING));
+        if let Ok(Ok(_)) = self.runtime.block_on(emptied) {
+            crate::usage::note_backup(&self.node, self.view.backup.head().revision.0, bytes);
+        }
+        Ok(())
     }
 
     /// The index and the term of the last command in the state. After a start from a snapshot the state has

@@ -15,6 +15,8 @@ pub(super) struct StreamWatchers {
     living: BTreeMap<WatchId, Watcher>,
     /// The reasons for cancellations that this server has requested.
     denied: BTreeMap<WatchId, String>,
+    /// The sum of [`watcher_bytes`].
+    bytes: usize,
 }
 
 #[derive(Clone)]
@@ -31,6 +33,7 @@ impl StreamWatchers {
             Caller::User(credentials) => Some(credentials.user.clone()),
             Caller::Anonymous | Caller::Member => None,
         };
+        self.bytes += watcher_bytes(&keys);
         self.created.push_back(Watcher { user, keys });
     }
 
@@ -44,11 +47,11 @@ impl StreamWatchers {
                 None
             }
             WatchOutput::Refused { .. } => {
-                self.created.pop_front();
+                self.bytes -= watcher_bytes(&self.created.pop_front()?.keys);
                 None
             }
             WatchOutput::Canceled { id, .. } => {
-                self.living.remove(id);
+                self.bytes -= watcher_bytes(&self.living.remove(id)?.keys);
                 self.denied.remove(id)
             }
             WatchOutput::Events { .. } | WatchOutput::Progress { .. } => None,
@@ -58,6 +61,11 @@ impl StreamWatchers {
     /// The number of watchers, including those that are still being created.
     pub(super) fn count(&self) -> usize {
         self.created.len() + self.living.len()
+    }
+
+    /// The memory of these watchers, here and in the hub, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The watched keys of each user.
@@ -80,3 +88,15 @@ impl StreamWatchers {
         ids
     }
 }
+
+/// The memory of a watcher of these keys, in bytes.
+pub(super) fn watcher_bytes(keys: &KeyRange) -> usize {
+    WATCHER_BYTES
+        + match keys {
+            KeyRange::Single(key) | KeyRange::From(key) => key.len(),
+            KeyRange::Span { start, end } => start.len() + end.len(),
+        }
+}
+
+/// As measured by the example `watchers`.
+const WATCHER_BYTES: usize = 512;

@@ -9,22 +9,29 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
 
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use prost::Message;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_etcd_api::etcdserverpb::watch_server::Watch as WatchRpc;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use quorate_kv::{AuthStatus, Caller, KeyRange, StreamId, WatchId};
+use quorate_kv::{AuthStatus, Caller, Event, KeyRange, StreamId, WatchId, WatchOutput};
 use tokio::sync::{Notify, watch};
-use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::{AuthAnswer, AuthQuestion, Session, session};
+use crate::budget::{Charge, Share, account};
+use crate::connection::security::ClientName;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
-use crate::services::stream_watchers::StreamWatchers;
+use crate::reply::Reply;
+use crate::services::stream_watchers::{StreamWatchers, watcher_bytes};
 use crate::services::{StreamTermination, unexpected};
 use crate::translate;
+use crate::usage::{Client, WatchPosition};
 
 /// The gRPC service.
 pub(crate) struct Watch {
@@ -37,24 +44,19 @@ impl Watch {
         let node = Arc::clone(node);
         Watch { node }
     }
-}
 
-#[tonic::async_trait]
-impl WatchRpc for Watch {
-    type WatchStream = BoxStream<WatchResponse>;
-
-    async fn watch(
+    /// Opens a stream, whose requests are not decoded yet.
+    pub(crate) fn watch(
         &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+        request: Request<Streaming<Bytes>>,
+    ) -> Response<BoxStream<'static, Result<Reply, Status>>> {
         let ending = StreamTermination::of(&self.node, request.metadata());
-        let session = session(&request);
-        let watching = Watching::open(&self.node, session, request.into_inner());
+        let watching = Watching::open(&self.node, request);
         let responses = futures::stream::unfold(watching, async |mut watching| {
             let response = watching.next().await;
             Some((response, watching))
         });
-        Ok(Response::new(Box::pin(ending.end(responses))))
+        Response::new(ending.end(responses).boxed())
     }
 }
 
@@ -63,14 +65,32 @@ struct Watching {
     node: Arc<Node>,
     session: Session,
     /// `None` once the client has closed its side of the stream.
-    requests: Option<Streaming<WatchRequest>>,
+    requests: Option<Streaming<Bytes>>,
     stream: StreamId,
     /// Notified when the hub has output for this stream.
     woken: Arc<Notify>,
-    fetched: VecDeque<WatchResponse>,
+    fetched: VecDeque<Fetched>,
+    /// The response that was returned last, and the time of that.
+    sending: Option<(ResponseKind, Instant)>,
     /// Notifies of changes of users and roles.
     auth: watch::Receiver<AuthStatus>,
     watched: StreamWatchers,
+    position: Arc<WatchPosition>,
+    /// The memory of the watchers and of `fetched`.
+    charge: Charge,
+}
+
+/// A response that waits. Events take far more memory once they are translated, so that comes last.
+enum Fetched {
+    Output(WatchOutput),
+    Translated(Box<WatchResponse>),
+}
+
+/// The kinds of responses in etcd's metrics.
+enum ResponseKind {
+    Events(usize),
+    Progress,
+    Control,
 }
 
 /// The next step of a stream.
@@ -81,16 +101,29 @@ enum Next {
 }
 
 impl Watching {
-    fn open(node: &Arc<Node>, session: Session, requests: Streaming<WatchRequest>) -> Watching {
+    fn open(node: &Arc<Node>, request: Request<Streaming<Bytes>>) -> Watching {
         let woken = Arc::new(Notify::new());
         let waker = Arc::clone(&woken);
         let mut hub = node.shared().watches.lock();
         let stream = hub.open_stream(Arc::new(move || waker.notify_one()));
         drop(hub);
+        let session = session(&request);
+        let caller = session.caller();
+        let client = Client {
+            address: account(request.extensions()).address(),
+            user: match &caller {
+                Caller::User(credentials) => Some(credentials.user.as_str()),
+                Caller::Anonymous | Caller::Member => None,
+            },
+            certificate: request.extensions().get().map(ClientName::as_str),
+        };
         Watching {
             node: Arc::clone(node),
             session,
-            requests: Some(requests),
+            position: node.usage().watchers.open(stream, client),
+            charge: account(request.extensions()).charge(Share::Streams, 0),
+            requests: Some(request.into_inner()),
+            sending: None,
             stream,
             woken,
             fetched: VecDeque::new(),
@@ -101,16 +134,20 @@ impl Watching {
 
     /// Waits for the next response, or for the error that ends the stream. Watchers stay alive after the
     /// client has closed its side, until the stream is dropped.
-    async fn next(&mut self) -> Result<WatchResponse, Status> {
+    async fn next(&mut self) -> Result<Reply, Status> {
+        self.time_last_response();
         loop {
             if self.auth.has_changed().unwrap_or(false) {
                 // First of all, because the change may forbid responses that are ready to be sent.
                 self.auth.mark_unchanged();
                 self.recheck().await?;
             }
-            if let Some(response) = self.fetched.pop_front() {
-                return Ok(response);
+            if let Some(fetched) = self.fetched.pop_front() {
+                return Ok(self.reply(fetched));
             }
+            self.position.sent_all();
+            self.fetched.shrink_to(KEPT_RESPONSES);
+            self.settle();
             // Each of these may be dropped while it waits, and then loses nothing.
             let next = tokio::select! {
                 request = next_request(&mut self.requests) => Next::Request(request),
@@ -134,15 +171,74 @@ impl Watching {
             false => self.node.read_files(move || outputs.read()).await?,
         };
         for output in outputs.map_err(|error| translate::refused(&error))? {
-            let reason = self.watched.observe(&output);
-            let mut response = translate::watch_response(&self.node, output);
-            self.node.metrics().events.inc_by(response.events.len() as u64);
-            if let Some(reason) = reason {
-                response.cancel_reason = reason;
-            }
-            self.fetched.push_back(response);
+            self.fetched.push_back(match self.watched.observe(&output) {
+                None => Fetched::Output(output),
+                Some(cancel_reason) => Fetched::Translated(Box::new(WatchResponse {
+                    cancel_reason,
+                    ..translate::watch_response(&self.node, output)
+                })),
+            });
         }
+        self.settle();
         Ok(())
+    }
+
+    /// Brings the charge up to date.
+    fn settle(&mut self) {
+        let pointers: usize = self
+            .fetched
+            .iter()
+            .map(|fetched| size_of_val(fetched.events()))
+            .sum();
+        self.charge
+            .resize(self.watched.bytes() + self.fetched.capacity() * size_of::<Fetched>() + pointers);
+    }
+
+    fn reply(&mut self, fetched: Fetched) -> Reply {
+        let count = fetched.events().len();
+        if let Fetched::Output(WatchOutput::Events { id, events, .. }) = &fetched
+            && let Some(first) = events.first()
+        {
+            self.position.sending(first.revision(), *id);
+        }
+        let sent = match &fetched {
+            Fetched::Output(WatchOutput::Events { .. }) => ResponseKind::Events(count),
+            Fetched::Output(WatchOutput::Progress { .. }) => ResponseKind::Progress,
+            Fetched::Output(_) | Fetched::Translated(_) => ResponseKind::Control,
+        };
+        self.sending = Some((sent, Instant::now()));
+        self.node.metrics().events.inc_by(count as u64);
+        let mut output = match fetched {
+            Fetched::Output(output) => output,
+            Fetched::Translated(response) => return (*response).into(),
+        };
+        let long = match &mut output {
+            WatchOutput::Events { events, prev_kv, .. } if count > FEW_EVENTS => {
+                Some((std::mem::take(events), *prev_kv))
+            }
+            WatchOutput::Events { .. }
+            | WatchOutput::Created { .. }
+            | WatchOutput::Refused { .. }
+            | WatchOutput::Progress { .. }
+            | WatchOutput::Canceled { .. } => None,
+        };
+        let response = translate::watch_response(&self.node, output);
+        match long {
+            Some((events, prev_kv)) => Reply::events(&response, events, prev_kv),
+            None => response.into(),
+        }
+    }
+
+    fn time_last_response(&mut self) {
+        let Some((sent, since)) = self.sending.take() else {
+            return;
+        };
+        let (metrics, took) = (&self.node.metrics().watch_loop, since.elapsed());
+        match sent {
+            ResponseKind::Events(count) => metrics.observe_events(took, count),
+            ResponseKind::Progress => metrics.progress.observe(took.as_secs_f64()),
+            ResponseKind::Control => metrics.control.observe(took.as_secs_f64()),
+        }
     }
 
     async fn take(&mut self, request: WatchRequest) -> Result<(), Status> {
@@ -165,7 +261,7 @@ impl Watching {
     /// checks the new watcher as well.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         let spec = translate::watch(request);
-        if let Err(status) = self.room() {
+        if let Err(status) = self.reserve(&spec.keys) {
             self.refuse(&status).await?;
             return Ok(());
         }
@@ -200,12 +296,12 @@ impl Watching {
     async fn refuse(&mut self, status: &Status) -> Result<(), Status> {
         self.fetch().await?;
         let refusal = translate::watch_denied(&self.node, status);
-        self.fetched.push_back(refusal);
+        self.fetched.push_back(Fetched::Translated(Box::new(refusal)));
         Ok(())
     }
 
-    /// Refuses a watcher beyond one of the limits.
-    fn room(&self) -> Result<(), Status> {
+    /// Reserves the memory of a watcher, unless it is beyond one of the limits.
+    fn reserve(&mut self, keys: &KeyRange) -> Result<(), Status> {
         let limits = &self.node.config().limits;
         if self.watched.count() >= limits.max_watchers_per_stream {
             return Err(Status::resource_exhausted(format!(
@@ -219,6 +315,11 @@ impl Watching {
                 limits.max_watchers
             )));
         }
+        let more = self
+            .charge
+            .account()
+            .reserve_or_refuse(Share::Streams, watcher_bytes(keys))?;
+        self.charge.absorb(more);
         Ok(())
     }
 
@@ -237,8 +338,7 @@ impl Watching {
                     self.node.shared().watches.lock().cancel(self.stream, id);
                     // These events happened while the client still had the right, but it must not receive
                     // them any more.
-                    self.fetched
-                        .retain(|response| response.watch_id != id.0 || response.created);
+                    self.fetched.retain(|fetched| !fetched.is_later_response_to(id));
                 }
             }
         }
@@ -251,12 +351,26 @@ impl Watching {
     }
 }
 
+impl Fetched {
+    fn events(&self) -> &[Arc<Event>] {
+        match self {
+            Fetched::Output(WatchOutput::Events { events, .. }) => events,
+            Fetched::Output(_) | Fetched::Translated(_) => &[],
+        }
+    }
+
+    /// True if it has events or the progress of this watcher.
+    fn is_later_response_to(&self, watcher: WatchId) -> bool {
+        matches!(self, Fetched::Output(WatchOutput::Events { id, .. } | WatchOutput::Progress { id: Some(id), .. }) if *id == watcher)
+    }
+}
+
 /// Waits for the client's next request. Never returns once the client has closed its side of the stream.
-async fn next_request(requests: &mut Option<Streaming<WatchRequest>>) -> Result<WatchRequest, Status> {
+async fn next_request(requests: &mut Option<Streaming<Bytes>>) -> Result<WatchRequest, Status> {
     if let Some(open) = requests
         && let Some(request) = open.message().await?
     {
-        return Ok(request);
+        return WatchRequest::decode(request).map_err(|error| Status::internal(error.to_string()));
     }
     *requests = None;
     std::future::pending().await
@@ -265,5 +379,11 @@ async fn next_request(requests: &mut Option<Streaming<WatchRequest>>) -> Result<
 impl Drop for Watching {
     fn drop(&mut self) {
         self.node.shared().watches.lock().close_stream(self.stream);
+        self.node.usage().watchers.close(self.stream);
     }
 }
+
+/// A response with more events is encoded in pieces.
+const FEW_EVENTS: usize = 16;
+/// The length of the queue that an idle stream keeps.
+const KEPT_RESPONSES: usize = 4;

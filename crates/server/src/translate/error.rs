@@ -42,11 +42,9 @@ pub(crate) fn refused(error: &Error) -> Status {
         Error::InvalidAuthMgmt => EtcdError::InvalidAuthMgmt.into(),
         Error::AuthOldRevision => EtcdError::AuthOldRevision.into(),
         // Clients repeat a read with this code, and at another member if they know one.
-        Error::Unreadable(_) => Status::unavailable(format!("quorate: {error}; ask another member")),
-        Error::ResponseTooLarge { .. } => Status::resource_exhausted(format!(
-            "quorate: {error}; ask for fewer keys at once, with a limit"
+        Error::Unreadable(_) => Status::unavailable(format!(
+            "quorate: {error}; ask another member, or see this member's log for the key and the remedy"
         )),
-        Error::TooManyResponses => EtcdError::RequestTooManyRequests.into(),
         // Not a code on which clients repeat a write.
         Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
         other @ (Error::StorageFailed(_) | _) => Status::unknown(format!("etcdserver: {other}")),
@@ -78,7 +76,7 @@ pub(crate) fn read_failed(error: &ReadError) -> Status {
         ReadError::Rejected(rejection) => rejected(*rejection),
         ReadError::Stopped(_) => EtcdError::Stopped.into(),
         ReadError::TimedOut => EtcdError::Timeout.into(),
-        other => Status::unknown(format!("etcdserver: {other}")),
+        other @ (ReadError::Panicked | _) => Status::unknown(format!("etcdserver: {other}")),
     }
 }
 

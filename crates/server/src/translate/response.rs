@@ -97,10 +97,7 @@ pub(crate) fn watch_response(node: &Node, output: WatchOutput) -> pb::WatchRespo
             fragment,
         } => pb::WatchResponse {
             fragment,
-            events: match prev_kv {
-                true => events.iter().map(|event| watch_event_with_prev(event)).collect(),
-                false => events.iter().map(|event| watch_event(event)).collect(),
-            },
+            events: events.iter().map(|event| watch_event(event, prev_kv)).collect(),
             ..watcher(id, revision)
         },
         WatchOutput::Progress { id, revision } => watcher(id.unwrap_or(NO_WATCHER), revision),
@@ -127,14 +124,8 @@ pub(crate) fn watch_denied(node: &Node, status: &tonic::Status) -> pb::WatchResp
     }
 }
 
-fn watch_event_with_prev(event: &Event) -> mvccpb::Event {
-    mvccpb::Event {
-        prev_kv: event.prev().cloned().map(key_value),
-        ..watch_event(event)
-    }
-}
-
-fn watch_event(event: &Event) -> mvccpb::Event {
+/// Converts an event. `prev_kv` is the field of the request that asks for previous versions.
+pub(crate) fn watch_event(event: &Event, prev_kv: bool) -> mvccpb::Event {
     let (kind, kv) = match event {
         Event::Put { kv, .. } => (mvccpb::event::EventType::Put, key_value(kv.clone())),
         // etcd sends only these two fields of a deleted key.
@@ -150,7 +141,7 @@ fn watch_event(event: &Event) -> mvccpb::Event {
     mvccpb::Event {
         r#type: kind.into(),
         kv: Some(kv),
-        prev_kv: None,
+        prev_kv: event.prev().filter(|_| prev_kv).cloned().map(key_value),
     }
 }
 

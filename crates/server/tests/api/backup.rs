@@ -8,11 +8,10 @@ use quorate_server::{
     Backup, HashCheck, InitialCluster, Restore, RestoreError, Restored, Server, ServerConfig,
 };
 use sha2::{Digest, Sha256};
-use tempfile::TempDir;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Client, Cluster, put, range};
+use crate::harness::{Client, Cluster, Scratch, put, range};
 use crate::users::{User, guard};
 
 /// Reads all parts of a backup, with the same checks as etcd's client.
@@ -40,13 +39,13 @@ async fn saved(mut client: MaintenanceClient<Channel>, token: Option<&str>) -> V
     file
 }
 
-fn written(dir: &TempDir, name: &str, bytes: &[u8]) -> PathBuf {
+fn written(dir: &Scratch, name: &str, bytes: &[u8]) -> PathBuf {
     let file = dir.path().join(name);
     std::fs::write(&file, bytes).unwrap();
     file
 }
 
-fn restore(file: &Path, member: &ServerConfig, dir: &TempDir) -> Restore {
+fn restore(file: &Path, member: &ServerConfig, dir: &Scratch) -> Restore {
     Restore {
         file: file.to_owned(),
         check: HashCheck::Required,
@@ -68,7 +67,7 @@ pub(crate) fn client(server: &Server) -> Client {
 pub(crate) struct Again {
     pub(crate) servers: Vec<Server>,
     restored: Vec<Restored>,
-    dir: TempDir,
+    dir: Scratch,
 }
 
 /// Restores the members of a stopped cluster from one file, and starts those named.
@@ -78,7 +77,7 @@ pub(crate) async fn again(
     members: &[usize],
     change: impl Fn(&mut Restore),
 ) -> Again {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Scratch::new();
     let file = written(&dir, "backup.db", bytes);
     let (mut servers, mut restored) = (Vec::new(), Vec::new());
     for &member in members {
@@ -353,7 +352,7 @@ async fn writes_go_on_while_a_backup_waits_for_its_client() {
     while let Some(piece) = stream.message().await.unwrap() {
         file.extend_from_slice(&piece.blob);
     }
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Scratch::new();
     let file = written(&dir, "backup.db", &file);
     let status = Backup::open(&file, HashCheck::Required)
         .unwrap()
@@ -372,7 +371,7 @@ async fn what_cannot_be_restored_says_why_and_leaves_nothing() {
     let cluster = Cluster::start(1).await;
     cluster.client(0).put("a", "1").await;
     let bytes = saved(cluster.client(0).maintenance, None).await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Scratch::new();
     let refused = |bytes: &[u8], check: HashCheck| {
         let file = written(&dir, "backup.db", bytes);
         let mut restore = restore(&file, cluster.config(0), &dir);
@@ -436,7 +435,7 @@ async fn files_of_every_release_are_summed_up_and_restored() {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     for (name, bytes, hash, total_key) in GOLDEN {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = Scratch::new();
         let file = written(&dir, "golden.db", bytes);
         let status = Backup::open(&file, HashCheck::Required)
             .unwrap()

@@ -497,3 +497,54 @@ async fn a_witness_that_joins_gets_ready_and_publishes_nothing() {
         "it published itself: {witness:?}"
     );
 }
+
+/// This is what `kubeadm join` does. It asks until the promotion succeeds.
+#[tokio::test]
+async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let joining = cluster.room("m4");
+    let peer_ur_ls = vec![joining.initial_advertise_peer_urls[0].to_string()];
+    let request = MemberAddRequest {
+        is_learner: true,
+        peer_ur_ls: peer_ur_ls.clone(),
+    };
+    let mut client = cluster.client(leader).cluster;
+    let id = client
+        .member_add(request)
+        .await
+        .unwrap()
+        .into_inner()
+        .member
+        .unwrap()
+        .id;
+    client
+        .member_update(MemberUpdateRequest { id, peer_ur_ls })
+        .await
+        .unwrap();
+    let place = cluster.join(joining).await;
+    cluster.server(place).ready().await;
+    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    let mut joined = cluster.client(place).maintenance;
+    while joined
+        .status(StatusRequest {})
+        .await
+        .unwrap()
+        .into_inner()
+        .is_learner
+    {
+        assert!(std::time::Instant::now() < deadline, "it does not vote");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    cluster.stop(leader).await;
+
+    let mut client = cluster.client((leader + 1) % 3);
+    client.put_again_and_again("a", "1").await;
+    let promoted = client.cluster.member_promote(MemberPromoteRequest { id }).await;
+    let members = promoted.unwrap().into_inner().members;
+    assert!(members.iter().all(|member| !member.is_learner), "{members:?}");
+    let mut other = cluster.client((leader + 2) % 3);
+    other.put_again_and_again("a", "2").await;
+    let again = other.cluster.member_promote(MemberPromoteRequest { id }).await;
+    check_error(again, EtcdError::MemberNotLearner);
+}

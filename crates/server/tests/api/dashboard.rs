@@ -1,5 +1,7 @@
 //! The dashboard's calls: the rights that each needs, and their pages. tests/browser has the tests of the page.
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::PutRequest;
@@ -12,7 +14,7 @@ use crate::users::{User, cluster, guard};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
-async fn call(cluster: &Cluster, token: Option<&str>, name: &str, body: &Value) -> (u16, Value) {
+pub(crate) async fn call(cluster: &Cluster, token: Option<&str>, name: &str, body: &Value) -> (u16, Value) {
     let login = token.map(|token| format!("Authorization: {token}\r\n"));
     let (path, headers) = (format!("/dashboard/api/{name}"), login.unwrap_or_default() + JSON);
     let page = send(cluster, 0, "POST", &path, &headers, &body.to_string()).await;
@@ -25,6 +27,11 @@ fn base64(text: &str) -> String {
 
 fn range(key: &str, end: &str) -> Value {
     json!({"key": base64(key), "range_end": base64(end)})
+}
+
+/// An undo of a prefix from revision 2 to revision 1.
+fn undo(prefix: &str) -> Value {
+    json!({"by": "prefix", "keys": base64(prefix), "target": 1, "current": 2})
 }
 
 fn txn(key: &str) -> Value {
@@ -60,6 +67,7 @@ fn reads() -> Vec<(&'static str, Value)> {
         ("list", range("a/", "b0")),
         ("search", range("\0", "\0")),
         ("changes", range("b/", "b0")),
+        ("undo/preview", undo("b/")),
         ("leases", json!({})),
         ("v3/kv/range", range("b/secret", "")),
         ("v3/lease/timetolive", json!({"ID": 7, "keys": true})),
@@ -72,6 +80,7 @@ fn reads() -> Vec<(&'static str, Value)> {
 fn edits() -> Vec<(&'static str, Value)> {
     vec![
         ("v3/kv/txn", txn("b/new")),
+        ("undo/write", undo("b/")),
         ("v3/lease/revoke", json!({"ID": 7})),
         ("v3/auth/user/add", json!({"name": "u", "password": "p"})),
         ("v3/auth/user/changepw", json!({"name": "u", "password": "q"})),
@@ -165,6 +174,7 @@ async fn a_user_has_the_rights_of_its_roles() {
     check(&cluster, root.token.as_deref(), &foreign, 200, "").await;
 
     let own_reads = ["list", "search", "changes", "v3/kv/range"].map(|name| (name, range("a/", "a0")));
+    let own_reads = [&own_reads[..], &[("undo/preview", undo("a/"))]].concat();
     let own_write = [("v3/kv/txn", txn("a/1"))];
     check(&cluster, alice, &[("status", json!({}))], 200, "members").await;
     for (right, read, write) in [
@@ -284,16 +294,77 @@ async fn a_search_stops_after_a_bounded_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_undo_is_refused_if_a_lease_has_ended_since_its_preview() {
+    let mut cluster = with_secret().await;
+    cluster.set_dashboard(0, DashboardMode::Edit).await;
+    cluster.client(0).put("b/secret", "y").await;
+    let mut request = json!({"by": "prefix", "keys": base64("b/"), "target": 2, "current": 3});
+    let (_, preview) = call(&cluster, None, "undo/preview", &request).await;
+    assert_eq!(preview["changes"][0]["needsLease"], "7");
+    request["leases"] = json!(["7"]);
+    check(&cluster, None, &[("v3/lease/revoke", json!({"ID": 7}))], 200, "").await;
+    for detach in [false, true] {
+        request["detach"] = detach.into();
+        check(
+            &cluster,
+            None,
+            &[("undo/write", request.clone())],
+            400,
+            "a lease has ended",
+        )
+        .await;
+    }
+    request["leases"] = json!([]);
+    check(&cluster, None, &[("undo/write", request)], 200, r#""written":1"#).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_an_earlier_release_gets_its_calls_and_fields() {
+    let cluster = with_secret().await;
+    cluster.client(0).put("b/secret", "y").await;
+    let mut request = range("b/", "b0");
+    request["target"] = 2.into();
+    let (_, page) = call(&cluster, None, "changes", &request).await;
+    let change = &page["entries"][0];
+    assert_eq!(keys(&page), ["b/secret"]);
+    assert_eq!(change["then"]["value"], base64("x"));
+    assert_eq!(change["now"]["value"], base64("y"));
+
+    let sampled = async {
+        loop {
+            let (_, status) = call(&cluster, None, "status", &json!({})).await;
+            let mut load = status["past"]["load"].as_array().unwrap().iter();
+            if load.any(|second| second["writes"][0] != 0) && status["past"]["leaders"][0].is_object() {
+                return status;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let status = tokio::time::timeout(Duration::from_secs(120), sampled)
+        .await
+        .unwrap();
+    assert_eq!(status["past"]["leaders"][0]["name"], status["members"][0]["name"]);
+    assert_eq!(status["members"][0]["connected"], true);
+    let (_, later) = call(&cluster, None, "status", &json!({"since": 100_000})).await;
+    assert_eq!(later["past"]["load"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_are_refused() {
     let cluster = cluster(1).await;
     let bad = [
         ("list", json!({"key": "!"})),
         ("list", json!([])),
         ("search", json!({"key": "AA==", "text": 1})),
+        ("undo/preview", json!({"by": "prefix", "target": 99})),
+        ("undo/preview", json!({"by": "prefix"})),
+        ("undo/preview", json!({"by": "namespace", "keys": base64("a/b")})),
+        ("status", json!({"member": "n1"})),
         ("changes", json!({"key": "AA==", "target": 99})),
-        ("leases", json!({"skip": -1})),
         ("status", json!({"since": "x"})),
-        ("revision", json!({"secondsAgo": i64::MAX})),
+        ("leases", json!({"skip": -1})),
+        ("load", json!({"since": "x"})),
+        ("revision", json!({"secondsAgo": "long"})),
     ];
     check(&cluster, None, &bad, 400, "message").await;
     assert_eq!(

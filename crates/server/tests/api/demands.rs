@@ -12,18 +12,17 @@ use tonic::transport::Channel;
 
 use crate::users::{User, cluster, guard};
 
-/// The methods that need no login.
-const OPEN: [&str; 2] = ["AuthStatus", "Authenticate"];
+/// The methods that need no login. Watch refuses each watcher instead, which `tokens.rs` tests.
+const OPEN: [&str; 3] = ["AuthStatus", "Authenticate", "Watch"];
 
 /// The methods that need a login, and perhaps rights to the keys of the request. All others need the role
 /// root. The rights for each request are tested in `rights.rs`.
-const FOR_USERS: [&str; 22] = [
+const FOR_USERS: [&str; 21] = [
     "Range",
     "RangeStream",
     "Put",
     "DeleteRange",
     "Txn",
-    "Watch",
     "LeaseGrant",
     "LeaseRevoke",
     "LeaseKeepAlive",

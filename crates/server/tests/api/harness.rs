@@ -1,6 +1,8 @@
 //! Servers that run in this process, and clients for them.
 
+use std::fs;
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -12,7 +14,6 @@ use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, Url};
-use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
@@ -20,7 +21,7 @@ use tonic::{Response, Status};
 pub(crate) struct Cluster {
     configs: Vec<ServerConfig>,
     servers: Vec<Option<Server>>,
-    dir: TempDir,
+    dir: Scratch,
 }
 
 impl Cluster {
@@ -31,7 +32,7 @@ impl Cluster {
 
     /// Starts members with configurations changed by `change`.
     pub(crate) async fn start_with(size: usize, change: impl Fn(&mut ServerConfig)) -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = Scratch::new();
         let mut configs = configs(size, &dir);
         configs.iter_mut().for_each(change);
         let mut servers = Vec::new();
@@ -133,6 +134,26 @@ impl Cluster {
     }
 }
 
+/// A temporary directory that is removed even while dropped members, whose threads have not ended, create files in it.
+pub(crate) struct Scratch(tempfile::TempDir);
+
+impl Scratch {
+    pub(crate) fn new() -> Scratch {
+        Scratch(tempfile::tempdir().unwrap())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let moved = self.path().with_extension("removed");
+        let _ = fs::rename(self.path(), &moved).and_then(|()| fs::remove_dir_all(moved));
+    }
+}
+
 /// Waits until a condition is true.
 pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
@@ -142,7 +163,7 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-fn configs(size: usize, dir: &TempDir) -> Vec<ServerConfig> {
+fn configs(size: usize, dir: &Scratch) -> Vec<ServerConfig> {
     let mut initial_cluster = InitialCluster::default();
     let names: Vec<String> = (1..=size).map(|n| format!("m{n}")).collect();
     let host = own_host();

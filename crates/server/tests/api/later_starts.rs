@@ -8,7 +8,7 @@ use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
 
 use tokio::net::TcpListener;
 
-use crate::harness::{Cluster, PATIENCE, free_ports, own_host};
+use crate::harness::{Cluster, PATIENCE, Scratch, free_ports, own_host};
 
 /// Stops a member, starts it with a changed configuration, and checks that it gets the writes made meanwhile.
 async fn restart_with(cluster: &mut Cluster, member: usize, change: impl FnOnce(&mut ServerConfig)) {
@@ -157,7 +157,7 @@ async fn a_member_moves_to_another_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_another_program_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Scratch::new();
     std::fs::create_dir_all(dir.path().join("member/wal")).unwrap();
     let error = Server::start(ServerConfig::new("a", dir.path()))
         .await

@@ -106,7 +106,7 @@ async fn a_short_lease_is_made_to_outlast_an_election() {
 async fn an_expired_lease_takes_its_keys_along() {
     let cluster = Cluster::start(3).await;
     let mut client = cluster.client(0);
-    let lease = client.grant(1, 0).await;
+    let lease = client.grant(4, 0).await;
     put_leased(&mut client, "a", lease.id).await;
     let deadline = Instant::now() + PATIENCE;
     while client.get("a").await.is_some() {
@@ -120,13 +120,13 @@ async fn an_expired_lease_takes_its_keys_along() {
 async fn a_lease_that_is_kept_alive_lives() {
     let cluster = Cluster::start(3).await;
     let mut clients = [cluster.client(0), cluster.client(1), cluster.client(2)];
-    let lease = clients[0].grant(2, 0).await;
+    let lease = clients[0].grant(5, 0).await;
     put_leased(&mut clients[0], "a", lease.id).await;
     let started = Instant::now();
     let mut turn = 0;
-    while started.elapsed() < Duration::from_secs(5) {
+    while started.elapsed() < Duration::from_secs(8) {
         turn += 1;
-        assert_eq!(keep_alive(&mut clients[turn % 3], lease.id).await, 2);
+        assert_eq!(keep_alive(&mut clients[turn % 3], lease.id).await, 5);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(clients[1].get("a").await.is_some());
@@ -143,4 +143,91 @@ async fn a_lease_outlives_the_leader() {
     let left = time_to_live(&mut client, lease.id).await;
     assert!((900..=1000).contains(&left.ttl), "{}", left.ttl);
     assert!(client.get("a").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_left_survives_a_restart_of_all_members() {
+    // With a snapshot after every few entries, and without any.
+    tokio::join!(check_restart_of_all(3), check_restart_of_all(100_000));
+}
+
+async fn check_restart_of_all(snapshot_count: u64) {
+    let mut cluster = Cluster::start_with(3, |config| config.snapshot_count = snapshot_count).await;
+    let mut client = cluster.client(0);
+    let granted = Instant::now();
+    let lease = client.grant(1000, 0).await;
+    // Each entry is a checkpoint, and each after the first reports at least a second.
+    let mut index = async || {
+        client
+            .maintenance
+            .status(StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .raft_index
+    };
+    let first = index().await;
+    while index().await < first + 8 {
+        assert!(granted.elapsed() < PATIENCE, "there are no checkpoints");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for member in 0..3 {
+        cluster.stop(member).await;
+    }
+    for member in 0..3 {
+        cluster.restart(member).await;
+    }
+    for member in 0..3 {
+        let left = time_to_live(&mut cluster.client(member), lease.id).await.ttl;
+        let truth = 999 - i64::try_from(granted.elapsed().as_secs()).unwrap();
+        assert!(
+            (truth..=997).contains(&left),
+            "{left} s left; the truth is {truth}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_leases_that_expire_together_end_with_a_revision_each() {
+    const LEASES: i64 = 1500;
+    let cluster = Cluster::start(3).await;
+    let mut client = cluster.client(0);
+    let grant = async |id: i64| {
+        let mut client = client.clone();
+        client.grant(5, id).await;
+        let request = PutRequest {
+            lease: id,
+            ..put(&format!("key {id}"), "")
+        };
+        // On a very slow machine the lease has expired already.
+        i64::from(client.kv.put(request).await.is_ok())
+    };
+    let keys: Vec<i64> = futures::stream::iter(1..=LEASES)
+        .map(grant)
+        .buffer_unordered(100)
+        .collect()
+        .await;
+    // Renewals that arrive together give all leases nearly the same deadline.
+    let requests = futures::stream::iter((1..=LEASES).map(|id| LeaseKeepAliveRequest { id }));
+    let renewed = client
+        .lease
+        .lease_keep_alive(requests)
+        .await
+        .unwrap()
+        .into_inner();
+    let ids: Vec<i64> = renewed.map(|renewed| renewed.unwrap().id).collect().await;
+    assert_eq!(ids, Vec::from_iter(1..=LEASES));
+    let deadline = Instant::now() + PATIENCE;
+    let mut all = client.range(range("\0", "\0")).await;
+    while all.count > 0 {
+        assert!(Instant::now() < deadline, "{} leases have not expired", all.count);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        all = client
+            .range(RangeRequest {
+                count_only: true,
+                ..range("\0", "\0")
+            })
+            .await;
+    }
+    assert_eq!(all.header.unwrap().revision, 1 + 2 * keys.iter().sum::<i64>());
 }

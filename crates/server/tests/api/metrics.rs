@@ -243,8 +243,19 @@ async fn a_write_whose_client_waits_no_longer_has_failed() {
     let before = Exposition::of(&cluster, 0).await;
     let mut client = cluster.client(0);
     let write = client.kv.put(put("a", "1"));
-    let outcome = tokio::time::timeout(Duration::from_millis(300), write).await;
-    assert!(outcome.is_err(), "{outcome:?}");
+    let is_pending = async {
+        while Exposition::of(&cluster, 0)
+            .await
+            .sum("etcd_server_proposals_pending", &[])
+            < 1.0
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        outcome = write => panic!("{outcome:?}"),
+        () = is_pending => {}
+    }
     let deadline = Instant::now() + PATIENCE;
     loop {
         let after = Exposition::of(&cluster, 0).await;

@@ -6,10 +6,9 @@ use std::time::SystemTime;
 
 use quorate_etcd_api::etcdserverpb::RangeResponse;
 use quorate_server::{Entries, Losses, OfflineState, ServerConfig};
-use tempfile::TempDir;
 
 use crate::backup::{again, client};
-use crate::harness::{Cluster, put, range};
+use crate::harness::{Cluster, Scratch, put, range};
 
 /// The directory of a single member with two snapshots, whose log reaches back before both.
 async fn filled() -> (Cluster, RangeResponse) {
@@ -46,8 +45,8 @@ fn newest_snapshot(dir: &Path) -> String {
     names(&dir.join("snapshots")).pop().unwrap()
 }
 
-fn copy(from: &Path) -> TempDir {
-    let dir = tempfile::tempdir().unwrap();
+fn copy(from: &Path) -> Scratch {
+    let dir = Scratch::new();
     for entry in files(from) {
         let to = dir.path().join(entry.strip_prefix(from).unwrap());
         fs::create_dir_all(to.parent().unwrap()).unwrap();
@@ -88,9 +87,10 @@ fn saved(state: &OfflineState) -> Vec<u8> {
     bytes
 }
 
+/// Flips two bits, which no checksum can correct.
 fn flip(file: &Path, at: usize) {
     let mut bytes = fs::read(file).unwrap();
-    bytes[at] ^= 1;
+    bytes[at] ^= 3;
     fs::write(file, bytes).unwrap();
 }
 
@@ -179,29 +179,22 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
         "{refused}"
     );
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
-    assert!(
-        state.revision() < revision && state.revision() > 400,
-        "{}",
-        state.revision()
-    );
-    assert_eq!(state.notes().len(), 1, "{:?}", state.notes());
+    assert_eq!(state.revision(), revision - 1, "only the damaged entry is lost");
+    assert_eq!(state.notes().len(), 2, "{:?}", state.notes());
 
+    // Neither an older snapshot nor the log can stand in for this one.
     let dir = copy(data_dir(&cluster));
-    flip(
-        &dir.path().join("snapshots").join(newest_snapshot(dir.path())),
-        500,
-    );
+    let mut snapshots = files(&dir.path().join("snapshots"));
+    flip(&snapshots.pop().unwrap(), 1000);
+    snapshots.iter().for_each(|older| fs::remove_file(older).unwrap());
     let refused = read(dir.path()).map(|_| ()).unwrap_err();
     assert!(
         refused.contains("checksum") && refused.contains("--partial"),
         "{refused}"
     );
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
-    assert!(
-        (100..revision).contains(&state.revision()),
-        "{}",
-        state.revision()
-    );
+    let whole = read(data_dir(&cluster)).unwrap();
+    assert!(saved(&state) == saved(&whole), "{:?}", state.notes());
 
     let dir = copy(data_dir(&cluster));
     fs::remove_dir_all(dir.path().join("wal")).unwrap();
@@ -240,7 +233,7 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_members_data_is_told_apart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Scratch::new();
     let nothing = read(dir.path()).map(|_| ()).unwrap_err();
     assert!(nothing.contains("has no data of a node"), "{nothing}");
     let missing = read(&dir.path().join("missing")).map(|_| ()).unwrap_err();

@@ -57,9 +57,10 @@ impl Load {
             _writers.spawn(async move {
                 for n in 0_u64.. {
                     let request = put(&format!("load/{member}/{}", n % 100), "x");
-                    match client.kv.put(request).await {
-                        Ok(_) => drop(written.fetch_add(1, Ordering::Relaxed)),
-                        Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+                    // The HTTP client can lose a request that it is given just as its connection ends.
+                    match tokio::time::timeout(Duration::from_secs(5), client.kv.put(request)).await {
+                        Ok(Ok(_)) => drop(written.fetch_add(1, Ordering::Relaxed)),
+                        Ok(Err(_)) | Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
                     }
                 }
             });
@@ -197,20 +198,32 @@ async fn restart_again_and_again(size: usize, rounds: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_alone_never_tells_a_past() {
-    restart_again_and_again(1, 150).await;
+    restart_again_and_again(1, 15).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_among_others_never_tells_a_past() {
+    restart_again_and_again(3, 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+async fn no_member_tells_a_past_in_many_restarts() {
+    restart_again_and_again(1, 150).await;
     restart_again_and_again(3, 90).await;
+    take_and_give_a_right(60).await;
 }
 
 /// Users and roles are replicated data, so they must not be outdated either.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_right_that_was_taken_never_comes_back() {
+    take_and_give_a_right(8).await;
+}
+
+async fn take_and_give_a_right(rounds: usize) {
     let mut cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    for round in 0..60 {
+    for round in 0..rounds {
         let mut alice = User::named(&cluster, 0, "alice").await;
         match round % 2 {
             0 => root.permit("r", Type::Read, "b", "").await.unwrap(),
@@ -241,15 +254,20 @@ async fn dial(address: SocketAddr) -> TcpStream {
 }
 
 async fn post(address: SocketAddr, path: &str, json: &str) -> String {
+    let mut answer = String::new();
+    let mut stream = begin_post(address, path, json).await;
+    stream.read_to_string(&mut answer).await.unwrap();
+    answer
+}
+
+async fn begin_post(address: SocketAddr, path: &str, json: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = json.len();
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{json}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    stream
 }
 
 /// A cluster of three with one running member. It had all data, and cannot know whether that is still true.
@@ -351,14 +369,16 @@ async fn whoever_waits_is_let_go_when_the_member_stops() {
     let mut cluster = survivor(PATIENCE).await;
     let address = cluster.server(0).client_addr();
     let mut early = dial(address).await;
-    let by_gateway = tokio::spawn(async move { post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#).await });
-    // The response is to a later request, so the earlier ones have been processed by then.
+    let mut by_gateway = begin_post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#).await;
+    // The response is to a later connection, so the earlier ones have been accepted by then.
     assert_eq!(get(&cluster, 0, "/livez").await.0, 200);
     cluster.stop(0).await;
     let mut heard = Vec::new();
     let ended = early.read_to_end(&mut heard).await;
     assert!(heard.is_empty(), "{ended:?}: {heard:?}");
-    let answer = by_gateway.await.unwrap();
+    // A connection whose request was not read yet ends with a reset.
+    let mut answer = String::new();
+    let _ = by_gateway.read_to_string(&mut answer).await;
     assert!(
         answer.is_empty() || answer.starts_with("HTTP/1.1 503"),
         "{answer}"

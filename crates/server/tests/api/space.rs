@@ -46,6 +46,24 @@ async fn wait_until_it_is_lifted(client: &mut Client) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reported_size_leaves_out_the_deletions_of_the_compacted_revision() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(0);
+    let size = async |client: &mut Client| {
+        let status = client.maintenance.status(StatusRequest {}).await;
+        status.unwrap().into_inner().db_size
+    };
+    let empty = size(&mut client).await;
+    for number in 0..20 {
+        client.put(&format!("{number:01000}"), "").await;
+    }
+    let deleted = client.delete("\0", "\0").await;
+    assert!(size(&mut client).await > empty + 40_000);
+    client.compact(deleted.header.unwrap().revision).await;
+    assert_eq!(size(&mut client).await, empty);
+}
+
 #[tokio::test]
 async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room() {
     let cluster = Cluster::start_with(3, |config| {
@@ -222,4 +240,35 @@ async fn a_dead_member_without_room_holds_nobody_up_for_long() {
     cluster.stop(2).await;
     let waited = time_until_writes(&mut client).await;
     assert!(waited < Duration::from_secs(20), "{waited:?}");
+}
+
+/// The tombstones of small keys take nearly as much as the keys did, and a compaction to the present keeps them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+async fn one_deletion_and_one_compaction_end_the_alarm_of_small_keys() {
+    let with_memory = |config: &mut ServerConfig| config.limits.memory_bytes = Some(4 << 20);
+    let limits: [(_, fn(&mut ServerConfig), _, _); 3] = [
+        (1, with_quota, 1000, "\0"),
+        (3, with_quota, 1000, "\0"),
+        // So little memory does not allow to delete all keys at once.
+        (1, with_memory, 4000, "0110"),
+    ];
+    for (members, limit, key_bytes, end) in limits {
+        let cluster = Cluster::start_with(members, limit).await;
+        let mut client = cluster.client(0);
+        let key = |number: usize| format!("{number:04}{}", "k".repeat(key_bytes));
+        let mut count = 0;
+        while client.kv.put(put(&key(count), "")).await.is_ok() {
+            count += 1;
+        }
+        while alarms(&mut client).await.is_empty() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let deleted = client.delete("\0", end).await;
+        client.compact(deleted.header.unwrap().revision).await;
+        wait_until_it_is_lifted(&mut client).await;
+        for number in 0..deleted.prev_kvs.len() / 2 {
+            client.kv.put(put(&key(number), "")).await.unwrap();
+        }
+    }
 }

@@ -16,18 +16,17 @@ use quorate_server::{
 };
 use quorate_tls::testing::{Authority, Leaf};
 use quorate_tls::{Connector, Trust};
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::*;
+use crate::harness::{Scratch, *};
 
 /// A certificate authority for clients and one for peers, with the directory of their certificates.
 struct World {
     clients: Authority,
     peers: Authority,
-    directory: TempDir,
+    directory: Scratch,
 }
 
 impl World {
@@ -35,7 +34,7 @@ impl World {
         World {
             clients: Authority::new("clients"),
             peers: Authority::new("peers"),
-            directory: tempfile::tempdir().unwrap(),
+            directory: Scratch::new(),
         }
     }
 

@@ -10,7 +10,7 @@ use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::TokenKind;
 use tonic::Code;
 
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, PATIENCE, Scratch};
 use crate::users::{User, cheap, check, cluster, guard, password, watch, watch_create};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,20 +133,27 @@ async fn a_token_is_looked_at_as_soon_as_authentication_is_on() {
     let cluster = cluster(3).await;
     let mut root = guard(&cluster).await;
     let mut nobody = User::nobody(&cluster, 0);
+    let mut forger = User::nobody(&cluster, 0);
+    forger.token = Some("0".repeat(64));
     let turns = async {
         for _ in 0..20 {
             let disable = root.with_token(AuthDisableRequest {});
             root.auth.auth_disable(disable).await.unwrap();
             nobody.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+            for member in [1, 2] {
+                check(
+                    forger.at(&cluster, member).put("a/1").await,
+                    EtcdError::InvalidAuthToken,
+                );
+            }
             root.log_in("root", &password("root")).await.unwrap();
         }
     };
-    let mut forger = User::nobody(&cluster, 0);
-    forger.token = Some("0".repeat(64));
     let mut members = [1, 2].map(|member| forger.at(&cluster, member));
     let calls = async {
         loop {
             for forger in &mut members {
+                // These puts succeed while authentication is off.
                 if let Err(status) = forger.put("a/1").await {
                     assert_eq!(status.message(), EtcdError::InvalidAuthToken.message());
                 }
@@ -166,16 +173,16 @@ const CHANGES: usize = 200;
 async fn a_token_runs_out_and_is_taken_back() {
     let cluster = Cluster::start_with(1, |config| {
         cheap(config);
-        config.auth.simple_ttl = Duration::from_secs(2);
+        config.auth.simple_ttl = Duration::from_secs(4);
     })
     .await;
     let mut root = guard(&cluster).await;
     let mut alice = User::named(&cluster, 0, "alice").await;
-    for _ in 0..6 {
+    for _ in 0..10 {
         tokio::time::sleep(Duration::from_millis(500)).await;
         alice.put("a/1").await.expect("it is used, so it lives");
     }
-    tokio::time::sleep(Duration::from_millis(2500)).await;
+    tokio::time::sleep(Duration::from_millis(4500)).await;
     check(alice.put("a/1").await, EtcdError::InvalidAuthToken);
 
     alice.log_in("alice", &password("alice")).await.unwrap();
@@ -195,9 +202,63 @@ async fn a_token_runs_out_and_is_taken_back() {
     alice.put("a/1").await.unwrap();
 }
 
+/// Clients log in again when they see this form, and some give up for good when the stream ends instead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
+    let cluster = cluster(1).await;
+    guard(&cluster).await;
+    let invalid = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
+    let empty = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
+    for (token, reason) in [
+        (Some("0".repeat(64)), invalid),
+        (Some("x".to_owned()), invalid),
+        (None, empty),
+    ] {
+        let mut user = User::nobody(&cluster, 0);
+        user.token = token;
+        let (_open, mut responses) = watch(&mut user, vec![watch_create("a/1", ""); 2]).await;
+        for _ in 0..2 {
+            let refused = responses.next().await.unwrap().unwrap();
+            assert!(refused.created && refused.canceled);
+            assert_eq!((refused.watch_id, refused.cancel_reason.as_str()), (-1, reason));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_right_logins_on_one_connection_all_succeed() {
+    let cluster = cluster(1).await;
+    guard(&cluster).await;
+    let connection = User::nobody(&cluster, 0).auth;
+    let logins = (0..300).map(async |_| {
+        let (name, password) = ("alice".to_owned(), password("alice"));
+        let request = AuthenticateRequest { name, password };
+        connection.clone().authenticate(request).await.unwrap();
+    });
+    futures::future::join_all(logins).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_revives_no_token() {
+    let mut cluster = Cluster::start_with(1, |config| {
+        cheap(config);
+        config.auth.simple_ttl = Duration::from_secs(2);
+    })
+    .await;
+    guard(&cluster).await;
+    let alice = User::named(&cluster, 0, "alice").await;
+    cluster.stop(0).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.restart(0).await;
+    check(
+        alice.at(&cluster, 0).put("a/1").await,
+        EtcdError::InvalidAuthToken,
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn signed_tokens_are_void_when_users_change() {
-    let keys = tempfile::tempdir().unwrap();
+    let keys = Scratch::new();
     let secret = keys.path().join("secret");
     std::fs::write(&secret, [7; 64]).unwrap();
     let kind = format!("jwt,sign-method=HS256,priv-key={},ttl=1h", secret.display());
@@ -272,10 +333,15 @@ fn is_on_disk(directory: &std::path::Path, bytes: &[u8]) -> bool {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => is_on_disk(&path, bytes),
-            false => std::fs::read(&path)
-                .unwrap_or_default()
-                .windows(bytes.len())
-                .any(|window| window == bytes),
+            false => {
+                let content = std::fs::read(&path).unwrap_or_default();
+                // Most of the log is preallocated and empty.
+                let written: Vec<_> = content.chunks(4096).filter(|page| **page != [0; 4096]).collect();
+                written
+                    .concat()
+                    .windows(bytes.len())
+                    .any(|window| window == bytes)
+            }
         }
     })
 }

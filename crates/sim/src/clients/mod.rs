@@ -366,7 +366,7 @@ impl Clients {
         let call = match action {
             Action::Read => Call::Read(key),
             Action::Write(_) | Action::Swap { .. } => {
-                let padding = u16::try_from(padding).expect("below 300");
+                let padding = usize::try_from(padding).expect("below 300");
                 Call::Propose(client_state.proposal(&mut current.name, Command { key, action, padding }))
             }
         };

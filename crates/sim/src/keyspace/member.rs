@@ -186,6 +186,9 @@ impl Member {
             &self.leases.count(),
             &state.leases.len(),
         )?;
+        if self.is_restored || index.0.is_multiple_of(ENTRIES_PER_CHECK) {
+            quorate_kv::invariants::check(&self.keyspace);
+        }
         if std::mem::take(&mut self.is_restored) {
             self.check_keys(model, Projection::KeysOnly)?;
         }
@@ -283,3 +286,5 @@ impl Debug for Member {
             .finish_non_exhaustive()
     }
 }
+
+const ENTRIES_PER_CHECK: u64 = 16;

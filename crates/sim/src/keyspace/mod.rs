@@ -3,9 +3,11 @@
 //! The keyspace shares the log and the snapshots with the registers. Their clients show that the log is
 //! linearizable. Here each member is compared with a [`Model`] at each index of that log.
 //!
-//! [`member`] is the keyspace of one process, and [`peers`] its way to other members' records. [`workload`] draws
-//! requests. [`model`] and [`rights`] know the right answers. [`reads`] and [`watches`] compare.
+//! [`member`] is the keyspace of one process, and [`peers`] its way to other members' records, and [`fetch`] to
+//! their snapshots. [`workload`] draws requests.
+//! [`model`] and [`rights`] know the right answers. [`reads`] and [`watches`] compare.
 
+mod fetch;
 mod member;
 mod model;
 mod peers;
@@ -18,6 +20,7 @@ use std::time::Duration;
 
 use quorate_kv::WatchConfig;
 
+pub(crate) use fetch::{Fetched, Rescue, Source, search};
 pub(crate) use member::Member;
 pub(crate) use model::Model;
 pub(crate) use watches::WatchClient;

@@ -69,6 +69,49 @@ impl Model {
         }
     }
 
+    /// A command that cannot be applied without the values of all keys.
+    pub(crate) fn use_of_all_values(&self) -> Proposal {
+        let live = self.keys.keys().filter(|key| self.latest(key).is_some());
+        let keep = |key: &Bytes| {
+            let mut put = Put::new(key.clone(), Bytes::new());
+            put.value = Assign::Keep;
+            Op::Put(put)
+        };
+        let command = Command::Txn(Txn {
+            compares: Vec::new(),
+            success: live.map(keep).collect(),
+            failure: Vec::new(),
+        });
+        let caller = quorate_kv::Caller::Member;
+        Proposal { caller, command }
+    }
+
+    /// The command that compacts all history.
+    pub(crate) fn compaction(&self) -> Proposal {
+        let revision = self.newest.revision;
+        Proposal {
+            caller: quorate_kv::Caller::Member,
+            command: Command::Compact { revision },
+        }
+    }
+
+    /// The next command on the way to a keyspace without keys and history; none if it has neither.
+    pub(crate) fn step_to_empty(&self) -> Option<Proposal> {
+        let State {
+            revision, compacted, ..
+        } = self.newest;
+        if self.keys.keys().all(|key| self.latest(key).is_none()) {
+            return (compacted < revision).then(|| self.compaction());
+        }
+        Some(Proposal {
+            caller: quorate_kv::Caller::Member,
+            command: Command::DeleteRange(DeleteRange {
+                keys: KeyRange::all(),
+                prev_kv: false,
+            }),
+        })
+    }
+
     pub(super) fn at(&self, index: Index) -> &State {
         let last = self.states.range(..=index).next_back();
         last.expect("there is a state at index 0").1

@@ -1,16 +1,19 @@
 //! The hooks of a simulated storage engine. A request for copies takes no time, but needs a link and a peer that runs.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use quorate_node::storage::RecordStore;
+use quorate_node::transfer::{Answer, Goal, Outcome, Search};
+use quorate_raft::{MemberKind, NodeId};
 use quorate_segments::{Owner, Wanted};
 use quorate_wal::locks::Mutex;
 
 #[derive(Default)]
 pub(crate) struct Peers {
     own: Mutex<Weak<RecordStore>>,
-    reachable: Mutex<Vec<Weak<RecordStore>>>,
+    reachable: Mutex<BTreeMap<NodeId, Weak<RecordStore>>>,
     has_asked: AtomicBool,
     has_missed: AtomicBool,
 }
@@ -22,7 +25,7 @@ impl Peers {
     }
 
     /// Begins a step, in which these members can be asked.
-    pub(crate) fn reach(&self, reachable: Vec<Weak<RecordStore>>) {
+    pub(crate) fn reach(&self, reachable: BTreeMap<NodeId, Weak<RecordStore>>) {
         *self.reachable.lock() = reachable;
         self.has_missed.store(false, Ordering::Relaxed);
     }
@@ -47,8 +50,14 @@ impl Owner for Peers {
     fn fetch(&self, wanted: &mut Wanted) {
         self.has_asked.store(true, Ordering::Relaxed);
         let reachable = self.reachable.lock();
-        let mut peers = reachable.iter().filter_map(Weak::upgrade);
-        if !peers.any(|peer| wanted.add(&peer.segments().copies(&wanted.missing(), BUDGET))) {
+        let peers = Vec::from_iter(reachable.keys().map(|peer| (*peer, MemberKind::Full)));
+        let outcome =
+            Search::new(Goal::Copies).run_at_once(&peers, |peer| match reachable[&peer].upgrade() {
+                Some(peer) if wanted.add(&peer.segments().copies(&wanted.missing(), BUDGET)) => Answer::Sent,
+                Some(_) => Answer::Lacks,
+                None => Answer::Silent,
+            });
+        if outcome != Outcome::Found {
             self.has_missed.store(true, Ordering::Relaxed);
         }
     }

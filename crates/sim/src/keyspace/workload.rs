@@ -44,6 +44,16 @@ impl Workload {
         }
     }
 
+    /// A put that fills a good part of a file of the log, however it is packed.
+    pub(crate) fn large_put(&mut self) -> Proposal {
+        let words = (0..self.rng.between(500, 2_000)).map(|_| self.rng.number());
+        let value: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+        Proposal {
+            caller: Caller::Member,
+            command: Command::Put(Put::new(self.key(), value)),
+        }
+    }
+
     pub(super) fn caller(&mut self, state: &State) -> Caller {
         let user = match self.rng.below(10) {
             0 => return Caller::Anonymous,

@@ -1,64 +1,82 @@
-//! Snapshots on their way from node to node, beside the messages.
+//! The streams that carry snapshots from node to node, beside the messages.
 //!
-//! A transfer is delivered or fails, and the sender's core is told which exactly once. The receiver's core is told
-//! only when the whole snapshot is durable there. A chunk may arrive twice, the second time late.
+//! Production's [`Sender`] and [`Receiver`] decide everything. A stream only keeps the order of their frames, and may
+//! break. One frame in it may arrive twice, as from a faulty peer.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quorate_node::codec::{Frame, frame};
 use quorate_node::driver::DriverInput;
-use quorate_node::storage::{Outgoing, SnapshotWriter, StorageError};
-use quorate_raft::{Delivery, MemberKind, NodeId, SendSnapshot};
+use quorate_node::storage::StorageError;
+use quorate_node::transfer::{Out, Received, Sender, Sent, Stream, TransferError};
+use quorate_raft::{Delivery, EntryId, NodeId, SendSnapshot};
 
+use super::damage::Step;
+use super::links::Cargo;
 use super::{ScheduledEvent, World};
 use crate::invariant::Violation;
+use crate::keyspace::draw_budget;
 use crate::marks::Mark;
-use crate::rng::{Rng, Stream};
-use crate::server::{Life, Source};
+use crate::rng::{self, Rng};
+use crate::server::Life;
+
+/// All snapshots on their way.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    senders: BTreeMap<TransferId, Transfer>,
+    /// The streams that have not broken.
+    pipes: BTreeMap<PipeId, Pipe>,
+    dialed: u64,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TransferId(u64);
 
-/// A snapshot on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PipeId(u64);
+
+/// The end of a stream to which a frame goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Sender,
+    Receiver,
+}
+
 #[derive(Debug)]
-pub(super) struct Transfer {
+struct Transfer {
     from: (NodeId, Life),
-    to: (NodeId, Life),
-    pub(super) request: SendSnapshot,
-    pub(super) outgoing: Outgoing,
-    pub(super) receiving: Receiving,
-    pub(super) rng: Rng,
+    request: SendSnapshot,
+    sender: Sender,
+    /// The version of the protocol. Some transfers go as to a member of an older release.
+    version: u32,
+    /// True if a part of a listed snapshot has been sent.
+    has_answered: bool,
+    rng: Rng,
 }
 
-/// The part of the snapshot that the receiver has.
 #[derive(Debug)]
-pub(super) enum Receiving {
-    Nothing,
-    Half(SnapshotWriter),
-    /// So many answers about a listed snapshot.
-    Listed(u32),
-    Whole,
+struct Pipe {
+    transfer: TransferId,
+    from: NodeId,
+    to: (NodeId, Life),
+    /// The frames on their way to each [`End`]. The stream breaks where there is none.
+    frames: [VecDeque<Option<Frame>>; 2],
+    /// The mark that is reached if the snapshot arrives on this stream.
+    mark: Option<Mark>,
 }
 
-/// The result of a chunk at the receiver.
-pub(super) enum Taken {
-    /// It is not the next one.
-    Ignored,
-    More,
-    Whole,
-    Refused,
-}
-
-impl Transfer {
-    /// The sender.
-    pub(super) fn from(&self) -> NodeId {
-        self.from.0
+impl Transfers {
+    /// The node at one end of a stream; none if the stream has broken.
+    pub(super) fn node_at(&self, id: PipeId, end: End) -> Option<NodeId> {
+        let pipe = self.pipes.get(&id)?;
+        Some(if end == End::Sender { pipe.from } else { pipe.to.0 })
     }
 
-    pub(super) fn source(&self) -> Source {
-        (self.from(), self.request.meta.id, self.outgoing.checksum())
-    }
-
-    /// The receiver.
-    pub(super) fn to(&self) -> NodeId {
-        self.to.0
+    pub(super) fn sender_of(&self, id: TransferId) -> Option<NodeId> {
+        Some(self.senders.get(&id)?.from.0)
     }
 }
 
@@ -69,180 +87,358 @@ impl World {
         life: Life,
         request: SendSnapshot,
     ) -> Result<(), Violation> {
-        let to = request.announcement.to;
-        let to = (to, self.servers[&to].life);
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };
-        let outgoing = match process.snapshots.send(request.meta.id) {
-            Ok(outgoing) => outgoing,
+        let sender = match Sender::open(&process.snapshots, &request, life.0 << 32) {
+            Ok(sender) => sender,
             Err(error) => {
-                if error.damage().is_some() {
-                    self.cannot_send(node, &error);
-                }
-                return self.give(node, life, sent(&request, Delivery::Failed));
+                self.cannot_send(node, request.meta.id, &error)?;
+                return self.give(
+                    node,
+                    life,
+                    DriverInput::SnapshotSent(request.ended(Delivery::Failed)),
+                );
             }
         };
         let number = self.network.begin_transfer();
-        let id = TransferId(number);
+        let mut rng = Rng::new(self.seed, rng::Stream::Transfer(number));
         let transfer = Transfer {
             from: (node, life),
-            to,
             request,
-            outgoing,
-            receiving: Receiving::Nothing,
-            rng: Rng::new(self.seed, Stream::Transfer(number)),
+            sender,
+            version: match rng.below(8) {
+                0 => frame::LISTS_SINCE - 1,
+                1 => frame::LISTS_SINCE,
+                _ => frame::VERSION,
+            },
+            has_answered: false,
+            rng,
         };
-        self.transfers.insert(id, transfer);
-        self.next_chunk(id)
+        self.transfers.senders.insert(TransferId(number), transfer);
+        self.dial(TransferId(number))
     }
 
-    /// A chunk arrives at the receiver.
-    pub(super) fn chunk(&mut self, id: TransferId, number: u32) -> Result<(), Violation> {
-        let Some(mut transfer) = self.transfers.remove(&id) else {
+    /// Opens a stream, and offers the snapshot on it.
+    pub(super) fn dial(&mut self, id: TransferId) -> Result<(), Violation> {
+        let Some(transfer) = self.transfers.senders.get(&id) else {
             return Ok(());
         };
-        let (node, life) = transfer.to;
-        let can_go_on = self.process(transfer.from.0, transfer.from.1).is_some();
-        if self.process(node, life).is_none() || !can_go_on {
-            return self.end_transfer(transfer, Delivery::Failed);
+        let (from, to, version) = (
+            transfer.from.0,
+            transfer.request.announcement.to,
+            transfer.version,
+        );
+        if self.servers[&to].process.is_none() {
+            return self.stream_broke(id, None);
         }
-        let taken = self.take_chunk(&mut transfer, number);
-        match taken {
-            Ok(Taken::Refused) | Err(StorageError::Busy { .. }) => {
-                self.end_transfer(transfer, Delivery::Failed)
+        self.transfers.dialed += 1;
+        let pipe_id = PipeId(self.transfers.dialed);
+        let pipe = Pipe {
+            transfer: id,
+            from,
+            to: (to, self.servers[&to].life),
+            frames: Default::default(),
+            mark: None,
+        };
+        self.transfers.pipes.insert(pipe_id, pipe);
+        self.step_sender(pipe_id, |sender, _, out| sender.offer(version, out))
+    }
+
+    /// The next frame of a stream arrives at one of its ends.
+    pub(super) fn frame_arrives(&mut self, id: PipeId, end: End) -> Result<(), Violation> {
+        let pipe = self.transfers.pipes.get_mut(&id);
+        match (pipe.and_then(|pipe| pipe.frames[end as usize].pop_front()), end) {
+            (None, _) => Ok(()),
+            (Some(None), _) => self.break_stream(id, None),
+            (Some(Some(frame)), End::Sender) => {
+                self.step_sender(id, |sender, budget, out| sender.on_frame(frame, budget, out))
             }
+            (Some(Some(frame)), End::Receiver) => self.step_receiver(id, frame),
+        }
+    }
+
+    /// A stream of a transfer has ended early. The sender tries another, or tells its core.
+    pub(super) fn stream_broke(
+        &mut self,
+        id: TransferId,
+        error: Option<&TransferError>,
+    ) -> Result<(), Violation> {
+        let Some(transfer) = self.transfers.senders.get_mut(&id) else {
+            return Ok(());
+        };
+        self.marks.reach(Mark::SnapshotBroken);
+        if let Some(pause) = transfer.sender.tries_again(error) {
+            self.schedule.after(pause, ScheduledEvent::Dial(id));
+            return Ok(());
+        }
+        let (node, snapshot) = (transfer.from.0, transfer.sender.id());
+        error.map_or(Ok(()), |error| self.cannot_send(node, snapshot, error))?;
+        self.end_transfer(id, Delivery::Failed)
+    }
+
+    /// The receiver learns that a stream has ended.
+    pub(super) fn stream_closed(&mut self, node: NodeId, life: Life, stream: Stream) {
+        if let Some(process) = self.process(node, life) {
+            process.receiver.lock().on_closed(stream);
+        }
+    }
+
+    /// Ends the transfers that a process was sending, and breaks the streams to it.
+    pub(super) fn drop_transfers(&mut self, node: NodeId) {
+        self.transfers
+            .senders
+            .retain(|_, transfer| transfer.from.0 != node);
+        let pipes = self.transfers.pipes.iter();
+        let broken = pipes.filter(|(_, pipe)| pipe.from == node || pipe.to.0 == node);
+        for id in Vec::from_iter(broken.map(|(id, _)| *id)) {
+            if let Some(transfer) = self.close_stream(id) {
+                let after = self.time_to_notice(node);
+                self.schedule.after(after, ScheduledEvent::StreamBroke(transfer));
+            }
+        }
+    }
+
+    fn step_sender(
+        &mut self,
+        pipe: PipeId,
+        step: impl FnOnce(&mut Sender, usize, Out<'_>) -> Result<Sent, TransferError>,
+    ) -> Result<(), Violation> {
+        let Pipe {
+            transfer: id, from, ..
+        } = self.transfers.pipes[&pipe];
+        self.prepare_keyspace(from);
+        let transfer = self
+            .transfers
+            .senders
+            .get_mut(&id)
+            .expect("a stream ends with its sender");
+        let (budget, mut frames) = (draw_budget(&mut transfer.rng), Vec::new());
+        let sent = step(&mut transfer.sender, budget, &mut |frame| {
+            frames.push(frame);
+            Ok(())
+        });
+        if transfer.sender.lost_records() > 0 {
+            self.damage.heirs.insert(transfer.request.announcement.to);
+        }
+        for frame in frames {
+            self.mark_frame(pipe, &frame);
+            self.send_frame(pipe, End::Receiver, &frame);
+        }
+        match sent {
+            Ok(Sent::Waiting) => Ok(()),
+            Ok(Sent::Prepared) => {
+                self.close_stream(pipe);
+                self.dial(id)
+            }
+            Ok(Sent::Delivered) => {
+                self.close_stream(pipe);
+                self.end_transfer(id, Delivery::Delivered)
+            }
+            Err(error) => self.break_stream(pipe, Some(&error)),
+        }
+    }
+
+    fn step_receiver(&mut self, id: PipeId, frame: Frame) -> Result<(), Violation> {
+        let Pipe {
+            from,
+            to: (node, life),
+            mark,
+            ..
+        } = self.transfers.pipes[&id];
+        let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
+        let offers_data =
+            matches!(&frame, Frame::SnapshotOffer(offer) | Frame::ListOffer(offer) if offer.chunks > 0);
+        if self.server(node).rng.below(4) == 0 {
+            self.enter(node, Step::Receive);
+        }
+        let received = self
+            .running(node)
+            .receiver
+            .lock()
+            .on_frame(stream(id, from), frame);
+        self.crash_if_planned(node, matches!(received, Ok(Received::Complete(_))));
+        match received {
+            Ok(Received::Waiting) => {}
+            Ok(Received::Ask(frame)) => self.send_frame(id, End::Sender, &frame),
+            Ok(Received::Complete(announcement)) => {
+                self.note(|| format!("{node} received the snapshot of {announcement}"));
+                let mark = if offers_data {
+                    Some(Mark::SnapshotBusy)
+                } else {
+                    mark
+                };
+                mark.into_iter().for_each(|mark| self.marks.reach(mark));
+                self.send_frame(id, End::Sender, &Frame::SnapshotDone);
+                return self.give(node, life, DriverInput::Receive(announcement));
+            }
+            Ok(Received::Refuse(refusal)) => {
+                self.note(|| format!("{node} refuses a snapshot of {from}: {refusal}"));
+                let is_full = self.servers[&node].is_full;
+                self.marks.reach(if is_full {
+                    Mark::SnapshotFull
+                } else {
+                    Mark::SnapshotBusy
+                });
+                self.send_frame(id, End::Sender, &Frame::Refusal(refusal));
+            }
+            Err(TransferError::Disk(error)) => return self.stop_failed(node, &error),
             Err(error) => {
-                self.end_transfer(transfer, Delivery::Failed)?;
-                if error.is_full() {
-                    // The sender's core will offer the snapshot again.
-                    self.marks.reach(Mark::SnapshotFull);
-                    return Ok(());
+                self.check_not_wrong(from, &error)?;
+                if is_chunk {
+                    self.marks.reach(Mark::ChunkAgain);
                 }
-                self.stop_failed(node, &error)
+                return self.break_stream(id, None);
             }
-            Ok(Taken::Ignored) => {
-                self.transfers.insert(id, transfer);
-                Ok(())
-            }
-            Ok(Taken::More) => {
-                let pause = self.pause_of(transfer.from.0);
-                self.transfers.insert(id, transfer);
-                if pause.is_zero() {
-                    return self.next_chunk(id);
-                }
-                self.schedule.after(pause, ScheduledEvent::NextChunk(id));
-                Ok(())
-            }
-            Ok(Taken::Whole) => {
-                let announcement = transfer.request.announcement.clone();
-                let meta_id = transfer.request.meta.id;
-                self.note(|| format!("{node} received snapshot {meta_id}"));
-                let answer_takes = self
-                    .network
-                    .send_chunk(node, transfer.from.0, id.0, &mut transfer.rng);
-                match answer_takes {
-                    Some(after) => {
-                        self.transfers.insert(id, transfer);
-                        self.schedule.after(after, ScheduledEvent::Delivered(id));
-                    }
-                    None => self.end_transfer(transfer, Delivery::Failed)?,
-                }
-                self.give(node, life, DriverInput::Receive(announcement))
-            }
+        }
+        Ok(())
+    }
+
+    fn mark_frame(&mut self, id: PipeId, frame: &Frame) {
+        let pipe = self
+            .transfers
+            .pipes
+            .get_mut(&id)
+            .expect("a frame is sent on a stream");
+        let transfer = self
+            .transfers
+            .senders
+            .get_mut(&pipe.transfer)
+            .expect("a stream has a sender");
+        if let Frame::ListOffer(_) = frame {
+            pipe.mark = Some(if transfer.has_answered {
+                Mark::ListResumed
+            } else {
+                Mark::ListReceived
+            });
+        } else if self.keyspace.is_some() && transfer.version < frame::LISTS_SINCE {
+            pipe.mark = Some(Mark::ListExported);
+        }
+        transfer.has_answered |= matches!(frame, Frame::Fetched(_));
+    }
+
+    fn send_frame(&mut self, id: PipeId, end: End, frame: &Frame) {
+        let pipe = self
+            .transfers
+            .pipes
+            .get_mut(&id)
+            .expect("a frame is sent on a stream");
+        let rng = &mut self
+            .transfers
+            .senders
+            .get_mut(&pipe.transfer)
+            .expect("a stream has a sender")
+            .rng;
+        let (from, to) = match end {
+            End::Receiver => (pipe.from, pipe.to.0),
+            End::Sender => (pipe.to.0, pipe.from),
+        };
+        let (frames, number) = (&mut pipe.frames[end as usize], pipe.transfer.0);
+        if matches!(frames.back(), Some(None)) {
+            return;
+        }
+        let Some(after) = self.network.send_chunk(from, to, number, rng) else {
+            frames.push_back(None);
+            let after = match self.network.is_cut(from, to) {
+                true => self.time_to_notice(from),
+                false => self.profile.network.latency,
+            };
+            return self.schedule.after(after, ScheduledEvent::Bulk(id, end));
+        };
+        let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
+        let again = is_chunk.then(|| self.network.repeat_chunk(number, rng)).flatten();
+        let delays = [Some(after), again].into_iter().flatten();
+        let (frame, bytes) = through_codec(frame);
+        frames.extend(delays.clone().map(|_| Some(frame.clone())));
+        for after in delays {
+            self.transmit(
+                from,
+                to,
+                Cargo::Bulk {
+                    id,
+                    end,
+                    bytes,
+                    after,
+                },
+            );
         }
     }
 
-    /// The sender learns that the whole snapshot has arrived.
-    pub(super) fn delivered(&mut self, id: TransferId) -> Result<(), Violation> {
-        match self.transfers.remove(&id) {
-            Some(transfer) => self.end_transfer(transfer, Delivery::Delivered),
-            None => Ok(()),
-        }
+    fn break_stream(&mut self, id: PipeId, error: Option<&TransferError>) -> Result<(), Violation> {
+        self.close_stream(id)
+            .map_or(Ok(()), |transfer| self.stream_broke(transfer, error))
     }
 
-    pub(super) fn next_chunk(&mut self, id: TransferId) -> Result<(), Violation> {
-        let Some(transfer) = self.transfers.get_mut(&id) else {
+    /// Drops a stream with all frames on it. The receiver may notice that only after the next stream has begun.
+    fn close_stream(&mut self, id: PipeId) -> Option<TransferId> {
+        let Pipe {
+            transfer,
+            from,
+            to: (node, life),
+            ..
+        } = self.transfers.pipes.remove(&id)?;
+        let after = self.time_to_notice(node);
+        self.schedule
+            .after(after, ScheduledEvent::StreamClosed(node, life, stream(id, from)));
+        Some(transfer)
+    }
+
+    /// The time until one end notices that a stream is dead. A connection times out after two election timeouts.
+    fn time_to_notice(&mut self, node: NodeId) -> Duration {
+        let longest = self.profile.node.tick * self.profile.node.election_ticks * 2;
+        self.server(node).rng.span(Duration::ZERO, longest)
+    }
+
+    fn end_transfer(&mut self, id: TransferId, outcome: Delivery) -> Result<(), Violation> {
+        let Some(Transfer {
+            from: (node, life),
+            request,
+            ..
+        }) = self.transfers.senders.remove(&id)
+        else {
             return Ok(());
         };
-        let (from, to) = (transfer.from.0, transfer.to.0);
-        if let Some(after) = self.network.send_chunk(from, to, id.0, &mut transfer.rng) {
-            let number = match &transfer.receiving {
-                Receiving::Half(writer) => writer.chunks(),
-                Receiving::Listed(round) => *round,
-                Receiving::Nothing | Receiving::Whole => 0,
-            };
-            let again = self.network.repeat_chunk(id.0, &mut transfer.rng);
-            for after in [Some(after), again].into_iter().flatten() {
-                self.schedule.after(after, ScheduledEvent::Chunk(id, number));
-            }
+        self.give(node, life, DriverInput::SnapshotSent(request.ended(outcome)))
+    }
+
+    /// Checks that a sender that cannot read its snapshot has reason to, and tells its applier.
+    fn cannot_send(&mut self, node: NodeId, id: EntryId, error: &TransferError) -> Result<(), Violation> {
+        let (TransferError::Damaged(cause) | TransferError::Unsendable(cause)) = error else {
             return Ok(());
-        }
-        match self.transfers.remove(&id) {
-            Some(transfer) => self.end_transfer(transfer, Delivery::Failed),
-            None => Ok(()),
-        }
-    }
-
-    fn end_transfer(&mut self, transfer: Transfer, outcome: Delivery) -> Result<(), Violation> {
-        if outcome == Delivery::Failed {
-            self.marks.reach(Mark::SnapshotBroken);
-        }
-        let (node, life) = transfer.from;
-        self.give(node, life, sent(&transfer.request, outcome))
-    }
-
-    fn take_chunk(&mut self, transfer: &mut Transfer, number: u32) -> Result<Taken, StorageError> {
-        let id = transfer.request.meta.id;
-        let Some(process) = self.process(transfer.to.0, transfer.to.1) else {
-            return Ok(Taken::Refused);
         };
-        if matches!(transfer.receiving, Receiving::Nothing) {
-            // An earlier transfer may have arrived, though its answer was lost.
-            if process.snapshots.ids()?.contains(&id) {
-                transfer.receiving = Receiving::Whole;
-                return Ok(Taken::Whole);
-            }
-            if transfer.outgoing.is_listed() && transfer.request.kind == MemberKind::Full {
-                return self.begin_listed(transfer);
-            }
-            match process.snapshots.create(&transfer.request.meta) {
-                Ok(writer) => transfer.receiving = Receiving::Half(writer),
-                Err(StorageError::Busy { .. }) => {
-                    self.marks.reach(Mark::SnapshotBusy);
-                    return Ok(Taken::Refused);
-                }
-                Err(error) => return Err(error),
-            }
+        assert!(
+            self.may_have_damage(node) || is_pruned(cause),
+            "{node} cannot send its snapshot, and its disk does not rot: {error}"
+        );
+        self.note(|| format!("{node} cannot send its snapshot: {error}"));
+        if matches!(error, TransferError::Damaged(_)) {
+            self.snapshot_damaged(node, id)?;
         }
-        if matches!(transfer.receiving, Receiving::Listed(round) if round == number) {
-            return self.take_listed(transfer, number);
-        }
-        let Receiving::Half(writer) = &mut transfer.receiving else {
-            return Ok(Taken::Ignored);
-        };
-        // A witness receives no state, only the fact that there is a snapshot.
-        if transfer.request.kind == MemberKind::Full {
-            if !writer.is_next(number) {
-                self.marks.reach(Mark::ChunkAgain);
-                return Ok(Taken::Ignored);
-            }
-            let chunk = match transfer.outgoing.chunk(number) {
-                Ok(chunk) => chunk,
-                Err(error) => return Ok(self.cannot_send(transfer.from.0, &error)),
-            };
-            writer.write_chunk(&chunk)?;
-            if writer.chunks() < transfer.outgoing.chunks() {
-                return Ok(Taken::More);
-            }
-        }
-        match std::mem::replace(&mut transfer.receiving, Receiving::Whole) {
-            Receiving::Half(writer) => writer.finish().map(|()| Taken::Whole),
-            Receiving::Nothing | Receiving::Listed(_) | Receiving::Whole => Ok(Taken::Ignored),
-        }
+        Ok(())
     }
 }
 
-fn sent(request: &SendSnapshot, outcome: Delivery) -> crate::ports::Input {
-    DriverInput::SnapshotSent(request.ended(outcome))
+fn stream(id: PipeId, peer: NodeId) -> Stream {
+    Stream {
+        number: id.0,
+        peer,
+        requested: None,
+    }
+}
+
+/// The frame as its receiver decodes it, and its size.
+fn through_codec(frame: &Frame) -> (Frame, u64) {
+    let mut bytes = BytesMut::new();
+    frame::encode(frame, &mut bytes);
+    let size = bytes.len() as u64;
+    let decoded = frame::decode(&mut bytes, frame::MAX_BODY_BYTES).ok().flatten();
+    (decoded.expect("a frame that was encoded is decoded"), size)
+}
+
+/// True if a newer snapshot has replaced the one that the core asked for.
+fn is_pruned(error: &io::Error) -> bool {
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<StorageError>());
+    cause.is_some_and(|cause| cause.damage().is_none())
 }

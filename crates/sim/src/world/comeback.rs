@@ -99,7 +99,7 @@ impl World {
     }
 
     /// The leader of the highest term.
-    fn newest_leader(&self) -> Option<NodeId> {
+    pub(super) fn newest_leader(&self) -> Option<NodeId> {
         let running = self.servers.iter();
         let processes = running.filter_map(|(id, server)| Some((*id, server.process.as_ref()?)));
         let leaders = processes.filter(|(_, process)| process.role() == RoleKind::Leader);

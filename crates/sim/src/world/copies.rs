@@ -106,6 +106,11 @@ impl World {
         may
     }
 
+    /// True if this node's directory was replaced or shortened, and the node has not started since.
+    pub(super) fn has_forgotten(&self, node: NodeId) -> bool {
+        self.forgetting.changed.contains(&node)
+    }
+
     /// True if Raft's promises have ended, because a member that has forgotten something takes part.
     pub(crate) fn have_guarantees_ended(&self) -> bool {
         self.forgetting.unnoticed

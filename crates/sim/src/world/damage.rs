@@ -3,27 +3,30 @@
 //! Only one node of a run has a disk that rots, so the others always have what it loses. Those must never find damage:
 //! a repair would hide that a crash has cost them data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_node::apply::ApplyFailure;
 use quorate_node::storage::{SEGMENTS_DIR, SNAPSHOTS_DIR};
-use quorate_raft::NodeId;
+use quorate_node::transfer::TransferError;
+use quorate_raft::{Limits, NodeId};
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
 use super::{ScheduledEvent, World};
 use crate::invariant::{Invariant, Violation, require};
-use crate::marks::Mark;
+use crate::liveness::ServiceRule;
 use crate::rng::Rng;
-use crate::server::{Death, DirectoryState, DiskFailure};
+use crate::server::{Death, DiskFailure};
 
 /// The damage that was done, and that is still to come.
 #[derive(Debug, Default)]
 pub(super) struct DamageState {
     rotting: Option<NodeId>,
     has_rotten_snapshot: bool,
+    /// The nodes that were sent a snapshot in which a record is lost.
+    pub(super) heirs: BTreeSet<NodeId>,
     /// The kinds of step of which the next one breaks, on whichever node.
     breaking: BTreeMap<Step, (Duration, Rng)>,
 }
@@ -35,6 +38,13 @@ pub(super) enum Step {
     FinishSnapshot,
     Receive,
     Start,
+}
+
+/// What the others replace while a damaged node is away.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Overwrite {
+    Values,
+    History,
 }
 
 impl World {
@@ -91,6 +101,10 @@ impl World {
         };
         let offset = length - 1 - rng.below(reach);
         let shown = path.display();
+        let has_long_logs = self.profile.node.limits.retained_entries == Limits::default().retained_entries;
+        if !is_snapshot && has_long_logs && self.servers[&node].process.is_some() {
+            self.stay_away(node);
+        }
         if is_snapshot || rng.below(6) > 0 {
             self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
             disk.flip(&path, offset, 1 << rng.below(8))
@@ -116,8 +130,42 @@ impl World {
         self.note(|| format!("{node}: {shown} is {what}: {done:?}"));
     }
 
+    /// Keeps a node down while the others use its values, overwrite them and compact them.
+    fn stay_away(&mut self, node: NodeId) {
+        self.die(node, Death::Killed);
+        for (after, step) in [(AWAY / 8, Overwrite::Values), (AWAY / 4, Overwrite::History)] {
+            self.schedule.after(after, ScheduledEvent::Overwrite(step));
+        }
+        self.schedule.after(AWAY, ScheduledEvent::Restart(node));
+    }
+
+    pub(super) fn overwrite(&mut self, step: Overwrite) -> Result<(), Violation> {
+        let leader = self.newest_leader().filter(|_| !self.are_faults_over());
+        let Some((leader, run)) = leader.zip(self.keyspace.as_ref()) else {
+            return Ok(());
+        };
+        let proposal = match step {
+            Overwrite::Values => run.model.use_of_all_values(),
+            Overwrite::History => run.model.compaction(),
+        };
+        self.propose(leader, &proposal)
+    }
+
     pub(super) fn has_rotted(&self, node: NodeId) -> bool {
         self.damage.rotting == Some(node)
+    }
+
+    /// True if a node's disk rots, or it has inherited a loss.
+    pub(super) fn may_have_damage(&self, node: NodeId) -> bool {
+        self.has_rotted(node) || self.damage.heirs.contains(&node)
+    }
+
+    /// Checks that a receiver finds fault only with what a sender has read from a disk that rots.
+    pub(super) fn check_not_wrong(&self, sender: NodeId, error: &TransferError) -> Result<(), Violation> {
+        let is_excused = !matches!(error, TransferError::Wrong(_)) || self.may_have_damage(sender);
+        require(is_excused, Invariant::RecordsReadable, || {
+            format!("{sender} sends a wrong snapshot: {error}")
+        })
     }
 
     pub(super) fn has_rotten_snapshot(&self, node: NodeId) -> bool {
@@ -126,7 +174,7 @@ impl World {
 
     /// Checks that a node whose disk does not rot has found no damage.
     pub(super) fn check_undamaged(&mut self, node: NodeId) -> Result<(), Violation> {
-        let Some(records) = self.records_of(node).filter(|_| !self.has_rotted(node)) else {
+        let Some(records) = self.records_of(node).filter(|_| !self.may_have_damage(node)) else {
             return Ok(());
         };
         let has_asked = self
@@ -142,35 +190,39 @@ impl World {
         })
     }
 
-    /// Stops a node that cannot apply, and checks that it has reason to.
+    /// Stops a node that cannot apply, and checks that it has reason to. It `has_asked` for a snapshot, or not.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "a new kind of failure has no excuse"
     )]
-    pub(super) fn apply_failed(&mut self, node: NodeId, error: &ApplyFailure) -> Result<(), Violation> {
+    pub(super) fn apply_failed(
+        &mut self,
+        node: NodeId,
+        error: &ApplyFailure,
+        has_asked: bool,
+    ) -> Result<(), Violation> {
         let detail = format!("{node} cannot apply: {error}");
         let has_missed = self
             .keyspace_of(node)
             .is_some_and(|(member, ..)| member.peers.has_missed());
         let is_armed = self.keyspace.is_some() && self.servers[&node].failure() == DiskFailure::Armed;
-        let has_asked_all = self
+        let reaches_all = self
             .servers
             .keys()
             .all(|peer| *peer == node || self.can_ask(node, *peer));
         match error {
-            ApplyFailure::Apply(_) if has_missed && self.has_rotted(node) => {
-                if has_asked_all && self.are_faults_over() {
-                    // The command needs a value that all others have compacted away.
-                    self.give_up(node, Mark::RecordLost, &detail);
-                } else {
-                    self.restart_later(node, detail);
-                }
+            _ if is_armed && !matches!(error, ApplyFailure::Panicked(_)) => {
+                return self.stop_failed(node, error);
+            }
+            ApplyFailure::Apply(_) if has_missed && self.may_have_damage(node) => {
+                // All others have compacted the value away, so each further start would end here too.
+                ServiceRule::DamageHeals.require(has_asked || !reaches_all, || {
+                    format!("{detail}; it asks for no snapshot")
+                })?;
+                self.restart_later(node, detail);
             }
             _ if self.has_rotten_snapshot(node) && error.damage().is_some() => {
                 self.restart_later(node, detail)
-            }
-            _ if is_armed && !matches!(error, ApplyFailure::Panicked(_)) => {
-                return self.stop_failed(node, error);
             }
             _ => {
                 return Err(Violation {
@@ -187,15 +239,6 @@ impl World {
         self.die(node, Death::Killed);
         self.schedule
             .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
-    }
-
-    /// Gives up a member whose damage cannot be repaired, as its error tells the operator to.
-    pub(super) fn give_up(&mut self, node: NodeId, mark: Mark, why: &str) {
-        self.note(|| format!("an operator gives up {node}: {why}"));
-        self.marks.reach(mark);
-        self.kill(node);
-        self.server(node).presence = DirectoryState::Lost;
-        self.clients.know(self.everyone());
     }
 }
 
@@ -214,6 +257,8 @@ fn replace_end(disk: &MemDisk, path: &Path, offset: u64, end: &[u8]) -> io::Resu
     file.sync_data()
 }
 
+/// Long enough for the others to rewrite their segments.
+const AWAY: Duration = Duration::from_secs(4);
 const BREAKING: [DiskOp; 6] = [
     DiskOp::Create,
     DiskOp::Write,

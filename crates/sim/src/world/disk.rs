@@ -6,15 +6,16 @@
 use std::time::Duration;
 
 use quorate_node::driver::DriverInput;
-use quorate_node::storage::StorageError;
+use quorate_node::storage::{StorageError, invariants};
 use quorate_raft::{NodeId, ReadLog, WriteSeq};
 
+use super::health::DiskCall;
 use super::{SLOW, ScheduledEvent, Wiring, World};
 use crate::expected_log::changes;
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::ports::LogJob;
-use crate::server::{Covered, Life, LogSide};
+use crate::server::{CRAWL, Covered, Life, LogSide};
 
 impl World {
     /// Appends the waiting writes, if no sync is under way, and begins a sync.
@@ -36,6 +37,7 @@ impl World {
             Err(error) => self.stop_failed(node, &error),
             Ok(None) => Ok(()),
             Ok(Some(last)) => {
+                self.begin_call(node, DiskCall::LogSync);
                 let after = self.disk_time(node);
                 self.schedule.after(after, ScheduledEvent::Synced(node, life));
                 if self.wiring == Wiring::PersistedBeforeSync {
@@ -48,6 +50,7 @@ impl World {
 
     /// Ends the sync under way: the writes that it covers are durable.
     pub(super) fn synced(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+        self.end_call(node, life, DiskCall::LogSync);
         let lies = self.wiring == Wiring::LyingDisk;
         let Some(process) = self.process(node, life) else {
             return Ok(());
@@ -132,6 +135,8 @@ impl World {
         let server = self.server(node);
         let slow = if server.slow_until > now {
             server.disk_rng.span(Duration::ZERO, SLOW)
+        } else if server.crawls_until > Some(now) {
+            server.disk_rng.span(CRAWL / 16, CRAWL)
         } else {
             Duration::ZERO
         };
@@ -141,12 +146,13 @@ impl World {
 
 impl LogSide {
     /// Appends the waiting writes that have room. Returns what a sync would cover; none if no sync is needed.
-    fn append_all(&mut self) -> Result<Option<Covered>, StorageError> {
+    pub(crate) fn append_all(&mut self) -> Result<Option<Covered>, StorageError> {
         for job in self.jobs.drain(..) {
             match job {
                 LogJob::Write(write) => self.backlog.push(write),
                 LogJob::Committed(index) => self.backlog.commit(index),
                 LogJob::Compact(upto) => self.backlog.compact(upto),
+                LogJob::ReleaseSpares => _ = self.storage.release_spares()?,
             }
         }
         let writes = self.backlog.append(&mut self.storage)?;
@@ -172,12 +178,17 @@ impl LogSide {
         self.storage.end()
     }
 
-    fn sync(&mut self) -> Result<WriteSeq, StorageError> {
+    pub(crate) fn sync(&mut self) -> Result<WriteSeq, StorageError> {
         let seq = self.storage.sync()?;
         self.try_compact()?;
+        self.syncs += 1;
+        if self.syncs.is_multiple_of(SYNCS_PER_CHECK) {
+            invariants::check(&self.storage);
+        }
         Ok(seq)
     }
 }
 
 const SYNCS_PER_LOOK: u64 = 1_000;
 const SYNCS_PER_NOTE: u64 = 50;
+const SYNCS_PER_CHECK: u64 = 16;

@@ -19,6 +19,7 @@ use crate::network::NetworkFaultId;
 use crate::ports::Caller;
 use crate::profile::NodeProfile;
 use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::server::{Death, Process};
 
@@ -66,7 +67,10 @@ impl World {
             return;
         }
         let every = self.profile.strike_every;
-        let after = self.faults_rng.tail(every / 4, every / 2);
+        let after = match self.scenario {
+            Scenario::Limping => self.limping_pause(),
+            Scenario::Ordinary | Scenario::Filling => self.faults_rng.tail(every / 4, every / 2),
+        };
         self.schedule.after(after, ScheduledEvent::Strike);
     }
 
@@ -82,6 +86,7 @@ impl World {
             return Ok(());
         }
         *self.faults.entry(fault).or_default() += 1;
+        self.disturbances += 1;
         let strike = Strike {
             fault,
             node: self.any_node(rng),
@@ -96,6 +101,9 @@ impl World {
     fn befall(&mut self, strike: Strike, rng: &mut Rng) -> Result<(), Violation> {
         let Strike { fault, node, lasts } = strike;
         let (nodes, until) = (&self.everyone()[..], self.now() + lasts);
+        if self.scenario == Scenario::Limping && self.limp(fault, node, until, rng) {
+            return Ok(());
+        }
         match fault {
             Fault::Halves => self.cut(Cut::halves(nodes, rng), lasts),
             Fault::Isolate => self.cut(Cut::isolate(nodes, rng), lasts),
@@ -183,7 +191,7 @@ impl World {
     }
 
     /// Cuts a node off until it needs a snapshot, or for four times as long as a strike lasts at most.
-    fn blackhole(&mut self, node: NodeId) {
+    pub(super) fn blackhole(&mut self, node: NodeId) {
         let cut = self.network.cut(Cut::around(node, &self.everyone()));
         let latest = self.now() + self.profile.strike_lasts * 4;
         self.schedule
@@ -278,11 +286,11 @@ impl World {
     pub(super) fn die(&mut self, node: NodeId, death: Death) {
         self.note(|| format!("{node} dies: {death:?}"));
         self.server(node).die(death);
+        self.drop_unsent(node);
         if death != Death::PowerLost {
             self.refuse_connections(node);
         }
-        // Transfers that the process was sending end with it.
-        self.transfers.retain(|_, transfer| transfer.from() != node);
+        self.drop_transfers(node);
         for wake in self.clients.node_died(node) {
             self.wake_later(wake);
         }
@@ -328,6 +336,9 @@ impl World {
     }
 
     fn lasts(&self, rng: &mut Rng) -> Duration {
+        if self.scenario == Scenario::Limping {
+            return self.limping_span(rng);
+        }
         rng.span(SHORTEST, self.profile.strike_lasts)
     }
 }

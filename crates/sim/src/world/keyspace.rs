@@ -67,8 +67,8 @@ impl World {
             return;
         }
         let peers = self.servers.keys().filter(|peer| self.can_ask(node, **peer));
-        let records = peers.filter_map(|peer| self.records_of(*peer));
-        let reachable = records.map(|records| Arc::downgrade(&records)).collect();
+        let records = |peer: &NodeId| Some((*peer, Arc::downgrade(&self.records_of(*peer)?)));
+        let reachable = peers.filter_map(records).collect();
         let now = self.now().since(Time::START);
         if let Some((member, ..)) = self.keyspace_of(node) {
             member.now = now;
@@ -105,7 +105,9 @@ impl World {
         }
         self.prepare_keyspace(node);
         self.serve_reads(node, rng)?;
-        if !self.are_faults_over() && rng.below(6) == 0 {
+        if self.filling.is_some() {
+            self.fill_or_empty(node, rng)?;
+        } else if !self.are_faults_over() && rng.below(6) == 0 {
             self.propose_commands(node, rng.between(1, 8))?;
         }
         self.background_step(node, rng)
@@ -113,6 +115,8 @@ impl World {
 
     fn serve_reads(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {
         let here = Some((node, self.servers[&node].life));
+        // The unread events of a stream that its client has left keep old segments on the disk.
+        let has_watches = self.filling.is_none();
         let Some((member, run, marks)) = self.keyspace_of(node) else {
             return Ok(());
         };
@@ -125,7 +129,7 @@ impl World {
         member.begin_catch_up(*rng.pick(&[1, 4, 20]));
         member.finish_reads(&run.model, marks, &mut || rng.below(run.read_delay) == 0)?;
         member.keyspace.compact_step(*rng.pick(&[1, 10, 40, 1_000]));
-        for (connection, client) in &mut run.watches {
+        for (connection, client) in run.watches.iter_mut().filter(|_| has_watches) {
             if *connection == here {
                 client.step(member, &run.model, &mut run.workload, marks)?;
             } else if connection.is_none_or(|(old, _)| old == node) || rng.below(100) == 0 {
@@ -136,7 +140,7 @@ impl World {
         Ok(())
     }
 
-    fn propose_commands(&mut self, node: NodeId, count: u64) -> Result<(), Violation> {
+    pub(super) fn propose_commands(&mut self, node: NodeId, count: u64) -> Result<(), Violation> {
         let process = self.servers[&node].process.as_ref();
         let leads = process.is_some_and(|process| process.role() == RoleKind::Leader);
         let Some((member, run, marks)) = self.keyspace_of(node) else {
@@ -154,7 +158,7 @@ impl World {
             .try_for_each(|proposal| self.propose(node, proposal))
     }
 
-    fn propose(&mut self, node: NodeId, proposal: &Proposal) -> Result<(), Violation> {
+    pub(super) fn propose(&mut self, node: NodeId, proposal: &Proposal) -> Result<(), Violation> {
         let life = self.servers[&node].life;
         let Some(outbox) = self.process(node, life).map(|process| process.outbox.clone()) else {
             return Ok(());

@@ -3,8 +3,10 @@
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_node::storage::{RecordStore, SEGMENTS_DIR, Snapshots, StorageError};
+use quorate_node::tuning::{PACE, Pace};
 use quorate_raft::NodeId;
 use quorate_segments::{Load, Position};
 use quorate_wal::Disk;
@@ -16,6 +18,7 @@ use crate::invariant::{Invariant, Violation, require};
 use crate::keyspace::draw_budget;
 use crate::marks::Mark;
 use crate::rng::Rng;
+use crate::schedule::Time;
 
 impl World {
     pub(super) fn records_of(&self, node: NodeId) -> Option<Arc<RecordStore>> {
@@ -27,10 +30,8 @@ impl World {
             return Ok(());
         };
         self.enter(node, Step::Background);
-        match self.work(node, &records, rng) {
-            Err(error) if error.is_full() => self.marks.reach(Mark::SegmentsFull),
-            Err(error) => return self.stop_failed(node, &error),
-            Ok(()) => {}
+        if let Err(error) = self.maintain(node, &records, rng) {
+            return self.stop_failed(node, &error);
         }
         let usage = records.segments().usage();
         let digest = Digest::EMPTY.number(node.0).number(usage.disk_bytes);
@@ -40,23 +41,48 @@ impl World {
         for notice in records.store().notices() {
             self.note(|| format!("{node} reports: {notice}"));
         }
-        self.begin_save(node, self.servers[&node].life)
+        self.poll_snapshot(node, self.servers[&node].life)
     }
 
-    fn work(&mut self, node: NodeId, records: &RecordStore, rng: &mut Rng) -> Result<(), StorageError> {
-        let load = *rng.pick(&[Load::Busy, Load::Idle]);
-        for _ in 0..rng.between(1, 4) {
-            match rng.below(32) {
-                0..=9 => _ = records.write(draw_budget(rng))?,
-                10..=24 if records.reclaim(draw_budget(rng), load)? => self.marks.reach(Mark::RoomReclaimed),
-                25..=26 => records.scrub(draw_budget(rng).min(3_000))?,
-                27..=29 if records.store().repair() => self.marks.reach(Mark::RecordRepaired),
-                30 if self.running(node).snapshots.release_garbage(load)? || rng.below(3) == 0 => {
-                    self.running(node).apply.applier.request_snapshot();
-                }
-                31 => self.expire_transfer(node)?,
-                _ => {}
+    /// Runs a few steps of the node's maintenance and repair. Each of them may take any share of the processor.
+    fn maintain(&mut self, node: NodeId, records: &RecordStore, rng: &mut Rng) -> Result<(), StorageError> {
+        let (now, is_filling) = (self.now(), self.filling.is_some());
+        let process = self
+            .servers
+            .get_mut(&node)
+            .and_then(|server| server.process.as_mut());
+        let process = process.expect("a node with records runs");
+        let maintenance = process.maintenance.as_mut().expect("records are maintained");
+        let pace = draw_pace(rng, is_filling);
+        for _ in 0..rng.below(4) {
+            let mut used = [Duration::ZERO, *rng.pick(&SPENT)].into_iter();
+            let done = maintenance.step(now.since(Time::START), &pace, || {
+                (now.since(Time::START), used.next().unwrap_or_default())
+            })?;
+            if done.full.is_some() {
+                self.marks.reach(Mark::SegmentsFull);
             }
+            if done.has_reclaimed {
+                self.marks.reach(Mark::RoomReclaimed);
+            }
+            if done.wants_snapshot {
+                process.apply.applier.request_snapshot();
+            }
+        }
+        let (repair, due) = &mut process.repair;
+        if now >= *due {
+            let repaired = records.segments().usage().repaired_records;
+            *due = now + repair.step(records, &pace);
+            if records.segments().usage().repaired_records > repaired {
+                self.marks.reach(Mark::RecordRepaired);
+            }
+        }
+        // An operator may ask for a snapshot. Where space must come back by itself, that would free it by chance.
+        if !is_filling && rng.below(40) == 0 {
+            process.apply.applier.request_snapshot();
+        }
+        if rng.below(12) == 0 {
+            process.receiver.lock().expire()?;
         }
         Ok(())
     }
@@ -66,7 +92,7 @@ impl World {
         let Some(leader) = self.leader().filter(|_| self.keyspace.is_some()) else {
             return Ok(());
         };
-        self.transfers.clear();
+        self.transfers = Default::default();
         let mut first = None;
         for node in leader.configuration.members() {
             let life = self.servers[&node].life;
@@ -107,10 +133,11 @@ impl World {
             detail: format!("{node} at rest: {error}"),
         };
         let records = self.records_of(node).expect("a keyspace has records");
-        self.expire_transfer(node).map_err(|error| failed(&error))?;
+        let abandoned = self.running(node).receiver.lock().abandon();
+        abandoned.map_err(|error| failed(&error))?;
         // The first snapshot finishes the last segment, and the second one lists what was rewritten.
         self.save_now(node)?;
-        if self.has_rotted(node) {
+        if self.may_have_damage(node) {
             // The scrub may be anywhere in its round, and checks one segment in a step.
             let steps = 2 * (records.segments().usage().segments + 1);
             (0..steps)
@@ -149,16 +176,33 @@ impl World {
     }
 
     fn save_now(&mut self, node: NodeId) -> Result<(), Violation> {
-        self.running(node).apply.applier.request_snapshot();
-        self.begin_save(node, self.servers[&node].life)?;
+        let step = self.running(node).apply.applier.trigger_snapshot();
+        self.run_saver(node, step)?;
         self.finish_saving(node)
     }
 
     fn finish_saving(&mut self, node: NodeId) -> Result<(), Violation> {
-        while self.running(node).apply.saving.is_some() {
-            self.save(node, self.servers[&node].life)?;
+        while self.running(node).apply.is_saving {
+            self.next_chunk(node, self.servers[&node].life)?;
         }
         Ok(())
+    }
+}
+
+/// A pace for tiny segments. A run lasts only seconds, so its times are drawn too, unless it checks how soon space
+/// comes back.
+fn draw_pace(rng: &mut Rng, is_filling: bool) -> Pace {
+    let mut time = |usual: Duration| match is_filling {
+        true => usual,
+        false => *rng.pick(&[Duration::ZERO, usual / 8, usual]),
+    };
+    Pace {
+        check_every: time(PACE.check_every),
+        busy_for: time(PACE.busy_for),
+        write_bytes: draw_budget(rng),
+        reclaim_bytes: draw_budget(rng),
+        scrub_bytes: draw_budget(rng).min(3_000),
+        ..PACE
     }
 }
 
@@ -177,3 +221,10 @@ fn come_to_rest(records: &RecordStore) -> Result<(), Box<dyn std::error::Error>>
 }
 
 const MOST_STEPS: usize = 5_000;
+/// The processor time of one step.
+const SPENT: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::ZERO,
+    Duration::ZERO,
+    Duration::from_millis(1),
+];

@@ -133,6 +133,7 @@ impl World {
             format!("{node} answers {reply:?}")
         });
         self.mark_reply(node, reply);
+        self.note_answer(node, reply);
         let wake = match reply {
             Reply::Responded(request, response) => {
                 self.check_safety(|safety| safety.acknowledged(response.id))?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_raft::{Index, MemberKind, NodeId, RoleKind, Status, Term};
 
+use super::filling::Filling;
 use super::{ScheduledEvent, Wiring, World};
 use crate::digest::Digest;
 use crate::invariant::{Invariant, Violation, require};
@@ -204,6 +205,12 @@ impl World {
 
     /// The reason why the cluster is not at rest; none if it is.
     fn unsettled_reason(&self) -> Option<String> {
+        if self.filling.is_some_and(|filling| filling != Filling::Over) {
+            return Some("the operator waits for room".to_owned());
+        }
+        if self.probes.is_some() {
+            return Some("the probes go on".to_owned());
+        }
         let Some(leader) = self.leader() else {
             return Some("nobody leads".to_owned());
         };

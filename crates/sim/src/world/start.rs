@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_node::sessions::Sessions;
 use quorate_node::storage::Opened;
 use quorate_raft::{Configuration, EntryId, MemberInfo, MemberKind, NodeId, Priority};
 
@@ -13,8 +14,8 @@ use crate::invariant::Violation;
 use crate::marks::Mark;
 use crate::network::Arrival;
 use crate::profile::Profile;
-use crate::registers::MachineFlaw;
-use crate::replicated::content;
+use crate::registers::{MachineFlaw, Registers};
+use crate::replicated::{Replicated, content};
 use crate::rng::{Chance, Rng, Stream};
 use crate::safety::Safety;
 use crate::server::{NotStarted, Server};
@@ -83,20 +84,18 @@ impl World {
             return Ok(());
         }
         self.enter(node, Step::Start);
-        if !self.repair_snapshot(node)? {
-            return Ok(());
-        }
-        let keyspace = self.new_keyspace(node);
-        let opened = match self.server(node).start(&profile, quirk, keyspace) {
-            Ok(opened) => opened,
-            Err(NotStarted::DiskFailed(error)) => {
-                self.marks.reach(Mark::StartFailed);
-                return self.stop_failed(node, &error);
-            }
-            Err(NotStarted::Refused(detail)) => {
-                return self.refused_to_start(node, detail);
-            }
+        self.server(node).begin_life();
+        let keeps_data = self.servers[&node].kind == MemberKind::Full;
+        let machine = Replicated {
+            sessions: Sessions::new(Registers::new(quirk), profile.sessions),
+            keyspace: self.new_keyspace(node).filter(|_| keeps_data),
         };
+        let Some((storage, opened)) = self.open_storage(node, &machine)? else {
+            return Ok(());
+        };
+        if let Err(why) = self.server(node).start(&profile, machine, storage, &opened) {
+            return self.start_failed(node, why);
+        }
         self.mark_start(node, &opened);
         if !self.call_all(node)? {
             return Ok(());
@@ -117,11 +116,23 @@ impl World {
             self.check_safety(|safety| safety.holds(node, stored.snapshot.id.index, content))?;
             self.check_keyspace(node)?;
         }
+        self.start_monitor(node, life);
+        self.keep_house_later(node, life);
         self.schedule.after(first_tick, ScheduledEvent::Tick(node, life));
         for Arrival { after, packet } in self.network.replay_after_restart(node, life.0) {
             self.schedule.after(after, ScheduledEvent::Arrive(packet));
         }
         Ok(())
+    }
+
+    pub(super) fn start_failed(&mut self, node: NodeId, why: NotStarted) -> Result<(), Violation> {
+        match why {
+            NotStarted::DiskFailed(error) => {
+                self.marks.reach(Mark::StartFailed);
+                self.stop_failed(node, &error)
+            }
+            NotStarted::Refused(detail) => self.refused_to_start(node, detail),
+        }
     }
 
     /// The time to a node's first tick. In a quarter of the runs all clocks tick together, so that only random

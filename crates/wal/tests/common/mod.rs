@@ -126,6 +126,7 @@ impl Model {
 
 /// Returns everything that a log reports and everything that can be read from it, and checks that the two agree.
 pub fn contents(wal: &Wal, recovered: &Recovered) -> Model {
+    quorate_wal::invariants::check(wal);
     contents_of(&wal.reader(), recovered)
 }
 

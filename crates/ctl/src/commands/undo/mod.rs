@@ -1,28 +1,25 @@
-//! `undo`: brings keys back to a revision. It shows the changes first, and writes them as new revisions.
-//!
-//! - The changes are one transaction. If they do not fit, nothing is written without `--in-parts`.
-//! - Memory holds one transaction at a time. For several, the same two revisions are compared again.
+//! `undo`: brings keys back to a revision. It shows the changes first, and asks. `quorate_undo` has the rules.
 
-mod changes;
-mod scan;
+mod show;
+mod store;
 mod target;
-mod transaction;
 
-use crate::args::{self, Keys};
-use crate::connection::{Client, Idempotency, kv};
+use crate::args;
+use crate::connection::Client;
 use crate::failure::Failure;
 use crate::print::Printer;
+use crate::print::text::quote;
 use crate::{output, terminal};
-use changes::{Change, Changes, EndedLeases, Scope};
-use clap::{ArgGroup, Args};
-use quorate_etcd_api::EtcdError;
+use clap::{ArgGroup, Args, ValueEnum};
+use quorate_undo::{Conflicts, Exceptions, Limits, Outcome, Plan, Selection};
 use std::ffi::OsString;
+use std::time::{Duration, Instant};
+use store::{Remote, failure, status};
 use target::Target;
-use transaction::Limits;
 
 /// The arguments of `undo`.
 #[derive(Args)]
-#[command(group(ArgGroup::new("undone").required(true).args(["one_key", "prefix"])))]
+#[command(group(ArgGroup::new("undone").required(true).args(["one_key", "prefix", "pattern", "namespace"])))]
 pub(crate) struct Undo {
     /// The key to bring back
     #[arg(value_name = "KEY")]
@@ -30,9 +27,22 @@ pub(crate) struct Undo {
     /// Bring back all keys with this prefix; '' means all keys
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// The revision to go back to, or a time ago such as 90s, 5m or 1h30m
+    /// Bring back all keys that begin like this, where * stands for any text; '/registry/*/NAME/' means --namespace NAME
+    #[arg(long, value_name = "PATTERN")]
+    pattern: Option<OsString>,
+    /// Bring back a namespace of Kubernetes, with all its objects
+    #[arg(long, short, value_name = "NAME")]
+    namespace: Option<OsString>,
+    /// The revision to go back to, or a time ago such as 90s, 5m or 1h30m; for a deleted namespace, the default is just before its deletion
     #[arg(long, value_name = "REVISION|TIME", value_parser = Target::parse)]
-    to: Target,
+    #[arg(required_unless_present_any = ["pattern", "namespace"])]
+    to: Option<Target>,
+    /// Bring back deleted keys only: change and delete no key that exists
+    #[arg(long)]
+    deleted_only: bool,
+    /// Leave this key as it is; * stands for any text; may be repeated
+    #[arg(long, value_name = "KEY")]
+    except: Vec<OsString>,
     /// Show all changes, and write nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -42,23 +52,27 @@ pub(crate) struct Undo {
     /// Allow several transactions if the changes do not fit into one
     #[arg(long)]
     in_parts: bool,
-    /// Also overwrite keys that others write after the preview
+    /// Also overwrite keys of the preview that others write after it
     #[arg(long)]
     force: bool,
-    /// The treatment of keys whose lease has ended since
+    /// What to do with keys whose lease has ended
     #[arg(long, value_enum, default_value = "skip")]
     ended_leases: EndedLeases,
-    #[command(flatten)]
-    limits: Limits,
+    /// The server's setting of this name
+    #[arg(long, value_name = "N", default_value_t = 128)]
+    max_txn_ops: usize,
+    /// The server's setting of this name
+    #[arg(long, value_name = "BYTES", default_value_t = 1_572_864)]
+    max_request_bytes: usize,
 }
 
-/// The outcome of a preview.
-#[derive(Default)]
-struct Plan {
-    changes: usize,
-    transactions: usize,
-    /// The changes of the last transaction.
-    last: Vec<Change>,
+/// The treatment of a key whose lease has ended.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum EndedLeases {
+    /// Leave them as they are now
+    Skip,
+    /// Bring them back without a lease, so that they never expire
+    Detach,
 }
 
 impl Undo {
@@ -66,19 +80,10 @@ impl Undo {
         if !printer.is_simple() {
             return Err(Failure::arguments("undo prints text only: leave --write-out out"));
         }
-        let keys = match &self.one_key {
-            Some(key) => Keys::one(args::bytes(key)),
-            None => Keys::prefixed(self.prefix.as_ref().map(args::bytes).unwrap_or_default()),
-        };
-        let (target, current) = self.to.resolve(client, &keys.key).await?;
-        let scope = Scope {
-            keys,
-            target,
-            current,
-            ended_leases: self.ended_leases,
-        };
-        let plan = self.preview(client, &scope).await?;
-        if plan.changes == 0 || self.dry_run {
+        let undo = self.resolve(client).await?;
+        let plan = self.preview(client, &undo).await?;
+        let total = plan.counts.total();
+        if total == 0 || self.dry_run {
             return Ok(());
         }
         if plan.transactions > 1 && !self.in_parts {
@@ -88,51 +93,107 @@ impl Undo {
             ));
         }
         self.confirm()?;
-        let (before, revision) = match plan.transactions {
-            1 => self
-                .write(client, &plan.last, current)
-                .await
-                .map(|revision| (revision - 1, revision))?,
-            _ => self.write_in_parts(client, &scope, plan.changes).await?,
+        let conflicts = if self.force {
+            Conflicts::Overwrite
+        } else {
+            Conflicts::Keep
         };
-        say(&format!(
-            "Undone at revision {revision}. To take it back, undo with --to {before}."
-        ))
+        let (is_in_parts, mut told) = (plan.transactions > 1, Instant::now());
+        let progress = |written| {
+            if is_in_parts || told.elapsed() >= PROGRESS_EVERY {
+                told = Instant::now();
+                // An output that fails must not end an undo halfway.
+                let _ = say(&format!("Wrote {written} of {total} changes."));
+            }
+        };
+        let outcome = undo.write(&Remote(client), plan, conflicts, progress).await;
+        // Once a namespace is back, the revision before its deletion is no longer found.
+        let target = undo.revisions.target;
+        let with_target =
+            |text: &str| text.replace("a new preview", &format!("a new preview with --to {target}"));
+        let reported = outcome.map_err(failure).and_then(|outcome| report(&outcome));
+        reported.map_err(|failure| failure.within(with_target))
     }
 
-    async fn preview(&self, client: &Client, scope: &Scope) -> Result<Plan, Failure> {
-        let mut changes = Changes::open(client, scope).await?;
-        say(&format!(
-            "From revision {} back to revision {}:",
-            scope.current, scope.target
-        ))?;
-        let shown = if self.dry_run { usize::MAX } else { SHOWN };
-        let mut plan = Plan::default();
-        while let Some(batch) = changes.next_batch(self.limits).await? {
-            for change in batch.iter().take(shown.saturating_sub(plan.changes)) {
-                say(&format!("  {change}"))?;
+    async fn resolve(&self, client: &Client) -> Result<quorate_undo::Undo, Failure> {
+        let [key, prefix, pattern, namespace] = [&self.one_key, &self.prefix, &self.pattern, &self.namespace]
+            .map(|word| word.as_ref().map(args::bytes));
+        let selection = match (key, pattern, namespace) {
+            (Some(key), ..) => Selection::Key(key),
+            (_, Some(pattern), _) => Selection::pattern(&pattern),
+            (.., Some(name)) => {
+                Selection::namespace(&name).map_err(|status| Failure::arguments(status.message()))?
             }
-            plan.changes += batch.len();
-            plan.transactions += 1;
-            plan.last = batch;
+            (None, None, None) => Selection::Prefix(prefix.unwrap_or_default()),
+        };
+        let target = match (self.to, &selection) {
+            (Some(to), _) => quorate_undo::Target::Revision(to.revision(client).await?),
+            (None, Selection::Namespace(_)) => quorate_undo::Target::BeforeDeletion,
+            (None, _) => {
+                return Err(Failure::arguments(
+                    "give the revision or the time to go back to, with --to",
+                ));
+            }
+        };
+        let mut except = Exceptions::default();
+        self.except
+            .iter()
+            .for_each(|pattern| except.add(&args::bytes(pattern)));
+        Ok(quorate_undo::Undo {
+            revisions: target
+                .resolve(&Remote(client), &selection)
+                .await
+                .map_err(failure)?,
+            selection,
+            except,
+            deleted_only: self.deleted_only,
+            detach: self.ended_leases == EndedLeases::Detach,
+            limits: Limits {
+                max_txn_ops: self.max_txn_ops,
+                max_request_bytes: self.max_request_bytes,
+            },
+        })
+    }
+
+    async fn preview(&self, client: &Client, undo: &quorate_undo::Undo) -> Result<Plan, Failure> {
+        let quorate_undo::Revisions { target, current } = undo.revisions;
+        say(&format!("From revision {current} back to revision {target}:"))?;
+        let (shown, mut seen) = (if self.dry_run { usize::MAX } else { SHOWN }, 0);
+        let store = Remote(client);
+        let plan = undo.preview(&store, |change| {
+            seen += 1;
+            match seen <= shown {
+                true => say(&format!("  {}", show::change(change))).map_err(status),
+                false => Ok(()),
+            }
+        });
+        let plan = plan.await.map_err(failure)?;
+        if seen > shown {
+            say(&format!("  and {} more; --dry-run shows all", seen - shown))?;
         }
-        if plan.changes > shown {
+        if plan.lease_ended > 0 {
+            let fate = match self.ended_leases {
+                EndedLeases::Skip => {
+                    "They stay as they are; --ended-leases detach brings them back without a lease."
+                }
+                EndedLeases::Detach => "They come back without a lease, and never expire.",
+            };
             say(&format!(
-                "  and {} more; --dry-run shows all",
-                plan.changes - shown
+                "Keys whose lease has ended: {}. {fate}",
+                plan.lease_ended
             ))?;
         }
-        let counts = changes.counts();
-        if let Some(note) = counts.lease_note(self.ended_leases) {
-            say(&note)?;
-        }
-        say(&match plan.transactions {
-            0 if self.one_key.is_some() => {
-                "Nothing to undo for this one key. --prefix takes all keys that begin so.".to_owned()
+        say(&match &undo.selection {
+            _ if seen > 0 => show::summary(&plan).join("\n"),
+            Selection::Key(key) | Selection::Prefix(key) if key.contains(&b'*') && self.pattern.is_none() => {
+                "Nothing to undo. A * stands for any text only in --pattern.".to_owned()
             }
-            0 => "Nothing to undo.".to_owned(),
-            1 => format!("{counts}, in one transaction."),
-            several => format!("{counts}, in {several} transactions."),
+            Selection::Key(_) => {
+                "Nothing to undo for this one key. For all keys that begin with it, use --prefix.".to_owned()
+            }
+            Selection::Prefix(_) | Selection::Pattern(_) | Selection::Namespace(_) => {
+                "Nothing to undo.".to_owned()
+            }
         })?;
         Ok(plan)
     }
@@ -152,71 +213,25 @@ impl Undo {
             _ => Err(Failure::error("nothing was written: answer y, or give --yes")),
         }
     }
-
-    /// Returns the revision before the first part, and that of the last.
-    async fn write_in_parts(
-        &self,
-        client: &Client,
-        scope: &Scope,
-        total: usize,
-    ) -> Result<(i64, i64), Failure> {
-        let (mut written, mut before, mut revision) = (0, scope.current, scope.current);
-        let writing = async {
-            let mut changes = Changes::open(client, scope).await?;
-            while let Some(batch) = changes.next_batch(self.limits).await? {
-                revision = self.write(client, &batch, scope.current).await?;
-                if written == 0 {
-                    before = revision - 1;
-                }
-                written += batch.len();
-                say(&format!("Wrote {written} of {total} changes."))?;
-            }
-            Ok((before, revision))
-        };
-        writing.await.map_err(|failure: Failure| {
-            let target = scope.target;
-            failure.within(|reason| {
-                format!(
-                    "{reason}. Before that, {written} of {total} changes were written: --to {target} continues, \
-                     and --to {before} takes them back"
-                )
-            })
-        })
-    }
-
-    /// Writes one transaction, and returns its revision.
-    async fn write(&self, client: &Client, changes: &[Change], seen: i64) -> Result<i64, Failure> {
-        let mut request = transaction::build(changes, seen, self.limits);
-        if self.force {
-            request.compare.clear();
-        }
-        let send = async |service| kv(service).txn(request.clone()).await;
-        let response = client.ask(Idempotency::NotIdempotent, send).await;
-        let response = response.map_err(|failure| failure.within(with_advice))?;
-        match response.succeeded {
-            true => Ok(response.header.unwrap_or_default().revision),
-            false => Err(Failure::error(
-                "keys have changed since the preview, so the transaction wrote nothing: run the command again, \
-                 or overwrite them with --force",
-            )),
-        }
-    }
 }
 
-fn with_advice(reason: &str) -> String {
-    let is = |error: EtcdError| reason == error.message();
-    let advice = if is(EtcdError::TooManyOps) {
-        "give the server's --max-txn-ops"
-    } else if is(EtcdError::RequestTooLarge) {
-        "give the server's --max-request-bytes"
-    } else if is(EtcdError::LeaseNotFound) {
-        "a lease has ended since the preview; run the command again"
-    } else if is(EtcdError::PermissionDenied) {
-        "an undo needs the right to write its keys"
-    } else {
-        "the transaction may have been written; --dry-run shows the changes that are left"
-    };
-    format!("{reason}: {advice}")
+fn report(outcome: &Outcome) -> Result<(), Failure> {
+    if let Some((before, revision)) = outcome.revisions {
+        say(&format!(
+            "Undone at revision {revision}. To take it back, undo with --to {before}."
+        ))?;
+    }
+    for key in outcome.left.iter().take(SHOWN) {
+        say(&format!("  left    {}", quote(key)))?;
+    }
+    match outcome.left.len() {
+        0 => Ok(()),
+        left => Err(Failure::error(format!(
+            "of the objects, {left} had changed since the preview and were left as they are, and {} were written: \
+             look at a new preview",
+            outcome.written
+        ))),
+    }
 }
 
 /// Prints a line. A closed pipe must not end an undo halfway with the exit code of a success.
@@ -225,3 +240,4 @@ fn say(line: &str) -> Result<(), Failure> {
 }
 
 const SHOWN: usize = 50;
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);

@@ -1,11 +1,9 @@
 //! The revision to which an undo goes back.
 
-use crate::connection::{Client, Idempotency, kv, maintenance};
+use crate::connection::{Client, Idempotency, maintenance};
 use crate::duration;
 use crate::failure::Failure;
-use bytes::Bytes;
-use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::{RangeRequest, StatusRequest};
+use quorate_etcd_api::etcdserverpb::StatusRequest;
 use std::time::Duration;
 use tonic::{Request, Response};
 
@@ -25,54 +23,13 @@ impl Target {
         }
     }
 
-    /// Returns the target's revision and the current one. `key` is a key that the user may read.
-    pub(super) async fn resolve(self, client: &Client, key: &Bytes) -> Result<(i64, i64), Failure> {
-        let target = match self {
-            Target::Revision(revision) => revision,
-            Target::Ago(ago) => revision_before(client, ago).await?,
-        };
-        let current = read_at(client, key, 0).await?;
-        if target > current {
-            return Err(Failure::error(format!(
-                "revision {target} does not exist yet: the current one is {current}"
-            )));
+    /// The revision that is meant.
+    pub(super) async fn revision(self, client: &Client) -> Result<i64, Failure> {
+        match self {
+            Target::Revision(revision) => Ok(revision),
+            Target::Ago(ago) => revision_before(client, ago).await,
         }
-        if !is_compacted(client, key, target).await? {
-            return Ok((target, current));
-        }
-        // etcd's error does not name the oldest revision, so it is found by bisection.
-        let (mut gone, mut kept) = (target, current);
-        while kept - gone > 1 {
-            let middle = gone + (kept - gone) / 2;
-            match is_compacted(client, key, middle).await? {
-                true => gone = middle,
-                false => kept = middle,
-            }
-        }
-        Err(Failure::error(format!(
-            "revision {target} was compacted: the history begins at {kept}; only a backup has older values"
-        )))
     }
-}
-
-async fn is_compacted(client: &Client, key: &Bytes, revision: i64) -> Result<bool, Failure> {
-    match read_at(client, key, revision).await {
-        Err(failure) if failure.message() == EtcdError::Compacted.message() => Ok(true),
-        outcome => outcome.map(|_| false),
-    }
-}
-
-/// Reads a key at a revision, and returns the current revision.
-async fn read_at(client: &Client, key: &Bytes, revision: i64) -> Result<i64, Failure> {
-    let request = RangeRequest {
-        key: key.clone(),
-        revision,
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let read = async |service| kv(service).range(request.clone()).await;
-    let response = client.ask(Idempotency::Idempotent, read).await?;
-    Ok(response.header.unwrap_or_default().revision)
 }
 
 /// Asks all endpoints, because a member knows times only since its start. The highest answer counts: a member

@@ -18,6 +18,7 @@ use super::{Chunks, DIR, SnapshotWriter, Snapshots};
 use crate::codec::DecodeError;
 use crate::storage::StorageError;
 use crate::storage::records::{self, Export, RecordStore};
+use crate::tuning::{CHUNK_BYTES, Space, garbage_worth_a_snapshot};
 
 /// A snapshot from which a machine is about to be restored.
 pub(crate) struct Restoring {
@@ -52,6 +53,15 @@ impl Snapshots {
         Ok(read_list(id, &*self.reader(id)?)?.map(open).transpose()?)
     }
 
+    /// As [`Self::segments`], with whatever is left of damaged and missing ones: see [`Segments::salvage`].
+    ///
+    /// # Errors
+    /// If the list is missing or damaged.
+    pub fn salvage_segments(&self, id: EntryId) -> Result<Option<Segments>, StorageError> {
+        let open = |list| Segments::salvage(Arc::clone(&self.shared.disk), Path::new(records::DIR), &list);
+        Ok(read_list(id, &*self.reader(id)?)?.map(open).transpose()?)
+    }
+
     /// Removes the older snapshots if they keep much garbage on the disk. Returns true if a new snapshot is due,
     /// because the newest one does, or names a damaged file: see
     /// [`Applier::request_snapshot`](crate::apply::Applier::request_snapshot).
@@ -82,11 +92,14 @@ impl Snapshots {
             }
         }
         let segment = records.store().options().segment_bytes;
-        let much = match load {
-            _ if self.free()? < 2 * (records.room_for_snapshot() + segment) => 1,
-            Load::Idle => (bytes / 2).max(segment / 32),
-            Load::Busy => (bytes * 4).max(segment * 2).max(segments.usage().live_bytes / 4),
+        let space = if self.free()? < 2 * (records.room_for_snapshot() + segment) {
+            Space::AlmostGone
+        } else if records.is_scarce() {
+            Space::Scarce
+        } else {
+            Space::Plentiful
         };
+        let much = garbage_worth_a_snapshot(load, space, bytes, segment, segments.usage().live_bytes);
         if all.bytes_unused_by(&segments).saturating_sub(in_newest) >= much {
             self.make_room_for(newest)?;
         }
@@ -206,7 +219,7 @@ impl SnapshotWriter {
     ) -> Result<u64, StorageError> {
         let (id, count, list) = (self.claim.id, self.chunks.to_le_bytes(), list.encode());
         if let Err(error) = list
-            .chunks(LIST_CHUNK)
+            .chunks(CHUNK_BYTES)
             .chain([&count[..]])
             .try_for_each(|chunk| self.write_chunk(chunk))
         {
@@ -265,4 +278,3 @@ pub(super) fn read_list(id: EntryId, reader: &CheckpointReader) -> Result<Option
 
 /// The beginning of the header.
 pub(super) const MARK: &[u8] = &[0];
-const LIST_CHUNK: usize = 256 << 10;

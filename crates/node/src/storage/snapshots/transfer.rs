@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, SnapshotMeta};
+use quorate_raft::{EntryId, Index, SnapshotMeta};
 use quorate_segments::{OnDamage, Packed, Position, Receiver, SegmentList, Segments, SegmentsError};
 
 use super::listed::{machine_chunks, read_list};
@@ -16,6 +16,19 @@ use crate::codec::Fetch;
 use crate::storage::{RecordStore, StorageError};
 
 impl Snapshots {
+    /// Sets the means by which a running node gets a snapshot when its machine cannot go on without one. `fetcher` asks
+    /// the other members once for a snapshot that reaches an index, and may block meanwhile. It returns false if no
+    /// such snapshot can ever come.
+    pub fn set_fetcher(&self, fetcher: Box<dyn Fn(Index) -> bool + Send + Sync>) {
+        *self.shared.fetcher.lock() = Some(fetcher.into());
+    }
+
+    /// Calls the fetcher of [`Self::set_fetcher`].
+    pub(crate) fn fetch(&self, least: Index) -> bool {
+        let fetcher = self.shared.fetcher.lock().clone();
+        fetcher.is_some_and(|fetcher| fetcher(least))
+    }
+
     /// Begins to receive a listed snapshot that has `chunks` chunks of the machine.
     ///
     /// # Errors
@@ -71,6 +84,12 @@ impl Outgoing {
         self.segments.is_some()
     }
 
+    /// The records of the snapshot, if its chunks alone are not the state.
+    #[must_use]
+    pub fn segments(&self) -> Option<&Segments> {
+        self.segments.as_ref()
+    }
+
     /// The checksum of the file. Two snapshots of the same id may differ, and their chunks must not be combined.
     #[must_use]
     pub fn checksum(&self) -> u32 {
@@ -108,6 +127,34 @@ impl Outgoing {
             // It comes before a transfer, and means nothing within one.
             Fetch::Snapshot { .. } => Ok(Vec::new()),
         }
+    }
+
+    /// As [`Self::answer`], for a receiver that takes lost records. `lost` counts them over the whole transfer.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged in a way that a new one is not.
+    pub fn answer_despite_losses(
+        &self,
+        fetch: &Fetch,
+        budget: usize,
+        lost: &mut usize,
+    ) -> io::Result<Vec<Bytes>> {
+        let Fetch::Records(gap) = fetch else {
+            return self.answer(fetch, budget);
+        };
+        let packed = self
+            .listed()?
+            .packed_despite_losses(*gap, budget, lost)
+            .map_err(io::Error::other)?;
+        Ok(vec![packed.dictionary, packed.records])
+    }
+
+    /// True if a new snapshot may be readable where this one is not. It would name a damaged record again.
+    #[must_use]
+    pub fn is_worth_replacing(&self) -> bool {
+        let records = self.pin.snapshots.records();
+        records.is_none_or(|records| records.segments().usage().damaged_records == 0)
+            || self.reader.verify().is_err()
     }
 
     /// Gives `out` the chunks of a snapshot that needs no list: see [`Machine::export`](crate::Machine::export).

@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use quorate_connections::LogThrottle;
 use tonic::Code;
 
-use crate::metrics::{add, counter};
+use crate::metrics::{add, counter, disk_histogram};
 use crate::routing::headers::header;
 
 /// The metrics that each method has.
@@ -20,6 +20,7 @@ pub(super) struct Families {
     pub(super) started: Family<MethodLabels, Counter>,
     handled: Family<HandledLabels, Counter>,
     pub(super) duration: Family<MethodLabels, Histogram, fn() -> Histogram>,
+    request_duration: Family<RequestLabels, Histogram, fn() -> Histogram>,
     pub(super) messages_received: Family<MethodLabels, Counter>,
     pub(super) messages_sent: Family<MethodLabels, Counter>,
 }
@@ -36,6 +37,12 @@ impl Families {
                 "How long calls took until they ended",
                 Family::new_with_constructor(handling as fn() -> Histogram),
             ),
+            request_duration: add(
+                r,
+                "etcd_server_request_duration_seconds",
+                "How long requests for keys, leases and users took",
+                Family::new_with_constructor(disk_histogram as fn() -> Histogram),
+            ),
             messages_received: add(
                 r,
                 "grpc_server_msg_received",
@@ -44,6 +51,14 @@ impl Families {
             ),
             messages_sent: add(r, "grpc_server_msg_sent", "Messages sent", Family::default()),
         }
+    }
+
+    /// The durations of a method's requests that end in this way.
+    pub(super) fn request_duration(&self, method: &'static str, success: &'static str) -> Histogram {
+        self.request_duration.get_or_create_owned(&RequestLabels {
+            r#type: method,
+            success,
+        })
     }
 
     pub(super) fn handled(&self, labels: &MethodLabels, grpc_code: &'static str) -> Counter {
@@ -59,6 +74,7 @@ impl Families {
 impl Common {
     pub(super) fn new(r: &mut Registry, warn_after: Duration) -> Common {
         Common {
+            families: Families::new(r),
             received: counter(
                 r,
                 "etcd_network_client_grpc_received_bytes",
@@ -92,6 +108,7 @@ pub(super) struct Common {
     /// The duration from which a call is logged as slow.
     pub(super) warn_after: Duration,
     pub(super) warned: LogThrottle,
+    pub(super) families: Families,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -99,6 +116,12 @@ pub(super) struct MethodLabels {
     pub(super) grpc_type: &'static str,
     pub(super) grpc_service: &'static str,
     pub(super) grpc_method: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct RequestLabels {
+    r#type: &'static str,
+    success: &'static str,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

@@ -14,7 +14,7 @@ pub(crate) use counts::code_label;
 pub(crate) use handler::Handler;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
@@ -23,10 +23,12 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use tonic::Code;
 
-use self::counts::{CODE_LABELS, CODES, ClientLabels, ClientVersion, Common, Families, MethodLabels};
+use self::counts::{CODE_LABELS, CODES, ClientLabels, ClientVersion, Common, MethodLabels};
 use self::table::METHODS;
-use crate::dashboard::CallLatencies;
+use crate::budget::Share;
 use crate::routing::call::MessageCount;
+use crate::routing::first_key::RequestForm;
+use crate::usage::Traffic;
 
 /// The services of the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +73,8 @@ pub(crate) enum RequiredRight {
     Login,
     /// The caller must be logged in. The keyspace then checks the caller's rights to the keys of the request.
     Decided,
+    /// None to open the stream. The service checks each request on it, and answers a refusal on the stream.
+    PerRequest,
     /// The caller must have the role root.
     Root,
     /// The caller must have the role root in a state that is at least as new as the start of this member.
@@ -83,14 +87,20 @@ pub(crate) struct Method {
     pub(crate) kind: Kind,
     pub(crate) handler: Handler,
     pub(crate) demand: RequiredRight,
+    pub(crate) name: &'static str,
+    pub(crate) form: RequestForm,
     path: String,
     started: Counter,
+    /// The counter of the first caller's version, which most later callers have too.
+    first_clients: OnceLock<(ClientLabels, Counter)>,
     handled: [Counter; CODES],
     duration: Histogram,
+    /// For failed requests and for successful ones. As in etcd, each appears with its first request.
+    request_duration: [OnceLock<Histogram>; 2],
     messages_received: Counter,
     messages_sent: Counter,
     common: Arc<Common>,
-    latencies: Arc<CallLatencies>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl Method {
@@ -104,17 +114,40 @@ impl Method {
             },
             client_api_version: ClientVersion::of(headers),
         };
-        self.common.clients.get_or_create(&labels).inc();
+        let create = || (labels.clone(), self.common.clients.get_or_create_owned(&labels));
+        match self.first_clients.get_or_init(create) {
+            (first, counter) if *first == labels => counter.inc(),
+            _ => self.common.clients.get_or_create(&labels).inc(),
+        };
     }
 
     /// Counts a call that ended with `code` after the time `took`.
     pub(crate) fn count_handled(&self, code: Code, took: Duration) {
         self.handled[code as usize].inc();
-        self.duration.observe(took.as_secs_f64());
-        match self.path.strip_prefix("/etcdserverpb.KV/") {
-            Some("Range" | "RangeStream") => self.latencies.reads.observe(took),
-            Some("Put" | "DeleteRange" | "Txn") => self.latencies.writes.observe(took),
-            _ => {}
+        // etcd's alert on slow calls would take a contended lock for a slow server.
+        if !self.waits_for_others() {
+            self.duration.observe(took.as_secs_f64());
+        }
+        if self.kind == Kind::Unary
+            && matches!(
+                self.service,
+                ServiceName::Kv | ServiceName::Lease | ServiceName::Auth
+            )
+        {
+            let (place, success) = if code == Code::Ok {
+                (1, "true")
+            } else {
+                (0, "false")
+            };
+            let create = || self.common.families.request_duration(self.name, success);
+            self.request_duration[place]
+                .get_or_init(create)
+                .observe(took.as_secs_f64());
+        }
+        match self.form {
+            RequestForm::Range => self.traffic.reads.observe(took),
+            RequestForm::Put | RequestForm::Delete | RequestForm::Txn => self.traffic.writes.observe(took),
+            RequestForm::Named | RequestForm::Keyless => {}
         }
     }
 
@@ -130,11 +163,26 @@ impl Method {
         self.common.sent.inc_by(passed.bytes);
     }
 
-    /// True if a call of this duration should be logged as slow. Never for locks and elections, whose calls
-    /// wait by design.
+    /// True if a call of this duration should be logged as slow.
     pub(crate) fn is_slow(&self, took: Duration) -> bool {
-        let waits = matches!(self.service, ServiceName::Lock | ServiceName::Election);
-        !waits && took > self.common.warn_after
+        took > self.common.warn_after && !self.waits_for_others()
+    }
+
+    /// The share of the budget in which a call is counted, and its bytes besides those of a large request.
+    pub(crate) fn cost(&self) -> (Share, usize) {
+        match (self.kind, self.name) {
+            // A thread, and a batch of values.
+            (_, "Snapshot") => (Share::Streams, 10 << 20),
+            _ if self.waits_for_others() => (Share::Streams, 16 << 10),
+            // Logins queue for the processor, and must not crowd out other calls meanwhile.
+            (Kind::ServerStream | Kind::BidiStream, _) | (_, "Authenticate") => (Share::Streams, 8 << 10),
+            (Kind::Unary, _) => (Share::Calls, 5 << 10),
+        }
+    }
+
+    /// True if a call lasts until another client lets go.
+    pub(crate) fn waits_for_others(&self) -> bool {
+        matches!(self.name, "Lock" | "Campaign")
     }
 
     /// True if a slow call may be logged now. The number of such log lines is limited.
@@ -156,16 +204,16 @@ impl Method {
 /// All methods by path, for example `/etcdserverpb.KV/Put`.
 pub(crate) struct Methods {
     by_path: HashMap<String, Arc<Method>>,
-    /// The durations of recent calls, for the dashboard.
-    pub(crate) latencies: Arc<CallLatencies>,
+    /// The recent calls of all methods.
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl Methods {
     /// Creates the table and registers the metrics. Calls that take longer than `warn_after` are logged.
     pub(crate) fn new(registry: &mut Registry, warn_after: Duration) -> Methods {
-        let families = Families::new(registry);
         let common = Arc::new(Common::new(registry, warn_after));
-        let latencies = Arc::default();
+        let families = &common.families;
+        let traffic = Arc::new(Traffic::new([common.received.clone(), common.sent.clone()]));
         let mut by_path = HashMap::new();
         for &(service, grpc_service, methods) in METHODS {
             for &(grpc_method, handler, demand) in methods {
@@ -181,19 +229,23 @@ impl Methods {
                     kind,
                     handler,
                     demand,
+                    name: grpc_method,
+                    form: RequestForm::of(&path),
                     path: path.clone(),
                     started: families.started.get_or_create_owned(&labels),
+                    first_clients: OnceLock::new(),
                     handled: CODE_LABELS.map(|code| families.handled(&labels, code)),
                     duration: families.duration.get_or_create_owned(&labels),
+                    request_duration: Default::default(),
                     messages_received: families.messages_received.get_or_create_owned(&labels),
                     messages_sent: families.messages_sent.get_or_create_owned(&labels),
                     common: Arc::clone(&common),
-                    latencies: Arc::clone(&latencies),
+                    traffic: Arc::clone(&traffic),
                 };
                 by_path.insert(path, Arc::new(method));
             }
         }
-        Methods { by_path, latencies }
+        Methods { by_path, traffic }
     }
 
     /// The method at `path`; `None` if it is unknown.

@@ -1,18 +1,15 @@
-//! The framing of plain unary calls: one uncompressed message that has arrived in one piece (ADR 0036).
+//! The requests of plain unary calls: one uncompressed message that has arrived in one piece (ADR 0036).
 //!
 //! Nothing is refused here. Every other request goes to tonic with its body intact, and tonic finds the errors.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, BufMut, Bytes};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue};
+use bytes::{Buf, Bytes};
 use http_body::{Body as HttpBody, Frame};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Response, Status};
 
-use super::handler::Reply;
 use crate::routing::call::PREFIX;
 use crate::routing::headers::header;
 
@@ -44,32 +41,6 @@ pub(super) fn take_message(request: &mut http::Request<Body>, max_bytes: usize) 
     None
 }
 
-/// The HTTP response to a plain request. The metadata is sent as it is, so it must not use gRPC's reserved names.
-pub(super) fn respond(answer: Result<Response<Reply>, Status>) -> http::Response<Body> {
-    let (metadata, reply, extensions) = match answer {
-        Ok(response) => response.into_parts(),
-        Err(status) => return status.into_http(),
-    };
-    let length = reply.encoded_len();
-    let Ok(announced) = u32::try_from(length) else {
-        let problem =
-            format!("quorate: the response has {length} bytes, and gRPC allows 4 GiB; ask for fewer keys");
-        return Status::resource_exhausted(problem).into_http();
-    };
-    let mut bytes = Vec::with_capacity(PREFIX + length);
-    bytes.put_u8(UNCOMPRESSED);
-    bytes.put_u32(announced);
-    reply.encode(&mut bytes);
-
-    let mut response = http::Response::new(Body::new(PlainBody::Message(bytes.into())));
-    *response.extensions_mut() = extensions;
-    *response.headers_mut() = metadata.into_headers();
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-    response
-}
-
 /// The length of the message, if `data` is exactly one uncompressed message with its prefix.
 fn message_length(data: &[u8]) -> Option<usize> {
     let ([flag, length @ ..], message) = data.split_first_chunk::<PREFIX>()?;
@@ -97,40 +68,11 @@ impl HttpBody for Rewound {
     }
 }
 
-/// The body of a successful call, named by the frame that comes next.
-enum PlainBody {
-    Message(Bytes),
-    Trailers,
-    End,
-}
-
-impl HttpBody for PlainBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Poll::Ready(match std::mem::replace(&mut *self, Self::End) {
-            Self::Message(bytes) => {
-                *self = Self::Trailers;
-                Some(Ok(Frame::data(bytes)))
-            }
-            Self::Trailers => {
-                let mut trailers = HeaderMap::with_capacity(1);
-                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-                Some(Ok(Frame::trailers(trailers)))
-            }
-            Self::End => None,
-        })
-    }
-}
-
 const UNCOMPRESSED: u8 = 0;
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
     use http_body_util::{BodyExt, Full};
 
     use super::*;
@@ -170,17 +112,5 @@ mod tests {
             .headers_mut()
             .insert("grpc-encoding", HeaderValue::from_static("snappy"));
         assert_left_to_tonic(encoded, &[0; 5]).await;
-    }
-
-    #[tokio::test]
-    async fn a_response_has_its_metadata_its_message_and_a_status() {
-        let mut answer = Response::new(Reply::new(7_u32));
-        answer.metadata_mut().insert("note", "kept".parse().unwrap());
-        let (head, body) = respond(Ok(answer)).into_parts();
-        assert_eq!(head.headers["note"], "kept");
-        assert_eq!(head.headers[CONTENT_TYPE], "application/grpc");
-        let body = body.collect().await.unwrap();
-        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
-        assert_eq!(body.to_bytes(), [0, 0, 0, 0, 2, 8, 7][..]);
     }
 }

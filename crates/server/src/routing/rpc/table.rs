@@ -3,21 +3,27 @@
 use futures::{StreamExt, TryStreamExt};
 use quorate_etcd_api::etcdserverpb::auth_server::Auth;
 use quorate_etcd_api::etcdserverpb::cluster_server::Cluster;
-use quorate_etcd_api::etcdserverpb::kv_server::Kv;
 use quorate_etcd_api::etcdserverpb::lease_server::Lease;
 use quorate_etcd_api::etcdserverpb::maintenance_server::Maintenance;
 use quorate_etcd_api::v3electionpb::election_server::Election;
 use quorate_etcd_api::v3lockpb::lock_server::Lock;
 use tower::Service;
 
-use super::RequiredRight::{self, CurrentRoot, Decided, Login, Nothing, Root};
-use super::handler::{Handler, Reply, decode};
+use super::RequiredRight::{self, CurrentRoot, Decided, Login, Nothing, PerRequest, Root};
+use super::handler::{Handler, decode};
 use super::{Kind, ServiceName};
+use crate::reply::Reply;
 
 macro_rules! unary {
     ($service:ident.$method:ident) => {
         Handler::Unary(|services, request| {
-            Box::pin(async move { Ok(services.$service.$method(decode(request)?).await?.map(Reply::new)) })
+            Box::pin(async move {
+                Ok(services
+                    .$service
+                    .$method(decode(request)?)
+                    .await?
+                    .map(Reply::from))
+            })
         })
     };
 }
@@ -27,7 +33,7 @@ macro_rules! server_stream {
         Handler::ServerStream(|services, request| {
             Box::pin(async move {
                 let response = services.$service.$method(decode(request)?).await?;
-                Ok(response.map(|stream| stream.map_ok(Reply::new).boxed()))
+                Ok(response.map(|stream| stream.map_ok(Reply::from).boxed()))
             })
         })
     };
@@ -64,7 +70,13 @@ pub(super) const METHODS: &[ServiceEntry] = &[
     (
         ServiceName::Watch,
         "etcdserverpb.Watch",
-        &[("Watch", generated!(BidiStream, watch), Decided)],
+        &[(
+            "Watch",
+            Handler::BidiStream(|services, request| {
+                Box::pin(async move { Ok(services.watch.watch(request)) })
+            }),
+            PerRequest,
+        )],
     ),
     (
         ServiceName::Lease,

@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::kv_server::Kv as KvRpc;
 use quorate_etcd_api::etcdserverpb::lease_server::Lease as LeaseRpc;
 use quorate_etcd_api::etcdserverpb::request_op::Request as OpRequest;
 use quorate_etcd_api::etcdserverpb::*;
@@ -27,8 +26,11 @@ use tonic::{Extensions, Request, Status};
 
 use requests::{first_of, found, last_before, op, place_key, prefix, prefix_end, was_created_at};
 
+use crate::budget::account;
 use crate::node::Node;
+use crate::reply::Operation;
 use crate::services::key_watcher::KeyWatcher;
+use crate::services::kv::Answered;
 use crate::services::{Kv, Lease, StreamTermination, unexpected};
 
 /// Access to the queues of a member.
@@ -197,7 +199,7 @@ impl Queues {
             ..Default::default()
         };
         let deleted = self.kv.delete_range(caller.request(delete)).await?;
-        deleted.into_inner().header.ok_or_else(unexpected)
+        deleted.into_inner().message.header.ok_or_else(unexpected)
     }
 
     /// Watches a key.
@@ -231,7 +233,7 @@ impl Queues {
             success: vec![op(OpRequest::RequestPut(put)), first.clone()],
             failure: vec![op(OpRequest::RequestRange(get)), first],
         };
-        let txn = self.kv.txn(caller.request(txn)).await?.into_inner();
+        let txn = self.whole(caller, self.kv.txn(caller.request(txn)).await).await?;
         let header = txn.header.ok_or_else(unexpected)?;
         let mut answers = txn.responses.into_iter();
         let (own, first) = (answers.next().and_then(found), answers.next().and_then(found));
@@ -287,8 +289,18 @@ impl Queues {
         caller: &Caller,
         range: RangeRequest,
     ) -> Result<(ResponseHeader, Option<KeyValue>), Status> {
-        let mut range = self.kv.range(caller.request(range)).await?.into_inner();
+        let mut range = self
+            .whole(caller, self.kv.range(caller.request(range)).await)
+            .await?;
         Ok((range.header.ok_or_else(unexpected)?, range.kvs.pop()))
+    }
+
+    /// Completes a response. All that queues read have two keys at most.
+    async fn whole<M: Operation>(&self, caller: &Caller, answered: Answered<M>) -> Result<M, Status> {
+        answered?
+            .into_inner()
+            .whole(&self.node, account(&caller.extensions))
+            .await
     }
 
     async fn if_held(
@@ -302,7 +314,7 @@ impl Queues {
             success: vec![op(then)],
             failure: Vec::new(),
         };
-        let txn = self.kv.txn(caller.request(txn)).await?.into_inner();
+        let txn = self.whole(caller, self.kv.txn(caller.request(txn)).await).await?;
         let held = if txn.succeeded { Held::Yes } else { Held::No };
         Ok((txn.header.ok_or_else(unexpected)?, held))
     }

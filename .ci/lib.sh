@@ -1,0 +1,129 @@
+# shellcheck shell=bash
+# How .ci/run runs steps, counts their checks and installs their programs.
+#
+# A step NAME is the function step_NAME. Results are lines of a file, so a step can run in any process.
+
+target=${CARGO_TARGET_DIR:-$PWD/target}
+scratch=$(mktemp -d)
+tally=$scratch/tally
+idle_steps=
+touch "$tally"
+
+cleanup() {
+    [ -z "$idle_steps" ] || { kill -- "-$idle_steps" 2>/dev/null && wait "$idle_steps"; } || true
+    rm -rf "$scratch"
+}
+trap cleanup EXIT
+
+refuse() {
+    echo ".ci/run: $1" >&2
+    exit 2
+}
+
+have() { command -v "$1" >/dev/null 2>&1; }
+
+is_step() { declare -F "step_${1//-/_}" >/dev/null; }
+
+# Prints each step with the comment above its function.
+list_steps() {
+    awk '/^# / { comment = substr($0, 3) }
+         /^step_/ { name = substr($1, 6, length($1) - 7); gsub("_", "-", name); printf "%-20s %s\n", name, comment }' .ci/steps.sh
+}
+
+# run STEP...: a step that gives up has counted the reason, as a failure or as a skip. If not, it counts as failed.
+run() {
+    local step TIMEFORMAT
+    for step; do
+        TIMEFORMAT="== $step took %0R s, with %0U + %0S s of user and system CPU"
+        echo "== $step"
+        rm -f "$scratch/$step.stopped"
+        { time ("step_${step//-/_}"); } 2>&1 || [ -e "$scratch/$step.stopped" ] || count 0 1 0 "$step"
+    done
+}
+
+# in_idle_time STEP...: runs steps that build, beside later steps that mostly wait.
+in_idle_time() {
+    # They get a process group of their own, which `cleanup` can end.
+    set -m
+    (
+        chrt --idle --pid 0 "$BASHPID" || true
+        run "$@"
+    ) </dev/null >"$scratch/idle.out" 2>&1 &
+    idle_steps=$!
+    set +m
+}
+
+wait_for_idle_steps() {
+    wait "$idle_steps" || count 0 1 0 "the steps that ran in idle time"
+    idle_steps=
+    cat "$scratch/idle.out"
+}
+
+# count PASSED FAILED SKIPPED NAME
+count() {
+    echo "$*" >>"$tally"
+    [ "$2$3" = 00 ] || touch "$scratch/${step:-none}.stopped"
+}
+
+# skip REASON: fails, so that the step can return.
+skip() {
+    echo "== $step is skipped: $1"
+    count 0 0 1 "$step: $1"
+    return 1
+}
+
+# check NAME COMMAND...: runs a command. It counts as one check, unless it says how many passed and failed.
+check() {
+    local name=$1 out=$scratch/$BASHPID.out code=0 passed failed reason
+    shift
+    echo "-- $name"
+    "$@" 2>&1 | tee "$out" || code=$?
+    read -r passed failed < <(sed -nE 's/^(test result: [A-Za-z]+\. )?([0-9]+) passed[,;] ([0-9]+) failed.*/\2 \3/p' "$out" |
+        awk -v code="$code" '{p += $1; f += $2} END {print p + (NR == 0 && code == 0), f + (f == 0 && code != 0)}')
+    count "$passed" "$failed" 0 "$name"
+    # A test that cannot run on this machine says so in a line of its own.
+    while read -r reason; do count 0 0 1 "$name: $reason"; done < <(sed -n 's/.*skipped: //p' "$out")
+    [ "$failed" -eq 0 ]
+}
+
+summary() {
+    awk -v strict="${NO_SKIPS:+1}" '{ name = $0; sub(/^[0-9]+ [0-9]+ [0-9]+ /, "", name); passed += $1; failed += $2; skipped += $3 }
+         $3 { print "SKIPPED: " name }
+         $2 { failures = failures "FAILED: " name "\n" }
+         END { printf "%s%d passed, %d failed, %d skipped\n", failures, passed, failed, skipped; exit (failed || strict && skipped) }' "$tally"
+}
+
+# debian PACKAGE...: installs packages, if this is root on Debian.
+debian() (
+    [ "$(id -u)" -eq 0 ] && have apt-get || exit
+    flock 9
+    [ -e "$scratch/apt-updated" ] || { apt-get update -qq && touch "$scratch/apt-updated"; }
+    # At this run level Debian starts no service that it installs.
+    RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+) 9>"$scratch/apt.lock"
+
+# needs PROGRAM[:PACKAGE,...]...: installs programs from Debian's packages, or skips the step.
+needs() {
+    local wanted packages
+    for wanted; do
+        IFS=, read -ra packages <<<"${wanted#*:}"
+        have "${wanted%%:*}" || debian "${packages[@]}" || skip "${wanted%%:*} is not installed" || return
+    done
+}
+
+# needs_conda PROGRAM=VERSION: puts a program of conda-forge on the path, or skips the step.
+needs_conda() {
+    local program=${1%%=*} folder=$target/programs/$1
+    PATH=$PATH:$folder/bin
+    have "$program" || { have micromamba && micromamba create -q -y -p "$folder" -c conda-forge "$1" >/dev/null; } ||
+        skip "$program is not installed; micromamba would install it"
+}
+
+# needs_python NAME PIP-ARGUMENT...: makes $venv, an environment with these packages alone.
+needs_python() {
+    venv=$scratch/venv-$1
+    shift
+    python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv || true
+    python3 -m venv "$venv" || skip "python3 -m venv does not work" || return
+    check "pip installs $*" timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+}

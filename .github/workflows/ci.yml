@@ -1,0 +1,90 @@
+# Checks every change and builds its packages. A tag vX.Y.Z gets the long checks too, and becomes a draft release.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ github.ref_type == 'tag' && 360 || 60 }}
+    container:
+      # As root on Debian, .ci/run installs what it needs. Its tests of network cuts and packages need namespaces.
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The test of upgrades builds an earlier release.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          rustup component add clippy rustfmt
+      - if: github.ref_type != 'tag'
+        run: .ci/run
+      - if: github.ref_type == 'tag'
+        run: NO_SKIPS=1 .ci/run full
+
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update && apt-get install -y iproute2 man-db systemd
+      - run: packaging/build
+      - run: tests/e2e/packages.sh target/packages
+      - if: github.ref_type == 'tag'
+        name: The tag is the program's version, and the changelog has its section
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          test "$(target/packages/quorate --version)" = "quorate $version"
+          awk -v heading="## $version" '/^## / { within = $0 == heading; next } within' CHANGELOG.md >target/packages/NOTES.md
+          test -s target/packages/NOTES.md
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: |
+            target/packages/quorate*
+            target/packages/NOTES.md
+          if-no-files-found: error
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [check, packages]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      - env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum quorate* >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file NOTES.md quorate* SHA256SUMS

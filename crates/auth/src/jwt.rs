@@ -1,0 +1,390 @@
+//! JSON web tokens: the signed name of a user and the revision of users and roles.
+//!
+//! A token becomes invalid when users or roles change, because its revision is then outdated. So the server
+//! need not store tokens in order to revoke them. A token expires by the clock of the member that signed it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use quorate_kv::{AuthRevision, Credentials, MemberId, UnixSeconds, UserName};
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use crate::config::{AuthTokenError, Family, JwtConfig, SignMethod};
+use crate::issuer_clock::{is_in_future, own_time};
+use crate::ring_provider;
+use crate::token::Token;
+
+/// Signs and verifies tokens.
+pub struct Jwt {
+    algorithm: Algorithm,
+    /// `None` if this member issues no tokens.
+    signing: Option<EncodingKey>,
+    checking: DecodingKey,
+    validation: Validation,
+    ttl: Duration,
+}
+
+/// The claims in etcd's tokens, and one that other programs ignore.
+#[derive(Serialize, Deserialize)]
+struct Claims {
+    username: String,
+    revision: u64,
+    /// The expiry time in seconds since 1970.
+    exp: u64,
+    /// Absent in tokens of etcd and of earlier releases.
+    #[serde(default, rename = "quorate")]
+    issue: Option<Issue>,
+}
+
+/// The origin of a token.
+#[derive(Serialize, Deserialize)]
+struct Issue {
+    /// The id of the member that signed it, in hexadecimal digits.
+    member: String,
+    /// The time of signing by that member's clock, in seconds since 1970.
+    at: u64,
+}
+
+impl Jwt {
+    /// Loads the keys named in the configuration.
+    pub fn load(config: &JwtConfig) -> Result<Jwt, AuthTokenError> {
+        ring_provider::install();
+        let method = config.sign_method;
+        let private = config.private_key.as_deref().map(read).transpose()?;
+        let public = config.public_key.as_deref().map(read).transpose()?;
+        let signing = private.as_ref().map(|key| key.signing(method)).transpose()?;
+        let checking = match (&public, &private, &signing) {
+            // A secret signs and verifies, so there is no public key.
+            (_, Some(private), _) if method.family() == Family::Secret => private.checking(method)?,
+            (Some(public), _, _) => public.checking(method)?,
+            (None, Some(private), Some(signing)) => {
+                private.of(ring_provider::checking(method.algorithm(), signing))?
+            }
+            (None, _, _) => return Err(AuthTokenError::Missing("pub-key")),
+        };
+        let mut validation = Validation::new(method.algorithm());
+        // The library would go by the clock of this member.
+        validation.validate_exp = false;
+        let jwt = Jwt {
+            algorithm: method.algorithm(),
+            signing,
+            checking,
+            validation,
+            ttl: config.ttl,
+        };
+        jwt.try_out(config)?;
+        Ok(jwt)
+    }
+
+    /// Issues a token for a user at the current revision of users and roles.
+    pub fn sign(&self, credentials: &Credentials, issuer: MemberId) -> Result<Token, Status> {
+        let key = self.signing.as_ref().ok_or_else(|| {
+            Status::failed_precondition(
+                "quorate: this member has no private key to sign tokens with; ask another",
+            )
+        })?;
+        self.sign_with(key, credentials, issuer)
+            .map_err(|error| Status::internal(format!("quorate: a token cannot be signed: {error}")))
+    }
+
+    /// The user and the revision in a token; `None` if the token is invalid. `time_at` tells the time on the clock of
+    /// a member. Where it does not know, the clock of this member counts.
+    pub fn check(
+        &self,
+        token: &Token,
+        time_at: impl FnOnce(MemberId) -> Option<UnixSeconds>,
+    ) -> Option<Credentials> {
+        let token = token.clone().expose();
+        let data = jsonwebtoken::decode::<Claims>(&token, &self.checking, &self.validation).ok()?;
+        let issue = data.claims.issue.as_ref();
+        let issuer = issue.and_then(|issue| u64::from_str_radix(&issue.member, 16).ok());
+        let now = issuer.map(MemberId).and_then(time_at).unwrap_or_else(own_time);
+        if data.claims.exp < now.0 || issue.is_some_and(|issue| is_in_future(UnixSeconds(issue.at), now)) {
+            return None;
+        }
+        Some(Credentials {
+            user: UserName::parse(data.claims.username).ok()?,
+            revision: AuthRevision(data.claims.revision),
+        })
+    }
+
+    fn sign_with(
+        &self,
+        key: &EncodingKey,
+        credentials: &Credentials,
+        issuer: MemberId,
+    ) -> Result<Token, jsonwebtoken::errors::Error> {
+        let UnixSeconds(now) = own_time();
+        let claims = Claims {
+            username: credentials.user.to_string(),
+            revision: credentials.revision.0,
+            exp: now.saturating_add(self.ttl.as_secs()),
+            issue: Some(Issue {
+                member: format!("{:x}", issuer.0),
+                at: now,
+            }),
+        };
+        let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key)?;
+        Ok(Token::signed(token))
+    }
+
+    /// Signs and verifies a test token, so that keys which do not match are reported at the start and not to
+    /// every client.
+    fn try_out(&self, config: &JwtConfig) -> Result<(), AuthTokenError> {
+        let Some(key) = &self.signing else { return Ok(()) };
+        let problem = |problem: String| AuthTokenError::Key {
+            path: path_text(config.private_key.as_deref()),
+            problem,
+        };
+        let nobody = Credentials {
+            user: UserName::root(),
+            revision: AuthRevision(0),
+        };
+        // The library's error is not passed on, because it might quote the key.
+        let token = self
+            .sign_with(key, &nobody, MemberId(0))
+            .map_err(|_| problem("the key in it cannot sign by sign-method".to_owned()))?;
+        match self.check(&token, |_| None) {
+            Some(_) => Ok(()),
+            None => Err(problem(
+                "it does not belong to pub-key, or ttl is below a second".to_owned(),
+            )),
+        }
+    }
+}
+
+fn path_text(path: Option<&Path>) -> String {
+    path.map_or_else(String::new, |path| path.display().to_string())
+}
+
+/// The contents of a key file.
+struct KeyFile {
+    path: String,
+    bytes: Vec<u8>,
+}
+
+fn read(path: &Path) -> Result<KeyFile, AuthTokenError> {
+    let path_text = path.display().to_string();
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(KeyFile {
+            path: path_text,
+            bytes,
+        }),
+        Err(error) => Err(AuthTokenError::Key {
+            path: path_text,
+            problem: error.to_string(),
+        }),
+    }
+}
+
+impl KeyFile {
+    fn signing(&self, method: SignMethod) -> Result<EncodingKey, AuthTokenError> {
+        self.check_length(method)?;
+        self.of(match method.family() {
+            Family::Secret => Ok(EncodingKey::from_secret(&self.bytes)),
+            Family::Rsa => EncodingKey::from_rsa_pem(&self.bytes),
+            Family::Ec => EncodingKey::from_ec_pem(&self.bytes),
+            Family::Ed => EncodingKey::from_ed_pem(&self.bytes),
+        })
+    }
+
+    /// Refuses a short secret: whoever guesses it can issue tokens.
+    fn check_length(&self, method: SignMethod) -> Result<(), AuthTokenError> {
+        match method.family() {
+            Family::Secret if self.bytes.len() < MIN_SECRET => Err(AuthTokenError::Key {
+                path: self.path.clone(),
+                problem: format!("a secret needs at least {MIN_SECRET} bytes"),
+            }),
+            Family::Secret | Family::Rsa | Family::Ec | Family::Ed => Ok(()),
+        }
+    }
+
+    fn checking(&self, method: SignMethod) -> Result<DecodingKey, AuthTokenError> {
+        self.of(match method.family() {
+            Family::Secret => Ok(DecodingKey::from_secret(&self.bytes)),
+            Family::Rsa => DecodingKey::from_rsa_pem(&self.bytes),
+            Family::Ec => DecodingKey::from_ec_pem(&self.bytes),
+            Family::Ed => DecodingKey::from_ed_pem(&self.bytes),
+        })
+    }
+
+    fn of<T>(&self, key: Result<T, jsonwebtoken::errors::Error>) -> Result<T, AuthTokenError> {
+        let damaged = "there is no key for sign-method in it";
+        key.map_err(|_| AuthTokenError::Key {
+            path: self.path.clone(),
+            problem: quorate_tls::unreadable_pem(&self.bytes)
+                .unwrap_or(damaged)
+                .to_owned(),
+        })
+    }
+}
+
+const MIN_SECRET: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    /// A pair of key files, one pair for each family of algorithms.
+    const RSA: (&str, &str) = (include_str!("testdata/rsa.key"), include_str!("testdata/rsa.pub"));
+    const EC: (&str, &str) = (include_str!("testdata/ec.key"), include_str!("testdata/ec.pub"));
+    const ED: (&str, &str) = (include_str!("testdata/ed.key"), include_str!("testdata/ed.pub"));
+
+    const ISSUER: MemberId = MemberId(0xa1);
+
+    struct Keys(tempfile::TempDir);
+
+    impl Keys {
+        fn new((private, public): (&str, &str)) -> Keys {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("private"), private).unwrap();
+            std::fs::write(dir.path().join("public"), public).unwrap();
+            Keys(dir)
+        }
+
+        fn path(&self, name: &str) -> Option<PathBuf> {
+            Some(self.0.path().join(name))
+        }
+
+        fn config(&self, method: &str) -> JwtConfig {
+            JwtConfig {
+                sign_method: method.parse().unwrap(),
+                public_key: self.path("public"),
+                private_key: self.path("private"),
+                ttl: Duration::from_secs(60),
+            }
+        }
+    }
+
+    fn alice() -> Credentials {
+        Credentials {
+            user: UserName::parse("alice").unwrap(),
+            revision: AuthRevision(7),
+        }
+    }
+
+    #[test]
+    fn each_method_knows_its_own_tokens_and_no_others() {
+        let secret = "s".repeat(32);
+        let families = [
+            (vec!["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"], RSA),
+            (vec!["ES256"], EC),
+            (vec!["EdDSA"], ED),
+            (
+                vec!["HS256", "HS384", "HS512"],
+                (secret.as_str(), secret.as_str()),
+            ),
+        ];
+        let mut all = Vec::new();
+        for (methods, keys) in families {
+            let keys = Keys::new(keys);
+            for method in methods {
+                let jwt = Jwt::load(&keys.config(method)).unwrap();
+                all.push((method, jwt.sign(&alice(), ISSUER).unwrap(), jwt));
+            }
+        }
+        for (made_by, token, _) in &all {
+            for (checked_by, _, jwt) in &all {
+                let expected = (made_by == checked_by).then(alice);
+                assert_eq!(jwt.check(token, |_| None), expected, "{made_by} by {checked_by}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_token_runs_out_by_the_clock_of_its_issuer() {
+        let secret = "s".repeat(32);
+        let keys = Keys::new((&secret, &secret));
+        let jwt = Jwt::load(&keys.config("HS256")).unwrap();
+        let signed = |at: u64, member: Option<&str>| {
+            let claims = Claims {
+                username: "alice".to_owned(),
+                revision: 7,
+                exp: at + 60,
+                issue: member.map(|member| Issue {
+                    member: member.to_owned(),
+                    at,
+                }),
+            };
+            let key = jwt.signing.as_ref().unwrap();
+            Token::signed(jsonwebtoken::encode(&Header::new(jwt.algorithm), &claims, key).unwrap())
+        };
+        let own = own_time().0;
+        for at in [own - 86_400, own + 86_400] {
+            let check = |now| {
+                jwt.check(&signed(at, Some("a1")), |issuer| {
+                    (issuer == ISSUER).then_some(now)
+                })
+            };
+            assert_eq!(check(UnixSeconds(at + 60)), Some(alice()));
+            assert_eq!(check(UnixSeconds(at + 61)), None);
+            assert_eq!(
+                jwt.check(&signed(at, Some("a1")), |_| None),
+                None,
+                "its clock is not known"
+            );
+        }
+        // Tokens of etcd name no member.
+        assert_eq!(jwt.check(&signed(own, None), |_| None), Some(alice()));
+        assert_eq!(jwt.check(&signed(own - 61, None), |_| None), None);
+    }
+
+    #[test]
+    fn keys_that_cannot_work_are_named_at_the_start() {
+        let problem = |config: &JwtConfig| Jwt::load(config).err().map(|error| error.to_string());
+        let keys = Keys::new((RSA.0, EC.1));
+        assert!(
+            problem(&keys.config("RS256")).is_some(),
+            "the halves are of two keys"
+        );
+        assert!(problem(&keys.config("HS256")).is_none(), "any file is a secret");
+        let short = Keys::new(("short", "short"));
+        let text = problem(&short.config("HS256")).unwrap();
+        assert!(text.contains("32 bytes"), "{text}");
+        let mut missing = keys.config("RS256");
+        missing.private_key = keys.path("nowhere");
+        let text = problem(&missing).unwrap();
+        assert!(text.contains("nowhere"), "{text}");
+    }
+
+    #[test]
+    fn the_private_key_alone_is_enough() {
+        for (method, files) in [("RS256", RSA), ("PS512", RSA), ("ES256", EC), ("EdDSA", ED)] {
+            let keys = Keys::new(files);
+            let both = keys.config(method);
+            let alone = JwtConfig {
+                public_key: None,
+                ..both.clone()
+            };
+            let (both, alone) = (Jwt::load(&both).unwrap(), Jwt::load(&alone).unwrap());
+            assert_eq!(
+                alone.check(&both.sign(&alice(), ISSUER).unwrap(), |_| None),
+                Some(alice()),
+                "{method}"
+            );
+            assert_eq!(
+                both.check(&alone.sign(&alice(), ISSUER).unwrap(), |_| None),
+                Some(alice()),
+                "{method}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_member_without_a_private_key_checks_only() {
+        let keys = Keys::new(RSA);
+        let token = Jwt::load(&keys.config("RS256"))
+            .unwrap()
+            .sign(&alice(), ISSUER)
+            .unwrap();
+        let mut config = keys.config("RS256");
+        config.private_key = None;
+        let jwt = Jwt::load(&config).unwrap();
+        assert_eq!(jwt.check(&token, |_| None), Some(alice()));
+        assert!(jwt.sign(&alice(), ISSUER).is_err());
+    }
+}

@@ -1,0 +1,186 @@
+//! `quorate dashboard` in front of real members. tests/browser has the tests of its page.
+
+use crate::binary;
+use crate::harness::cluster::{Cluster, Place};
+use crate::harness::process::Process;
+use crate::harness::{block_on, eventually, run};
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use tempfile::TempDir;
+
+/// A running `quorate dashboard`.
+struct Dashboard {
+    host: String,
+    /// The secret path, with both slashes.
+    root: String,
+    _process: Process,
+    _directory: TempDir,
+}
+
+impl Dashboard {
+    async fn start(flags: &[&str]) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let (log, program) = (directory.path().join("log"), binary().display().to_string());
+        let words = [&[program.as_str(), "dashboard", "--command-timeout=60s"], flags].concat();
+        let words: Vec<_> = words.into_iter().map(str::to_owned).collect();
+        let process = Process::spawn(&words, &log)?;
+        let address = eventually("the address is printed", async || {
+            let printed = std::fs::read_to_string(&log)?;
+            let rest = printed
+                .split_once("is at http://")
+                .and_then(|(_, rest)| rest.split_once('\n'));
+            Ok(rest.with_context(|| printed.clone())?.0.to_owned())
+        })
+        .await?;
+        let (host, root) = address.split_at(address.find('/').context("no path")?);
+        Ok(Self {
+            host: host.to_owned(),
+            root: root.to_owned(),
+            _process: process,
+            _directory: directory,
+        })
+    }
+
+    /// The status and the body of the response to a POST.
+    fn post(&self, path: &str, headers: &str, body: &Value) -> Result<(u16, String)> {
+        let (mut stream, body, mut response) =
+            (TcpStream::connect(&self.host)?, body.to_string(), String::new());
+        let head = format!("POST {path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
+        stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
+        stream.read_to_string(&mut response)?;
+        let (head, body) = response.split_once("\r\n\r\n").context("no body")?;
+        Ok((
+            head.split(' ').nth(1).context("no status")?.parse()?,
+            body.to_owned(),
+        ))
+    }
+
+    fn call(&self, name: &str, body: &Value) -> Result<Value> {
+        let (status, text) = self.post(&format!("{}api/{name}", self.root), "Host: localhost\r\n", body)?;
+        ensure!(status == 200, "{text}");
+        Ok(serde_json::from_str(&text)?)
+    }
+}
+
+#[test]
+fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() {
+    block_on(async {
+        let flags = ["--enable-grpc-gateway=false", "--enable-dashboard=false"];
+        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
+        let leader = cluster.leader().await?;
+        let frozen = cluster.others(leader)[0];
+        let endpoint = |node| format!("--endpoints={}", cluster.endpoint(node));
+        let page = Dashboard::start(&[&endpoint(leader), "--read-only"]).await?;
+        let mut ids = Vec::new();
+        for node in 0..3 {
+            let report = async || {
+                let status = page.call("status", &json!({}))?;
+                let mut members = status["members"].as_array().into_iter().flatten();
+                let member = members.find(|member| member["name"] == cluster.name(node));
+                let id = &member.context("no such member")?["id"];
+                ensure!(page.call("status", &json!({"member": id}))?["id"] == *id);
+                Ok(id.clone())
+            };
+            ids.push(eventually("a report", report).await?);
+        }
+
+        let path = format!("{}api/status", page.root);
+        for (path, headers) in [
+            ("/api/status", "Host: localhost\r\n"),
+            (
+                "/00000000000000000000000000000000/api/status",
+                "Host: localhost\r\n",
+            ),
+            (&path, "Host: rebound.example\r\n"),
+            (&path, "Host: localhost\r\nOrigin: http://foreign.example\r\n"),
+        ] {
+            let (status, text) = page.post(path, headers, &json!({}))?;
+            ensure!(
+                status == 403 && !text.contains(&page.root),
+                "{path} {headers}: {text}"
+            );
+        }
+        for name in ["v3/kv/txn", "undo/write"] {
+            ensure!(
+                page.call(name, &json!({}))
+                    .is_err_and(|error| error.to_string().contains("--read-only"))
+            );
+        }
+
+        let both = Dashboard::start(&[&endpoint(frozen), &endpoint(leader)]).await?;
+        let pid = Pid::from_raw(cluster.process_id(frozen)?.try_into()?).context("no process")?;
+        kill_process(pid, Signal::STOP)?;
+        let named = format!("{} sends no report", cluster.name(frozen));
+        eventually("the frozen member is named", async || {
+            let error = page.call("status", &json!({"member": ids[frozen]})).err();
+            ensure!(error.is_some_and(|error| error.to_string().contains(&named)));
+            Ok(())
+        })
+        .await?;
+        let status = eventually("another endpoint", async || both.call("status", &json!({}))).await?;
+        ensure!(
+            status["id"] == ids[leader] && status["mayEdit"] == true,
+            "{status}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_page_is_served_on_loopback_only() {
+    let mut command = Command::new(binary());
+    let output = command
+        .args(["dashboard", "--listen=0.0.0.0:0"])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("is not a loopback address"),
+        "{said}"
+    );
+}
+
+#[test]
+#[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
+fn a_login_outlasts_the_majority_and_is_renewed_when_its_token_ends() {
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 2, Place::Loopback, &["--bcrypt-cost=4"])?;
+        cluster.leader().await?;
+        let endpoints = format!("--endpoints={},{}", cluster.endpoint(0), cluster.endpoint(1));
+        let ctl_at = |endpoints: &str, words: &str| {
+            let flags = ["ctl", "--command-timeout=60s", "--user=root:secret", endpoints];
+            run(Command::new(binary()).args(flags).args(words.split(' ')))
+        };
+        let ctl = |words| ctl_at(&endpoints, words);
+        let catch_up = || {
+            let read = |node| ctl_at(&format!("--endpoints={}", cluster.endpoint(node)), "get a");
+            read(0).and_then(|_| read(1))
+        };
+        for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+            ctl(words)?;
+        }
+        let page = Dashboard::start(&[&endpoints, "--user=root:secret"]).await?;
+        // This ends all tokens.
+        ctl("auth disable")?;
+        ctl("auth enable")?;
+        catch_up()?;
+        eventually("a new login", async || {
+            ensure!(page.call("caller", &json!({}))?["name"] == "root");
+            Ok(())
+        })
+        .await?;
+        // The other member must know of that login before it is alone.
+        catch_up()?;
+        ensure!(!page.call("hello", &json!({}))?.to_string().contains("secret"));
+        cluster.kill(0)?;
+        eventually("the report of the last member", async || {
+            ensure!(page.call("status", &json!({}))?["leader"].is_null());
+            Ok(())
+        })
+        .await
+    });
+}

@@ -1,0 +1,68 @@
+//! Health while members are frozen: what `ctl endpoint health` and the log say.
+
+use crate::binary;
+use crate::faults::{TIMING, TURN};
+use crate::harness::cluster::{Cluster, Place};
+use crate::harness::{block_on, eventually};
+use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::Command;
+use std::sync::PoisonError;
+
+fn signal(cluster: &Cluster, node: usize, signal: Signal) -> anyhow::Result<()> {
+    let process = Pid::from_raw(cluster.process_id(node)?.try_into()?);
+    Ok(kill_process(process.context("0 is no process")?, signal)?)
+}
+
+/// Waits until `ctl endpoint health` ends as `is_healthy` says, and its messages are as `check` wants them.
+async fn until_told(
+    cluster: &Cluster,
+    node: usize,
+    is_healthy: bool,
+    check: impl Fn(&str) -> bool,
+) -> anyhow::Result<()> {
+    let endpoint = cluster.endpoint(node).to_string();
+    eventually("the verdict", async || {
+        let words = ["ctl", "--endpoints", &endpoint, "endpoint", "health"];
+        let output = Command::new(binary()).args(words).output()?;
+        let told = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success() == is_healthy && check(&told),
+            "{output:?}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn frozen_members_are_named_by_the_one_that_is_reached() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
+        let leader = cluster.leader().await?;
+        let others = cluster.others(leader);
+        let frozen = |place: usize| format!("{} is frozen", cluster.name(others[place]));
+
+        signal(&cluster, others[0], Signal::STOP)?;
+        let warning = format!("Warning: {}", frozen(0));
+        until_told(&cluster, leader, true, |told| told.contains(&warning)).await?;
+        signal(&cluster, others[1], Signal::STOP)?;
+        let names_both = |told: &str| told.contains(&frozen(0)) && told.contains(&frozen(1));
+        until_told(&cluster, leader, false, names_both).await?;
+        let log = cluster.log(leader)?;
+        ensure!(log.matches(&frozen(0)).count() == 1, "{log}");
+
+        for node in &others {
+            signal(&cluster, *node, Signal::CONT)?;
+        }
+        until_told(&cluster, leader, true, str::is_empty).await?;
+        let log = cluster.log(others[0])?;
+        let blame = format!("{} is frozen", cluster.name(leader));
+        ensure!(
+            !log.contains(&blame),
+            "a member that was frozen blames another: {log}"
+        );
+        Ok(())
+    });
+}

@@ -1,0 +1,131 @@
+//! The files by which a cluster moves from etcd and back. `tests/e2e/migration.sh` does the move with a real etcd.
+
+use crate::binary;
+use crate::harness::cluster::{Cluster, Place};
+use crate::harness::process::Process;
+use crate::harness::{block_on, eventually, run};
+use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+/// A member whose backup has several hundred kilobytes.
+async fn filled_member() -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
+    let (client, value) = (cluster.client(0), "v".repeat(500_000));
+    eventually("a first write", || client.put("k", &value)).await?;
+    Ok(cluster)
+}
+
+fn has(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+#[test]
+fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() {
+    block_on(async {
+        let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
+        let call =
+            |program: &Path, line: &str| run(Command::new(program).current_dir(&dir).args(line.split(' ')));
+        call(
+            binary(),
+            &format!("snapshot save b.db --endpoints {}", cluster.endpoint(0)),
+        )?;
+        // etcd 3.6 ends at its start if the version is higher than its own.
+        ensure!(has(&fs::read(dir.path().join("b.db"))?, b"clusterVersion3.5.0"));
+
+        let (etcdutl, volume) = (dir.path().join("etcdutl"), dir.path().join("volume"));
+        symlink(binary(), &etcdutl)?;
+        fs::create_dir_all(volume.join("lost+found"))?;
+        symlink(&volume, dir.path().join("data"))?;
+        let restore =
+            "snapshot restore b.db --data-dir data --skip-hash-check=false --initial-memory-map-size 0";
+        call(&etcdutl, restore)?;
+        let status = call(binary(), "snapshot status --data-dir volume")?;
+        ensure!(status.contains("revision 2"), "{status}");
+        ensure!(call(&etcdutl, "-w json snapshot status b.db")?.contains(r#""revision":2"#));
+        call(&etcdutl, "defrag --data-dir data")?;
+        let again = call(&etcdutl, restore).err().context("it was overwritten")?;
+        ensure!(again.to_string().contains("data is not empty"), "{again}");
+        Ok(())
+    });
+}
+
+/// An address that leads to `server` for one connection, and passes on only the beginning of what that sends.
+fn stalling(server: SocketAddr) -> anyhow::Result<SocketAddr> {
+    let listener = TcpListener::bind((server.ip(), 0))?;
+    let address = listener.local_addr()?;
+    thread::spawn(move || -> io::Result<u64> {
+        let ((client, _), server) = (listener.accept()?, TcpStream::connect(server)?);
+        let (mut to_client, from_server) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut from_server.take(100_000), &mut to_client));
+        io::copy(&mut &client, &mut &server)
+    });
+    Ok(address)
+}
+
+#[test]
+fn an_interrupted_save_leaves_no_file() {
+    block_on(async {
+        let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
+        let (file, part) = (dir.path().join("b.db"), dir.path().join("b.db.part"));
+        for (command, signal) in [
+            ("snapshot save", Signal::INT),
+            ("snapshot save", Signal::HUP),
+            (
+                "ctl snapshot save --command-timeout=90s --keepalive-timeout=90s",
+                Signal::TERM,
+            ),
+        ] {
+            // Whoever runs the tests may have told them to ignore signals.
+            let mut words = vec![
+                "env".to_owned(),
+                "--default-signal".to_owned(),
+                binary().display().to_string(),
+            ];
+            words.extend(command.split(' ').map(str::to_owned));
+            let endpoint = stalling(cluster.endpoint(0))?;
+            words.extend([file.display().to_string(), format!("--endpoints={endpoint}")]);
+            let mut save = Process::spawn(&words, &dir.path().join("log"))?;
+            let has_begun = async || {
+                ensure!(fs::metadata(&part)?.len() > 0);
+                Ok(())
+            };
+            eventually("the first bytes", has_begun).await?;
+            kill_process(
+                Pid::from_raw(save.id().try_into()?).context("no process")?,
+                signal,
+            )?;
+            let ended = eventually("its end", || {
+                std::future::ready(save.ended().and_then(|ended| ended.context("it runs")))
+            })
+            .await?;
+            ensure!(
+                !part.exists() && !file.exists(),
+                "{command}: {signal:?} has left a file"
+            );
+            ensure!(ended.code() == Some(128 + signal.as_raw()), "{command}: {ended}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn no_empty_store_begins_beside_etcds_default_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir_all(dir.path().join("a.etcd/member/wal")).unwrap();
+    let mut start = Command::new("timeout");
+    start.arg("60").arg(binary()).args(["start", "--name", "a"]);
+    start.args([
+        "--listen-client-urls=http://127.0.0.1:0",
+        "--listen-peer-urls=http://127.0.0.1:0",
+    ]);
+    let said = run(start.current_dir(&dir)).unwrap_err().to_string();
+    assert!(said.contains("there is data in a.etcd"), "{said}");
+    assert!(!dir.path().join("a.quorate").exists());
+}

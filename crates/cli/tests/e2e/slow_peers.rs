@@ -1,0 +1,289 @@
+//! Slow links and hanging disks between members, and records that no other member has.
+
+use crate::binary;
+use crate::faults::{TIMING, TURN};
+use crate::harness::client::Consistency;
+use crate::harness::cluster::{Cluster, Place};
+use crate::harness::noise::Noise;
+use crate::harness::process::Process;
+use crate::harness::{PATIENCE, block_on, eventually, run};
+use crate::storage::segments;
+use anyhow::{Context, ensure};
+use quorate_etcd_api::etcdserverpb::PutRequest;
+use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// A link of 10 Mbit/s that all connections share. It holds the time from which it is free.
+#[derive(Clone)]
+struct SlowLink(Arc<Mutex<Instant>>);
+
+impl SlowLink {
+    /// Relays the connections of `listener` to `target`, until the runtime ends.
+    async fn relay(self, listener: TcpListener, target: SocketAddr) {
+        while let Ok((mut dialer, _)) = listener.accept().await {
+            let link = self.clone();
+            tokio::spawn(async move {
+                let mut member = TcpStream::connect(target).await?;
+                dialer.set_nodelay(true).and(member.set_nodelay(true))?;
+                let ((from_dialer, to_dialer), (from_member, to_member)) = (dialer.split(), member.split());
+                tokio::select! {
+                    ended = link.carry(from_dialer, to_member) => ended,
+                    ended = link.carry(from_member, to_dialer) => ended,
+                }
+            });
+        }
+    }
+
+    async fn carry(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> std::io::Result<()> {
+        let mut packet = vec![0; 16 << 10];
+        loop {
+            let bytes = from.read(&mut packet).await?;
+            if bytes == 0 {
+                return Ok(());
+            }
+            let passed = {
+                let mut free = self.0.lock().unwrap();
+                *free = Instant::now().max(*free) + Duration::from_nanos(800 * bytes as u64);
+                *free
+            };
+            sleep_until(passed).await;
+            to.write_all(&packet[..bytes]).await?;
+        }
+    }
+}
+
+fn ctl(cluster: &Cluster, node: usize, words: &[&str]) -> anyhow::Result<String> {
+    let endpoint = format!("--endpoints={}", cluster.endpoint(node));
+    run(Command::new(binary()).arg("ctl").args(words).arg(endpoint))
+}
+
+async fn until_logged(cluster: &Cluster, node: usize, words: &str) -> anyhow::Result<()> {
+    eventually(words, async || {
+        ensure!(cluster.log(node)?.contains(words));
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn values_that_take_longer_than_an_election_timeout_cause_no_election() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
+        let link = SlowLink(Arc::new(Mutex::new(Instant::now())));
+        cluster.leader().await?;
+        (0..3).try_for_each(|node| cluster.kill(node))?;
+        for node in 0..3 {
+            let advertised: SocketAddr = cluster.peer_url(node).trim_start_matches("http://").parse()?;
+            let behind = SocketAddr::new(advertised.ip(), advertised.port() + 1);
+            tokio::spawn(link.clone().relay(TcpListener::bind(advertised).await?, behind));
+            cluster.restart_with(node, &["--listen-peer-urls", &format!("http://{behind}")])?;
+        }
+        let leader = cluster.leader().await?;
+        let follower = cluster.others(leader)[0];
+        cluster.caught_up(follower).await?;
+        let term = cluster.client(leader).status().await?.raft_term;
+        for node in [follower, leader] {
+            let put = PutRequest {
+                key: "large".into(),
+                value: Noise(7).text(1_400_000).into(),
+                ..PutRequest::default()
+            };
+            timeout(PATIENCE, KvClient::new(cluster.client(node).channel()).put(put)).await??;
+        }
+        ensure!(cluster.client(leader).status().await?.raft_term == term);
+        Ok(())
+    });
+}
+
+/// Lets the syncs of a member hang until the result is dropped. `None` where that is not permitted.
+async fn hang_disk(cluster: &Cluster, node: usize) -> anyhow::Result<Option<Process>> {
+    let (process, log) = (
+        cluster.process_id(node)?,
+        cluster.data_dir(node).with_extension("strace"),
+    );
+    let line =
+        format!("strace -f -p {process} -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=600s");
+    let mut tracer = Process::spawn(&Vec::from_iter(line.split(' ').map(str::to_owned)), &log)?;
+    let begun = Instant::now();
+    while !tracer.last_words().contains("attached") {
+        if tracer.ended()?.is_some() {
+            crate::skip(&format!("strace cannot attach: {}", tracer.last_words()));
+            return Ok(None);
+        }
+        ensure!(begun.elapsed() < PATIENCE, "strace does not attach");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(Some(tracer))
+}
+
+#[test]
+fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(async {
+        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
+        let leader = cluster.leader().await?;
+        let granted = eventually("a lease", async || {
+            ctl(&cluster, leader, &["lease", "grant", "600"])
+        })
+        .await?;
+        let lease = granted.split(' ').nth(1).context("no lease")?;
+        // The leader hands over, and can then store not even the new term.
+        for node in [cluster.others(leader)[0], leader] {
+            cluster.caught_up(node).await?;
+            let Some(_hanging) = hang_disk(&cluster, node).await? else {
+                return Ok(());
+            };
+            let client = cluster.client(node);
+            for round in 0..3 {
+                let value = format!("{node} {round}");
+                eventually("a put", || client.put("key", &value)).await?;
+                let read = eventually("a read", || client.get("key", Consistency::Linearizable)).await?;
+                ensure!(read == Some(value));
+                let renew = async || ctl(&cluster, node, &["lease", "keep-alive", "--once", lease]);
+                ensure!(eventually("a renewal", renew).await?.contains("TTL(600)"));
+            }
+            if node == leader {
+                until_logged(&cluster, node, "stalled disk").await?;
+                eventually("a put under the next leader", || client.put("key", "last")).await?;
+            }
+        }
+        cluster.check_running()
+    });
+}
+
+/// The value of the key `marked`. It cannot be compressed, so it is found in a file as it is.
+fn marked() -> Vec<u8> {
+    let mut noise = Noise(3);
+    (0..500).flat_map(|_| noise.number().to_le_bytes()).collect()
+}
+
+/// Starts members that make a snapshot every few commands, and have the key `marked` in a segment.
+async fn with_marked_value(size: u8) -> anyhow::Result<Cluster> {
+    let flags = [&TIMING[..], &["--snapshot-count", "20"]].concat();
+    let mut cluster = Cluster::start(binary(), size, Place::Loopback, &flags)?;
+    let leader = cluster.leader().await?;
+    let put = PutRequest {
+        key: "marked".into(),
+        value: marked().into(),
+        ..PutRequest::default()
+    };
+    let kv = KvClient::new(cluster.client(leader).channel());
+    eventually("a put", async || Ok(kv.clone().put(put.clone()).await?)).await?;
+    let client = cluster.client(leader);
+    // A file is rewritten only if that frees enough.
+    let garbage = Noise(9).text(1_000_000);
+    for _ in 0..3 {
+        eventually("a put", || client.put("garbage", &garbage)).await?;
+    }
+    eventually("a snapshot with it", async || {
+        client.put("other", &Noise(5).text(1000)).await?;
+        for node in 0..cluster.size() {
+            ensure!(cluster.log(node)?.contains("a snapshot was saved"));
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(cluster)
+}
+
+/// Stops a member, and overwrites a few bytes of the value of `marked` in its files.
+fn stop_and_damage(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
+    cluster.terminate(node)?;
+    let (middle, mut found) = (&marked()[2000..2016], false);
+    for file in segments(cluster, node) {
+        let mut bytes = std::fs::read(&file)?;
+        while let Some(at) = bytes.windows(middle.len()).position(|window| window == middle) {
+            bytes[at..at + middle.len()].fill(0);
+            found = true;
+        }
+        std::fs::write(file, bytes)?;
+    }
+    ensure!(found, "the value is in no segment");
+    Ok(())
+}
+
+#[test]
+fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapshot() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(async {
+        let mut cluster = with_marked_value(3).await?;
+        stop_and_damage(&mut cluster, 2)?;
+        let client = cluster.client(0);
+        // The command compares the damaged value.
+        eventually("a transaction", || {
+            client.put_both_if_greater("marked", "copy", "\u{10ffff}")
+        })
+        .await?;
+        eventually("a put", || client.put("garbage", "")).await?;
+        let revision = eventually("a put", || client.put("marked", "new")).await?;
+        ctl(&cluster, 0, &["compact", "--physical", &revision.to_string()])?;
+        (0..2).try_for_each(|node| ctl(&cluster, node, &["defrag"]).map(drop))?;
+        let middle = &marked()[2000..2016];
+        let has_it =
+            |file| std::fs::read(file).is_ok_and(|bytes| bytes.windows(16).any(|window| window == middle));
+        eventually("the others have forgotten the value", async || {
+            ensure!(!(0..2).flat_map(|node| segments(&cluster, node)).any(has_it));
+            Ok(())
+        })
+        .await?;
+
+        cluster.restart(2)?;
+        until_logged(&cluster, 2, "a snapshot has replaced the damaged record").await?;
+        for restarts in [true, false] {
+            let client = cluster.client(2);
+            eventually("a put", || client.put("after", "it")).await?;
+            let read = eventually("a read", || client.get("marked", Consistency::Linearizable)).await?;
+            ensure!(read.as_deref() == Some("new"));
+            crate::harness::verify::agreement(&cluster.clients()).await?;
+            if restarts {
+                cluster.kill(2)?;
+                cluster.restart(2)?;
+            }
+        }
+        cluster.check_running()
+    });
+}
+
+#[test]
+fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(async {
+        let mut cluster = with_marked_value(1).await?;
+        stop_and_damage(&mut cluster, 0)?;
+        cluster.restart_with(0, &["--snapshot-catchup-entries", "1"])?;
+        let client = cluster.client(0);
+        let saved = cluster.log(0)?.matches("a snapshot was saved").count();
+        eventually("the log is compacted", async || {
+            client.put("other", &Noise(6).text(1000)).await?;
+            ensure!(cluster.log(0)?.matches("a snapshot was saved").count() > saved + 1);
+            Ok(())
+        })
+        .await?;
+        let new = cluster.add_node()?;
+        let url = format!("--peer-urls={}", cluster.peer_url(new));
+        ctl(&cluster, 0, &["member", "add", cluster.name(new), &url])?;
+        cluster.restart(new)?;
+        let client = cluster.client(new);
+        eventually("a put", || client.put("after", "it")).await?;
+        for node in [0, new] {
+            until_logged(&cluster, node, "key=marked").await?;
+        }
+        // Once committed, a write that needs the value would stop every member.
+        let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]).err();
+        ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
+        eventually("the advice is followed", || client.put("marked", "new")).await?;
+        ensure!(client.get("marked", Consistency::Linearizable).await?.as_deref() == Some("new"));
+        cluster.check_running()
+    });
+}

@@ -1,0 +1,88 @@
+// The first view: health in words, what clients do to it, members, events and plots.
+
+import { callerName, perSecond, rates, watcherCounts } from "./clients.js";
+import { cluster } from "./cluster.js";
+import { Events, useEvents } from "./events.js";
+import { count, duration, millis, number, size } from "./format.js";
+import { withNotices } from "./health.js";
+import { Plots } from "./plots.js";
+import { TOP, useFeed } from "./reports.js";
+import { Command, html, link } from "./ui.js";
+
+export function Overview({ status, health }) {
+  const members = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
+  const [tops, events] = [useFeed(TOP, members), useEvents(members)];
+  // The past stays on the page when no member answers any more.
+  return html`${health && html`<${Verdict} ...${withNotices(health, tops.current.flatMap(({ notices }) => notices))} />
+      <${Figures} status=${status} tops=${tops} />
+      <${Members} members=${health.members} />`}
+    <${Plots} members=${members} />
+    <${Events} reports=${events} />`;
+}
+
+const Verdict = ({ level, headline, detail, findings }) => html`<section class="card stack verdict ${level}">
+  <div><h1 aria-live="polite">${headline}</h1><p class="muted">${detail}</p></div>
+  ${findings.map(
+    ({ text, advice, more, commands = [] }) => html`<div class="finding">
+    <p><b>${text}</b> ${advice} ${more && html`<a href=${link(more.view, more.query)}>${more.text}</a>`}</p>
+    ${commands.map((text) => html`<${Command} text=${text} />`)}
+  </div>`,
+  )}
+</section>`;
+
+const Figure = ({ name, value, note, view, level = "" }) =>
+  html`<a class="card figure ${level}" href=${view && link(view)}>
+    <span class="muted">${name}</span><b>${value}</b><span class="muted">${note}</span>
+  </a>`;
+
+function Figures({ status, tops }) {
+  const limit = status.quota < 2 ** 60 ? `of ${size(status.quota)}, ` : "";
+  const history = Math.round((100 * (status.historyBytes ?? 0)) / status.bytes);
+  return html`<div class="figures">
+    <${Figure} name="Keys" view="keys" value=${number(status.keys)}
+      note="at revision ${number(status.revision)}" />
+    <${Figure} name="Size" view="space" value=${size(status.bytes)} note="${limit}${history} % history" />
+    ${tops.current.length > 0 && html`<${ClientFigures} ...${tops} />`}
+  </div>`;
+}
+
+function ClientFigures({ reports, current, missing }) {
+  const now = Date.now() / 1000;
+  const [busiest] = rates(current, "callers", ["reads", "writes"], ["readBytes", "writeBytes"]);
+  const { watchers, lagging } = watcherCounts(current);
+  const latest = (list) => Math.max(...current.flatMap((top) => top[list].map(({ time }) => time + top.skew)));
+  const ago = (time) => (time > 0 ? `${duration(now - time)} ago` : "none");
+  const backup = Math.max(...reports.map(({ lastBackup, skew }) => (lastBackup ? lastBackup.time + skew : 0)));
+  const unasked = missing.filter((name) => !reports.some(({ member }) => member.name === name));
+  return html`<${Figure} name="Last backup" value=${ago(backup)}
+      note=${unasked.length > 0 ? `not counting ${unasked.join(", ")}` : "sent to a client"} />
+    <${Figure} name="Busiest client" view="clients" value=${busiest ? perSecond(busiest.calls) : "none"}
+      note=${busiest && callerName(busiest.caller)} />
+    <${Figure} name="Watchers" view="clients" value=${number(watchers)} level=${lagging > 0 ? "warn" : ""}
+      note=${lagging > 0 ? count(lagging, "stream lags", "streams lag") : watchers > 0 && "all keep up"} />
+    <${Figure} name="Last failed request" view="clients" value=${ago(latest("failed"))}
+      level=${now - latest("failed") < 60 ? "warn" : ""} note="slow: ${ago(latest("slow"))}" />`;
+}
+
+function Members({ members }) {
+  const silent = members.filter((member) => member.up && cluster.silent.has(member.id));
+  const row = ({ name, id, up, level, role, lag, syncMillis, uptime, report, urls }) => html`<tr>
+    <td><b class="dot ${level}" title=${id}>${name}</b></td>
+    <td><span class="badge ${up ? role : "bad"}">${up ? role : "unreachable"}</span></td>
+    <td>${lag === null || !up ? "–" : count(lag, "entry", "entries")}</td>
+    <td>${syncMillis ? millis(syncMillis) : "–"}</td>
+    <td class="wide">${uptime ? duration(Math.round(uptime)) : "–"}</td>
+    <td class="wide">${report?.version ?? "–"}</td>
+    <td class="wide mono muted">${urls.join(" ")}</td>
+  </tr>`;
+  return html`<section class="card flush members">
+    <table>
+      <thead><tr>
+        ${["Member", "Role", "Lag", "Disk sync"].map((name) => html`<th>${name}</th>`)}
+        ${["Up for", "Version", "Address"].map((name) => html`<th class="wide">${name}</th>`)}
+      </tr></thead>
+      <tbody>${members.map(row)}</tbody>
+    </table>
+    ${silent.map(({ id, name }) => html`<p class="item muted">There is no report from ${name}. ${cluster.silent.get(id)}</p>`)}
+  </section>`;
+}

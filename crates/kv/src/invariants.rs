@@ -1,0 +1,61 @@
+//! The properties of a keyspace that take a pass over its index to check. Tests and the simulator call [`check`].
+//!
+//! No record is read, so the check finds no damage and repairs none.
+
+use std::collections::BTreeSet;
+
+use crate::Keyspace;
+use crate::index::{Block, Bookmark, KeyIndex};
+use crate::store::Store;
+
+/// Checks a keyspace that was built by commands, or restored from the snapshot of one.
+///
+/// # Panics
+/// If an invariant does not hold.
+pub fn check(keyspace: &Keyspace) {
+    let store = &keyspace.store;
+    assert!(
+        store.compacted() <= store.revision(),
+        "a future revision is compacted"
+    );
+    check_index(&store.index);
+
+    // A restore counts everything anew, and must come to what the commands have counted on the way.
+    let mut named = BTreeSet::new();
+    let revisions = (store.revision(), store.compacted());
+    let recounted = Store::restored(revisions, store.index.clone(), store.log.clone(), |key, entry| {
+        named.extend(entry.lease.map(|lease| (lease, key.to_vec())));
+    });
+    assert_eq!(
+        recounted.map(|store| store.size()),
+        Ok(store.size()),
+        "the size of the keyspace"
+    );
+
+    let attached = keyspace
+        .leases()
+        .flat_map(|(id, lease)| lease.keys.iter().map(move |key| (id, key.to_vec())));
+    assert_eq!(
+        BTreeSet::from_iter(attached),
+        named,
+        "a key is attached to the lease that its newest version names"
+    );
+}
+
+/// The versions are in order, each is found by a search, and their memory is counted.
+fn check_index(index: &KeyIndex) {
+    let mut rebuilt = KeyIndex::default();
+    for block in index.branches().iter().flat_map(|branch| branch.blocks()) {
+        let block = Block::parse(block.bytes()).expect("a block keeps the rules that a restore checks");
+        assert!(rebuilt.append(block), "the blocks of the index are out of order");
+    }
+    assert_eq!(rebuilt.memory(), index.memory(), "the memory of the index");
+    let mut cursor = index.after(Bookmark::START);
+    while let Some(entry) = cursor.advance() {
+        assert_eq!(
+            index.version_by(cursor.key(), entry.position),
+            Some(entry),
+            "a search misses a version"
+        );
+    }
+}

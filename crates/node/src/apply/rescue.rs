@@ -1,0 +1,40 @@
+//! The way on for a member whose next command needs a record that is damaged here, and that no other member has
+//! any more.
+//!
+//! The others have applied that command, so any snapshot of theirs that reaches it contains its effect. The machine
+//! is restored from one, and is then ahead of the entries that it is given. It skips those that the snapshot covers.
+//! The core is not involved: to it the member is a follower that applies slowly.
+
+use quorate_raft::EntryId;
+
+use super::{Applier, ApplyFailure, Respond};
+use crate::machine::Machine;
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// The number of reads so far that have found a record damaged and got no copy of it.
+    pub(super) fn misses(&self) -> u64 {
+        self.records
+            .as_ref()
+            .map_or(0, |records| records.store().misses())
+    }
+
+    /// Restores the machine from a snapshot that reaches the entry `failed`, and waits for one as long as there is
+    /// hope. Returns false if there is none.
+    pub(super) fn rescue(&mut self, failed: EntryId) -> Result<bool, ApplyFailure> {
+        loop {
+            if let Some(meta) = self
+                .snapshots
+                .newest()?
+                .filter(|meta| meta.id.index >= failed.index)
+            {
+                self.restore(&meta)?;
+                // The core knows only of older snapshots, which name the damaged record.
+                self.is_owed = true;
+                return Ok(true);
+            }
+            if !self.snapshots.fetch(failed.index) {
+                return Ok(false);
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The applier's part in running a [supervisor](crate::supervisor), if the machine has one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, MemberKind};
+
+use super::{Applier, Respond};
+use crate::machine::{ApplyError, Machine};
+use crate::supervisor::{Notices, Tick, TooNew, is_own};
+
+/// What has become of a committed command.
+pub(crate) enum Outcome<R> {
+    Response(R),
+    /// Every member has skipped it.
+    Refused(TooNew),
+    /// It was the supervisor's own.
+    Own {
+        is_upgrade: bool,
+    },
+}
+
+/// Gives a committed command to the supervisor or to the machine.
+pub(crate) fn dispatch<M: Machine>(
+    machine: &mut M,
+    id: EntryId,
+    command: Bytes,
+) -> Result<Outcome<M::Response>, ApplyError> {
+    if let Some(supervisor) = machine.supervisor() {
+        if is_own(&command) {
+            let is_upgrade = supervisor.apply_own(id, &command)?;
+            return Ok(Outcome::Own { is_upgrade });
+        }
+        if let Some(Err(refusal)) = M::inner_command(&command).map(|inner| supervisor.admit(inner)) {
+            return Ok(Outcome::Refused(refusal));
+        }
+    }
+    machine.apply(id, command).map(Outcome::Response)
+}
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// The notices of the machine's supervisor. `None` if it has none.
+    pub fn notices(&mut self) -> Option<Arc<Notices>> {
+        Some(Arc::clone(self.machine.supervisor()?.notices()))
+    }
+
+    /// Returns the entries that the supervisor wants proposed. Call it on every member, at each tick. Nobody waits for
+    /// these entries: what is lost is returned again later.
+    pub fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes> {
+        let mut members: Vec<_> = self.configuration.members().into_iter().collect();
+        members.retain(|member| self.configuration.kind(*member) == MemberKind::Full);
+        match self.machine.supervisor() {
+            Some(supervisor) if members.contains(&tick.node) => supervisor.tick(tick, &members),
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! The first frames of a connection, by which two nodes tell each other who they are, and their protobuf.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_raft::{Configuration, NodeId};
+
+use crate::codec::DecodeError;
+use crate::codec::members::WireConfiguration;
+use crate::codec::start::{StartRecord, WireStart};
+
+/// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
+/// its directory and has a new one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Incarnation(pub u128);
+
+/// The id of a cluster. Nodes of different clusters refuse each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId(pub u64);
+
+/// The purpose of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamKind {
+    /// Messages of the consensus core, in order.
+    Messages,
+    /// Snapshots. They have a connection of their own, so that they never delay a heartbeat.
+    Bulk,
+    /// Reports, and the urgent messages that overtake a backlog of entries (see [`crate::link`]).
+    Signals,
+}
+
+/// The first frame of a connection: the dialer, the node that it wants to reach, and the purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The newest version of the protocol that the dialer speaks.
+    pub version: u32,
+    /// The oldest version that the dialer speaks.
+    pub oldest_version: u32,
+    /// The dialer's cluster.
+    pub cluster: ClusterId,
+    /// The dialer's id.
+    pub from: NodeId,
+    /// The id of the node that the dialer wants to reach.
+    pub to: NodeId,
+    /// The incarnation of the dialer's data directory.
+    pub incarnation: Incarnation,
+    /// The purpose of the connection.
+    pub stream: StreamKind,
+    /// The present start of the dialer. `None` from releases that do not report it.
+    pub start: Option<StartRecord>,
+}
+
+/// The answer to a [`Hello`] that is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Welcome {
+    /// The version that the connection uses.
+    pub version: u32,
+    /// The incarnation of the answering node's data directory.
+    pub incarnation: Incarnation,
+    /// The present start of the answering node. `None` from releases that do not report it.
+    pub start: Option<StartRecord>,
+}
+
+/// The answer to a [`Hello`] that is not accepted. The connection is then closed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct Refusal {
+    /// The reason, as a sentence for the dialer's log.
+    pub reason: String,
+    /// True if the dialer was a member with its present directory, and was removed.
+    pub removed: bool,
+    /// True if the dialer's directory is an older copy, or has lost the end of its log.
+    pub outdated: bool,
+}
+
+impl Refusal {
+    /// A refusal that does not say that the dialer was removed or has an older copy.
+    #[must_use]
+    pub fn because(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            removed: false,
+            outdated: false,
+        }
+    }
+}
+
+/// A question to a member: which node belongs to this address?
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inquiry {
+    /// The newest version of the protocol that the dialer speaks.
+    pub version: u32,
+    /// The oldest version that the dialer speaks.
+    pub oldest_version: u32,
+    /// The address at which peers will reach the dialer, as `host:port`.
+    pub address: String,
+}
+
+/// The answer to an [`Inquiry`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Introduction {
+    /// The cluster of the answering node.
+    pub cluster: ClusterId,
+    /// The id of the member with that address, if there is one.
+    pub node: Option<NodeId>,
+    /// The members, as the answering node knows them.
+    pub members: Configuration,
+    /// True if that member has been in contact with the answering node. If its directory is empty now, it has lost
+    /// its data.
+    pub was_here: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WireHello {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint32, tag = "2")]
+    oldest_version: u32,
+    #[prost(uint64, tag = "3")]
+    cluster: u64,
+    #[prost(uint64, tag = "4")]
+    from: u64,
+    #[prost(uint64, tag = "5")]
+    to: u64,
+    #[prost(bytes = "bytes", tag = "6")]
+    incarnation: Bytes,
+    #[prost(uint32, tag = "7")]
+    stream: u32,
+    #[prost(message, optional, tag = "8")]
+    start: Option<WireStart>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WireWelcome {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    incarnation: Bytes,
+    #[prost(message, optional, tag = "3")]
+    start: Option<WireStart>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WireRefusal {
+    #[prost(string, tag = "1")]
+    reason: String,
+    #[prost(bool, tag = "2")]
+    removed: bool,
+    #[prost(bool, tag = "3")]
+    outdated: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WireInquiry {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint32, tag = "2")]
+    oldest_version: u32,
+    #[prost(string, tag = "3")]
+    address: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct WireIntroduction {
+    #[prost(uint64, tag = "1")]
+    cluster: u64,
+    #[prost(uint64, optional, tag = "2")]
+    node: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    members: Option<WireConfiguration>,
+    /// Absent in messages from the first release.
+    #[prost(bool, tag = "4")]
+    was_here: bool,
+}
+
+impl From<&Refusal> for WireRefusal {
+    fn from(refusal: &Refusal) -> Self {
+        Self {
+            reason: refusal.reason.clone(),
+            removed: refusal.removed,
+            outdated: refusal.outdated,
+        }
+    }
+}
+
+impl From<WireRefusal> for Refusal {
+    fn from(wire: WireRefusal) -> Self {
+        Self {
+            reason: wire.reason,
+            removed: wire.removed,
+            outdated: wire.outdated,
+        }
+    }
+}
+
+impl From<&Inquiry> for WireInquiry {
+    fn from(inquiry: &Inquiry) -> Self {
+        Self {
+            version: inquiry.version,
+            oldest_version: inquiry.oldest_version,
+            address: inquiry.address.clone(),
+        }
+    }
+}
+
+impl From<WireInquiry> for Inquiry {
+    fn from(wire: WireInquiry) -> Self {
+        Self {
+            version: wire.version,
+            oldest_version: wire.oldest_version,
+            address: wire.address,
+        }
+    }
+}
+
+impl From<&Introduction> for WireIntroduction {
+    fn from(introduction: &Introduction) -> Self {
+        Self {
+            cluster: introduction.cluster.0,
+            node: introduction.node.map(|node| node.0),
+            members: Some((&introduction.members).into()),
+            was_here: introduction.was_here,
+        }
+    }
+}
+
+impl TryFrom<WireIntroduction> for Introduction {
+    type Error = DecodeError;
+
+    fn try_from(wire: WireIntroduction) -> Result<Self, DecodeError> {
+        Ok(Self {
+            cluster: ClusterId(wire.cluster),
+            node: wire.node.map(NodeId),
+            members: wire.members.unwrap_or_default().try_into()?,
+            was_here: wire.was_here,
+        })
+    }
+}
+
+impl From<&Hello> for WireHello {
+    fn from(hello: &Hello) -> Self {
+        Self {
+            version: hello.version,
+            oldest_version: hello.oldest_version,
+            cluster: hello.cluster.0,
+            from: hello.from.0,
+            to: hello.to.0,
+            incarnation: Bytes::copy_from_slice(&hello.incarnation.0.to_be_bytes()),
+            stream: match hello.stream {
+                StreamKind::Messages => STREAM_MESSAGES,
+                StreamKind::Bulk => STREAM_BULK,
+                StreamKind::Signals => STREAM_SIGNALS,
+            },
+            start: hello.start.as_ref().map(WireStart::from),
+        }
+    }
+}
+
+impl TryFrom<WireHello> for Hello {
+    type Error = DecodeError;
+
+    fn try_from(wire: WireHello) -> Result<Self, DecodeError> {
+        Ok(Self {
+            version: wire.version,
+            oldest_version: wire.oldest_version,
+            cluster: ClusterId(wire.cluster),
+            from: NodeId(wire.from),
+            to: NodeId(wire.to),
+            incarnation: incarnation(&wire.incarnation)?,
+            stream: match wire.stream {
+                STREAM_MESSAGES => StreamKind::Messages,
+                STREAM_BULK => StreamKind::Bulk,
+                STREAM_SIGNALS => StreamKind::Signals,
+                _ => return Err(DecodeError::Missing("known kind of stream")),
+            },
+            start: wire.start.map(StartRecord::from),
+        })
+    }
+}
+
+impl From<&Welcome> for WireWelcome {
+    fn from(welcome: &Welcome) -> Self {
+        Self {
+            version: welcome.version,
+            incarnation: Bytes::copy_from_slice(&welcome.incarnation.0.to_be_bytes()),
+            start: welcome.start.as_ref().map(WireStart::from),
+        }
+    }
+}
+
+impl TryFrom<WireWelcome> for Welcome {
+    type Error = DecodeError;
+
+    fn try_from(wire: WireWelcome) -> Result<Self, DecodeError> {
+        Ok(Self {
+            version: wire.version,
+            incarnation: incarnation(&wire.incarnation)?,
+            start: wire.start.map(StartRecord::from),
+        })
+    }
+}
+
+fn incarnation(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
+    let bytes: [u8; 16] = bytes
+        .try_into()
+        .map_err(|_| DecodeError::Incarnation(bytes.len()))?;
+    Ok(Incarnation(u128::from_be_bytes(bytes)))
+}
+
+impl fmt::Display for Incarnation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Debug for Incarnation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Incarnation({self})")
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+const STREAM_MESSAGES: u32 = 1;
+const STREAM_BULK: u32 = 2;
+const STREAM_SIGNALS: u32 = 3;

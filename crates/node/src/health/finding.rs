@@ -1,0 +1,217 @@
+//! One trouble: whose it is, its cause, and what it stops.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+
+/// One trouble of a member, or of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The member that has the trouble. `None` if it is the cluster's.
+    pub member: Option<NodeId>,
+    /// The kind of trouble.
+    pub cause: Cause,
+    /// The work that it stops.
+    pub effect: Effect,
+    /// The words that follow the member's name, such as "has a disk that hangs". They may change in any release.
+    pub detail: String,
+    /// The member at the other end of a link. Its name follows the detail.
+    pub peer: Option<NodeId>,
+}
+
+/// The work that a trouble stops, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Effect {
+    /// Nothing has stopped yet.
+    Warning,
+    /// Requests to the member fail. It still counts for a majority.
+    NotServing,
+    /// Requests to the member fail, and it does not count for a majority.
+    NotStoring,
+    /// Writes fail on all members.
+    WritesStop,
+}
+
+impl Effect {
+    /// The name in JSON. It does not change between releases.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::NotServing => "not_serving",
+            Self::NotStoring => "not_storing",
+            Self::WritesStop => "writes_stop",
+        }
+    }
+}
+
+macro_rules! causes {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal, $advice:literal;)*) => {
+        /// The kind of a trouble.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Cause {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Cause {
+            /// The name in reports, metrics and JSON. It does not change between releases.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+
+            /// What an operator can do about it, in whole sentences.
+            #[must_use]
+            pub fn advice(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $advice,)*
+                }
+            }
+
+            pub(super) fn named(name: &str) -> Self {
+                match name {
+                    $($name => Self::$variant,)*
+                    _ => Self::Other,
+                }
+            }
+        }
+    };
+}
+
+causes! {
+    /// An operation of the log's disk does not end.
+    DiskHung = "disk_hung", "Check the device and the file system of its data directory.";
+    /// The disk works, but takes long.
+    DiskSlow = "disk_slow", "Give it a faster disk, or one that nothing else writes to.";
+    /// The log has no room for new entries.
+    DiskFull = "disk_full", "Free space on its disk. It then goes on by itself.";
+    /// The disk answers a write with an error.
+    DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
+    /// The thread of the state machine does not get on.
+    ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
+    /// The loop that runs consensus does not get on.
+    LoopStuck = "loop_stuck", "If this lasts and its disk is sound, restart it.";
+    /// No member hears this one, and its host does not say that the process has ended.
+    Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
+    /// The process has ended, or was never started.
+    Down = "down", "Start it. If its data is lost, replace it.";
+    /// One member does not hear another, which runs.
+    LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
+    /// Committed entries reach the member too slowly.
+    Behind = "behind", "It catches up by itself. If this lasts, check its network and its CPU.";
+    /// Records on the disk are damaged, and have not been repaired.
+    DamagedRecord = "damaged_record", "Read its log, and check its disk. If another member has the records, they are repaired from there.";
+    /// A certificate ends soon.
+    CertificateEnding = "certificate_ending", "Replace the file. No restart is needed.";
+    /// A certificate has ended, or is not valid yet.
+    CertificateInvalid = "certificate_invalid", "Check its clock, and replace the file. No restart is needed.";
+    /// The time of day differs from that of the other members.
+    ClockSkew = "clock_skew", "Check the time synchronization of its machine.";
+    /// The state will soon have no more room.
+    SpaceLow = "space_low", "Delete data that is not needed, or give the member more memory, disk space or quota.";
+    /// Requests are refused for lack of memory or other resources.
+    Overloaded = "overloaded", "Give it more resources, or find the clients that hold them.";
+    /// The application has raised an alarm.
+    Alarm = "alarm", "Its log says how the alarm ends.";
+    /// The member knows no leader.
+    NoLeader = "no_leader", "A leader is elected once a majority of the voters works and is connected.";
+    /// Too few voters can store entries.
+    NoMajority = "no_majority", "Repair the members that are named. Writes then go on by themselves.";
+    /// Entries wait too long for a majority.
+    Uncommitted = "uncommitted", "Check the disks of the members and the bandwidth between them.";
+    /// A library's state machine cannot be saved, or the members' states differ.
+    StateMachine = "state_machine", "Correct the state machine, and restart the members one after the other.";
+    /// A cause that only the application or a newer release knows.
+    Other = "other", "Read its log.";
+}
+
+impl Finding {
+    /// A trouble of `member`, or of the cluster. `detail` continues a sentence that begins with the member's name.
+    #[must_use]
+    pub fn new(
+        member: impl Into<Option<NodeId>>,
+        cause: Cause,
+        effect: Effect,
+        detail: impl Into<String>,
+    ) -> Self {
+        Self {
+            member: member.into(),
+            cause,
+            effect,
+            detail: detail.into(),
+            peer: None,
+        }
+    }
+
+    /// The trouble with a certificate of `member`, if there is one. `what` names it, such as "peer certificate".
+    /// `effect` applies while it is not valid. Times are seconds since 1970.
+    #[must_use]
+    pub fn of_certificate(
+        member: NodeId,
+        what: &str,
+        valid: std::ops::RangeInclusive<i64>,
+        now: i64,
+        effect: Effect,
+    ) -> Option<Self> {
+        let until = |time: &i64| Span(Duration::from_secs(time.abs_diff(now)));
+        let (cause, effect, when) = if now > *valid.end() {
+            let when = format!("ended {} ago", until(valid.end()));
+            (Cause::CertificateInvalid, effect, when)
+        } else if now < *valid.start() {
+            let when = format!("is not valid for another {}", until(valid.start()));
+            (Cause::CertificateInvalid, effect, when)
+        } else if until(valid.end()).0 < ENDS_SOON {
+            let when = format!("ends in {}", until(valid.end()));
+            (Cause::CertificateEnding, Effect::Warning, when)
+        } else {
+            return None;
+        };
+        Some(Self::new(
+            member,
+            cause,
+            effect,
+            format!("has a {what} that {when}"),
+        ))
+    }
+
+    /// The trouble as a sentence without its period, with members as `name` calls them.
+    #[must_use]
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
+        let subject = self.member.map_or_else(|| "the cluster".to_owned(), &name);
+        match self.peer {
+            Some(peer) => format!("{subject} {} {}", self.detail, name(peer)),
+            None => format!("{subject} {}", self.detail),
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(|node| node.to_string()))
+    }
+}
+
+/// A duration in the words of a finding.
+pub(super) struct Span(pub(super) Duration);
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rounded = |unit: u64| self.0.as_secs().saturating_add(unit / 2) / unit;
+        match self.0.as_secs() {
+            0 => write!(f, "{} ms", self.0.as_millis()),
+            1..10 => write!(f, "{:.1} s", self.0.as_secs_f64()),
+            10..120 => write!(f, "{} s", self.0.as_secs()),
+            120..7200 => write!(f, "{} minutes", rounded(60)),
+            7200..172_800 => write!(f, "{} hours", rounded(3600)),
+            _ => write!(f, "{} days", rounded(86_400)),
+        }
+    }
+}
+
+const ENDS_SOON: Duration = Duration::from_secs(14 * 86_400);

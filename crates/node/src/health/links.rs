@@ -1,0 +1,134 @@
+//! The troubles that only a comparison of reports shows: silent members, cut links, wrong clocks, a lost majority.
+//!
+//! - A member that nobody hears is silent. If somebody hears it, each link on which it is missed is cut.
+//! - A report can only be late, which makes its sender's clock seem behind. So a clock that seems ahead is ahead, and
+//!   only that counts as evidence.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::{NodeId, Status};
+
+use super::finding::{Cause, Effect, Finding, Span};
+use super::report::{Hearing, Report};
+
+/// The recent reports that one member has, its own included.
+pub(super) struct Reports<'a> {
+    pub(super) status: &'a Status,
+    pub(super) all: BTreeMap<NodeId, &'a Report>,
+    /// True if this member has been running for so long that all others should hear it.
+    pub(super) is_settled: bool,
+}
+
+impl Reports<'_> {
+    /// True if this member or its leader misses `node`, and nobody is known to hear it.
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        let mut judges = [Some(self.status.id), self.status.leader].into_iter().flatten();
+        node != self.status.id
+            && !self.all.contains_key(&node)
+            && !self.is_heard(node)
+            && judges.any(|judge| self.misses(judge, node))
+    }
+
+    /// One finding for each cut link. It belongs to the end that does not lead.
+    pub(super) fn cut_links(&self) -> Vec<Finding> {
+        let members = self.status.configuration.members();
+        let pairs = members
+            .iter()
+            .flat_map(|a| members.iter().filter(move |b| a < *b).map(move |b| (*a, *b)));
+        pairs.filter_map(|(a, b)| self.cut_link(a, b)).collect()
+    }
+
+    fn cut_link(&self, a: NodeId, b: NodeId) -> Option<Finding> {
+        let (member, peer) = if self.status.leader == Some(a) {
+            (b, a)
+        } else {
+            (a, b)
+        };
+        let detail = match (self.is_cut(member, peer), self.is_cut(peer, member)) {
+            (false, false) => return None,
+            (true, true) => "has a cut link, in both directions, to",
+            (true, false) => "has a cut link: it does not hear",
+            (false, true) => "has a cut link: it is not heard by",
+        };
+        let effect = match self.status.leader == Some(peer) {
+            true => Effect::NotStoring,
+            false => Effect::Warning,
+        };
+        Some(Finding {
+            peer: Some(peer),
+            ..Finding::new(member, Cause::LinkCut, effect, detail)
+        })
+    }
+
+    /// True if `listener` misses `speaker`, which runs.
+    fn is_cut(&self, listener: NodeId, speaker: NodeId) -> bool {
+        let own = self.status.id;
+        // After a return, the first reports may be older than the first contact in the other direction.
+        let is_trusted = listener == own || self.hearing(own, listener) == Some(Hearing::Steady);
+        let runs = if speaker == own {
+            self.is_settled
+        } else {
+            self.is_heard(speaker)
+        };
+        is_trusted && runs && self.misses(listener, speaker)
+    }
+
+    /// The members whose clocks differ from those of most others.
+    pub(super) fn wrong_clocks(&self) -> Vec<Finding> {
+        let ahead = |of: NodeId, node: NodeId| self.all.get(&of)?.clocks_ahead.get(&node).copied();
+        let wrong = |node: NodeId| {
+            let others = self.all.keys().copied();
+            let mut differences: Vec<(Duration, &str)> = others
+                .filter_map(|other| {
+                    let behind = || ahead(node, other).map(|by| (by, "behind"));
+                    ahead(other, node).map(|by| (by, "ahead of")).or_else(behind)
+                })
+                .collect();
+            differences.sort_unstable();
+            let (by, way) = differences.get(differences.len() / 2)?;
+            let detail = format!("has a clock that is {} {way} the others", Span(*by));
+            (2 * differences.len() > self.all.len() - 1)
+                .then(|| Finding::new(node, Cause::ClockSkew, Effect::Warning, detail))
+        };
+        self.all.keys().copied().filter_map(wrong).collect()
+    }
+
+    /// The finding that too few voters store entries, given all other `findings`.
+    pub(super) fn lost_majority(&self, findings: &[Finding]) -> Option<Finding> {
+        let (members, leader) = (&self.status.configuration, self.status.leader);
+        let stores = |node: NodeId| {
+            let mut own = findings.iter().filter(|finding| finding.member == Some(node));
+            !own.any(|finding| {
+                // A leader may hear a member that this one does not.
+                let is_unheard = matches!(finding.cause, Cause::Silent | Cause::Down);
+                let counts = !is_unheard || leader.is_none_or(|leader| self.misses(leader, node));
+                finding.effect == Effect::NotStoring && counts
+            })
+        };
+        // The trouble of a single member says it all.
+        if members.members().len() < 2 || members.has_quorum(stores) {
+            return None;
+        }
+        let voters: Vec<NodeId> = members.voters().union(members.outgoing()).copied().collect();
+        let storing = voters.iter().filter(|node| stores(**node)).count();
+        let detail = format!(
+            "has no majority: {storing} of {} voters can store writes",
+            voters.len()
+        );
+        Some(Finding::new(None, Cause::NoMajority, Effect::WritesStop, detail))
+    }
+
+    fn is_heard(&self, node: NodeId) -> bool {
+        let mut listeners = self.all.keys();
+        listeners.any(|listener| self.hearing(*listener, node) == Some(Hearing::Steady))
+    }
+
+    fn misses(&self, listener: NodeId, speaker: NodeId) -> bool {
+        self.hearing(listener, speaker) == Some(Hearing::Missed)
+    }
+
+    fn hearing(&self, listener: NodeId, speaker: NodeId) -> Option<Hearing> {
+        self.all.get(&listener)?.hearing.get(&speaker).copied()
+    }
+}

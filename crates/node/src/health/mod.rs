@@ -1,0 +1,46 @@
+//! Health is progress: whether writes go on, and if not, which member is in the way and why.
+//!
+//! Each member measures how long its work has been waiting, and tells all others in a [`Report`]. A [`Monitor`]
+//! makes the [`Verdict`] from its own measurements and the reports that it receives.
+//!
+//! - A member knows its own troubles best, so it names them itself. The others only add what it cannot know: that
+//!   it is silent, that a link is cut, that its clock is wrong.
+//! - Nothing is a trouble before it has lasted for the monitor's patience. After half of that the verdict is no
+//!   longer [`State::Well`].
+//! - A member that was paused itself blames nobody for the time that it missed.
+//! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.
+//! - A report decides nothing in consensus. A wrong one can only make a verdict wrong.
+//!
+//! # The contract
+//!
+//! 1. Tell [`DiskWaits`] when each disk operation begins and ends. When [`DiskWaits::next_probe`] has come, write and
+//!    sync a few bytes, so that a disk that hangs is found while nobody writes.
+//! 2. Give each report that arrives to [`Monitor::receive`].
+//! 3. Every [`TICK`], call [`Monitor::tick`] and send [`Monitor::report`] to all members.
+//!
+//! All times are durations since any one moment, by a clock that nobody sets.
+
+mod disk_waits;
+mod finding;
+mod journal;
+mod lag;
+mod links;
+mod losses;
+mod monitor;
+mod own;
+mod report;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::time::Duration;
+
+pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
+pub use finding::{Cause, Effect, Finding};
+pub use journal::{Change, Journal};
+pub use monitor::{Connection, Monitor, Sample};
+pub use report::{Hearing, Report};
+pub use verdict::{MemberHealth, State, Verdict};
+
+/// The interval between two verdicts, and between two reports.
+pub const TICK: Duration = Duration::from_millis(250);

@@ -1,0 +1,397 @@
+//! Keeps the reports of the peers, and makes a member's report and verdict.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::{Index, NodeId, Status};
+
+use super::disk_waits::DiskFigures;
+use super::finding::{Cause, Effect, Finding, Span};
+use super::links::Reports;
+use super::own::Timers;
+use super::report::{Hearing, Report};
+use super::verdict::{MemberHealth, State, Verdict};
+use crate::supervisor::Program;
+
+/// The health of a cluster, followed by one member from its start on.
+#[derive(Debug)]
+pub struct Monitor {
+    /// The time for which work may wait, and a member may be silent.
+    patience: Duration,
+    started: Duration,
+    last_tick: Duration,
+    /// The start, or the end of the latest pause of this member.
+    awake_since: Duration,
+    timers: Timers,
+    peers: BTreeMap<NodeId, Peer>,
+    report: Report,
+}
+
+/// The measurements of a member at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample<'a> {
+    /// The state of the consensus core.
+    pub status: &'a Status,
+    /// The time since 1970.
+    pub time_of_day: Duration,
+    /// The state of the disk.
+    pub disk: DiskFigures,
+    /// True if the log has found no room for its reserve.
+    pub is_disk_full: bool,
+    /// The error with which the latest probe of the disk has failed.
+    pub disk_error: Option<&'a str>,
+    /// The time for which the state machine has had work and finished none.
+    pub apply_wait: Duration,
+    /// The time since the main loop last took its inputs.
+    pub loop_wait: Duration,
+    /// The number of proposals that have ended with an unknown outcome since the last one that succeeded.
+    pub lost_proposals: u64,
+    /// The troubles that only the caller knows. Those of this member are told to the others, unless they stop all
+    /// writes: each member must know these itself, so that one that is behind cannot fail the others.
+    pub findings: &'a [Finding],
+    /// The program that this member runs, if its machine has a supervisor.
+    pub program: Option<Program>,
+}
+
+impl<'a> Sample<'a> {
+    /// The sample of a member in which no thread waits.
+    #[must_use]
+    pub fn new(status: &'a Status, time_of_day: Duration) -> Self {
+        Self {
+            status,
+            time_of_day,
+            disk: DiskFigures::default(),
+            is_disk_full: false,
+            disk_error: None,
+            apply_wait: Duration::ZERO,
+            loop_wait: Duration::ZERO,
+            lost_proposals: 0,
+            findings: &[],
+            program: None,
+        }
+    }
+}
+
+/// What the transport knows of a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Connection {
+    /// Nothing that explains a silence.
+    #[default]
+    Ordinary,
+    /// The peer is connected, and of a release that sends no reports.
+    WithoutReports,
+    /// Its host answers that nothing listens on its port.
+    Refused,
+    /// It cannot be reached, for this reason.
+    Failed(String),
+}
+
+#[derive(Debug)]
+struct Peer {
+    /// The last sign of life, or the time at which the peer became a member.
+    heard: Duration,
+    /// The first sign of life after the latest gap. `None` if there never was one.
+    heard_since: Option<Duration>,
+    /// The latest report, and the time of its arrival.
+    report: Option<(Report, Duration)>,
+    connection: Connection,
+}
+
+impl Monitor {
+    /// The monitor of a member that starts now.
+    #[must_use]
+    pub fn new(election_timeout: Duration, now: Duration) -> Self {
+        Self {
+            patience: LEAST_PATIENCE.max(2 * election_timeout),
+            started: now,
+            last_tick: now,
+            awake_since: now,
+            timers: Timers::default(),
+            peers: BTreeMap::new(),
+            report: Report::default(),
+        }
+    }
+
+    /// Takes a report that arrived at the time `at`. Unreadable bytes are only a sign of life, and those of a node
+    /// that was no member at the last tick are ignored.
+    pub fn receive(&mut self, from: NodeId, bytes: &[u8], at: Duration) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.hear(at, self.patience);
+            peer.report = Report::decode(bytes).ok().map(|report| (report, at));
+        }
+    }
+
+    /// Takes another sign of life, which counts even while the peer's reports do not arrive.
+    pub fn hear(&mut self, from: NodeId, at: Duration) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.hear(at, self.patience);
+        }
+    }
+
+    /// Records what the transport knows of a peer. It holds until the next call.
+    pub fn set_connection(&mut self, peer: NodeId, connection: Connection) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.connection = connection;
+        }
+    }
+
+    /// The programs of the peers whose reports are recent at the time `now`.
+    #[must_use]
+    pub fn programs(&self, now: Duration) -> BTreeMap<NodeId, Program> {
+        // A process that has ended may come back as another program.
+        let running = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.connection == Connection::Ordinary);
+        running
+            .filter_map(|(node, _)| Some((*node, self.recent_report(*node, now)?.program?)))
+            .collect()
+    }
+
+    /// The report for the other members, as of the last tick.
+    #[must_use]
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Makes the verdict, and the next report.
+    pub fn tick(&mut self, now: Duration, sample: &Sample<'_>) -> Verdict {
+        if now.saturating_sub(self.last_tick) >= self.patience / 2 {
+            self.awake_since = now;
+        }
+        self.last_tick = now;
+        self.follow_members(sample.status, now);
+        self.report = self.own_report(sample, now);
+        let verdict = self.judge(sample, now);
+        // A follower may not hear the members whose troubles the leader has counted.
+        if sample.status.leader == Some(verdict.node) {
+            let lost = verdict
+                .findings
+                .iter()
+                .find(|finding| finding.cause == Cause::NoMajority);
+            self.report.findings.splice(..0, lost.cloned());
+        }
+        verdict
+    }
+
+    fn follow_members(&mut self, status: &Status, now: Duration) {
+        self.peers.retain(|node, _| status.configuration.is_member(*node));
+        for node in status
+            .configuration
+            .members()
+            .into_iter()
+            .filter(|node| *node != status.id)
+        {
+            let peer = self.peers.entry(node).or_insert_with(|| Peer::new(now));
+            if peer.connection == Connection::WithoutReports {
+                peer.report = None;
+                // Only a leader knows whether such a member answers.
+                if status.progress.get(&node).is_none_or(|progress| progress.active) {
+                    peer.hear(now, self.patience);
+                }
+            }
+        }
+    }
+
+    fn own_report(&mut self, sample: &Sample<'_>, now: Duration) -> Report {
+        let status = sample.status;
+        let awake = now.saturating_sub(self.awake_since);
+        let leader = status.leader.and_then(|leader| self.recent_report(leader, now));
+        let committed = leader.map_or(Index(0), |report| report.commit_index);
+        let waits = self.timers.measure(sample, committed, now, awake);
+        let mut findings = waits.findings(sample, self.patience);
+        let given = sample.findings.iter();
+        let own =
+            given.filter(|finding| finding.member == Some(status.id) && finding.effect < Effect::WritesStop);
+        findings.extend(own.cloned());
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.effect));
+        // After a pause, what has been waiting since before it is not known to be a trouble yet.
+        let was_paused = self.awake_since > self.started && awake < self.patience / 2;
+        let peers = || self.peers.iter();
+        Report {
+            time_of_day: sample.time_of_day,
+            uptime: now.saturating_sub(self.started),
+            commit_index: status.commit_index,
+            applied_index: status.applied_index,
+            disk_wait: sample.disk.log_wait.max(sample.disk.other_wait),
+            sync: sample.disk.sync,
+            commit_wait: waits.uncommitted,
+            is_in_doubt: was_paused || waits.raise_doubt(self.patience / 2),
+            findings,
+            program: sample.program,
+            hearing: peers()
+                .filter_map(|(node, peer)| Some((*node, self.hearing(*node, peer, status, now)?)))
+                .collect(),
+            clocks_ahead: peers()
+                .filter_map(|(node, peer)| Some((*node, peer.clock_ahead(sample.time_of_day, now)?)))
+                .collect(),
+        }
+    }
+
+    fn hearing(&self, node: NodeId, peer: &Peer, status: &Status, now: Duration) -> Option<Hearing> {
+        let half = self.patience / 2;
+        if now.saturating_sub(peer.heard.max(self.awake_since)) >= self.patience {
+            return Some(Hearing::Missed);
+        }
+        // An open connection alone proves no life.
+        let is_proven = peer.connection != Connection::WithoutReports
+            || status.leader == Some(node)
+            || status.leader == Some(status.id);
+        let has_no_gap = now.saturating_sub(peer.heard) < half && peer.heard >= peer.heard_since? + half;
+        (is_proven && has_no_gap).then_some(Hearing::Steady)
+    }
+
+    fn recent_report(&self, node: NodeId, now: Duration) -> Option<&Report> {
+        let (report, at) = self.peers.get(&node)?.report.as_ref()?;
+        (now.saturating_sub(*at) < self.patience).then_some(report)
+    }
+
+    fn judge(&self, sample: &Sample<'_>, now: Duration) -> Verdict {
+        let status = sample.status;
+        let of_peers = self.peers.keys();
+        let of_peers = of_peers.filter_map(|node| Some((*node, self.recent_report(*node, now)?)));
+        let reports = Reports {
+            status,
+            all: of_peers.chain([(status.id, &self.report)]).collect(),
+            is_settled: now.saturating_sub(self.awake_since) >= self.patience,
+        };
+        let mut members = BTreeMap::from([(status.id, MemberHealth::of(Some(&self.report), Some(0)))]);
+        for (node, peer) in &self.peers {
+            // A report that was read just after a pause of this member may have waited for as long as the pause.
+            let is_timely = |(_, at): &(Report, Duration)| {
+                self.awake_since == self.started || *at >= self.awake_since + self.patience / 2
+            };
+            let offset = peer.clock_offset_millis(sample.time_of_day, now);
+            let offset = offset.filter(|_| peer.report.as_ref().is_some_and(is_timely));
+            let mut member = MemberHealth::of(reports.all.get(node).copied(), offset);
+            if now.saturating_sub(peer.heard) >= self.patience / 2 {
+                member.state = State::Unknown;
+            }
+            members.insert(*node, member);
+        }
+        let is_known = members.values().all(|member| member.state == State::Well);
+        let mut verdict = Verdict {
+            node: status.id,
+            state: if is_known { State::Well } else { State::Unknown },
+            findings: self.findings(&reports, sample, now),
+            members,
+        };
+        verdict.conclude();
+        verdict
+    }
+
+    fn findings(&self, reports: &Reports<'_>, sample: &Sample<'_>, now: Duration) -> Vec<Finding> {
+        let status = sample.status;
+        let mut findings = Vec::new();
+        for (node, report) in &reports.all {
+            let own = report
+                .findings
+                .iter()
+                .filter(|finding| finding.member == Some(*node));
+            findings.extend(own.cloned().map(|mut finding| {
+                // A member that has been replaced as the leader may not know it.
+                if finding.effect == Effect::WritesStop && status.leader != Some(*node) {
+                    finding.effect = Effect::NotServing;
+                }
+                finding
+            }));
+        }
+        for (node, peer) in self.peers.iter().filter(|(node, _)| reports.is_silent(**node)) {
+            findings.push(peer.silence(*node, now));
+            if status.leader == Some(*node) {
+                let detail = "does not hear its leader";
+                findings.push(Finding::new(
+                    status.id,
+                    Cause::NoLeader,
+                    Effect::NotServing,
+                    detail,
+                ));
+            }
+        }
+        let silent = findings
+            .iter()
+            .filter(|finding| finding.cause == Cause::Silent)
+            .count();
+        if silent >= 2 && silent == self.peers.len() {
+            let detail = "hears no other member: it is cut off, unless all of them are frozen";
+            findings.push(Finding::new(
+                status.id,
+                Cause::LinkCut,
+                Effect::NotServing,
+                detail,
+            ));
+        }
+        findings.extend(reports.cut_links());
+        findings.extend(reports.wrong_clocks());
+        let leader = status.leader.and_then(|leader| reports.all.get(&leader));
+        let of_leader = leader.into_iter().flat_map(|report| &report.findings);
+        let mut of_cluster = of_leader.filter(|finding| finding.cause == Cause::NoMajority);
+        let lost = reports.lost_majority(&findings);
+        findings.extend(lost.or_else(|| of_cluster.next().cloned()));
+        for given in sample.findings {
+            if !findings.contains(given) {
+                findings.push(given.clone());
+            }
+        }
+        findings
+    }
+}
+
+impl Peer {
+    fn new(now: Duration) -> Self {
+        Self {
+            heard: now,
+            heard_since: None,
+            report: None,
+            connection: Connection::Ordinary,
+        }
+    }
+
+    fn hear(&mut self, at: Duration, patience: Duration) {
+        if self.heard_since.is_none() || at.saturating_sub(self.heard) >= patience / 2 {
+            self.heard_since = Some(at);
+        }
+        self.heard = self.heard.max(at);
+    }
+
+    /// The time by which its clock is ahead at least, if that is too much.
+    fn clock_ahead(&self, time_of_day: Duration, now: Duration) -> Option<Duration> {
+        let millis = u64::try_from(self.clock_offset_millis(time_of_day, now)?).ok()?;
+        Some(Duration::from_millis(millis)).filter(|ahead| *ahead > MAX_SKEW)
+    }
+
+    fn clock_offset_millis(&self, time_of_day: Duration, now: Duration) -> Option<i64> {
+        let (report, at) = self.report.as_ref()?;
+        let at_arrival = time_of_day.saturating_sub(now.saturating_sub(*at));
+        let millis = |time: Duration| i64::try_from(time.as_millis()).ok();
+        Some(millis(report.time_of_day)? - millis(at_arrival)?)
+    }
+
+    fn silence(&self, node: NodeId, now: Duration) -> Finding {
+        let silence = Span(now.saturating_sub(self.heard));
+        let (cause, detail) = match &self.connection {
+            Connection::Refused => (
+                Cause::Down,
+                "is down: nothing listens on its peer port".to_owned(),
+            ),
+            Connection::Failed(reason) => (
+                Cause::Silent,
+                format!("is frozen or cut off: nothing has been heard of it for {silence} ({reason})"),
+            ),
+            Connection::WithoutReports => (
+                Cause::Silent,
+                "is frozen or cut off: it does not answer the leader".to_owned(),
+            ),
+            Connection::Ordinary => (
+                Cause::Silent,
+                format!("is frozen or cut off: nothing has been heard of it for {silence}"),
+            ),
+        };
+        Finding::new(node, cause, Effect::NotStoring, detail)
+    }
+}
+
+/// With the interval of the disk's probes and the way of a report, a trouble is named everywhere within 5 s.
+const LEAST_PATIENCE: Duration = Duration::from_millis(2500);
+/// The difference between clocks from which etcd warns too.
+const MAX_SKEW: Duration = Duration::from_secs(1);

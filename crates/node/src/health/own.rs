@@ -1,0 +1,207 @@
+//! The troubles that a member finds in itself.
+//!
+//! Work waits in a row: for the disk, for a majority, for the state machine. Only the first wait that is too long is
+//! named, because it explains the later ones.
+
+use std::time::Duration;
+
+use quorate_raft::{Index, RoleKind};
+
+use super::finding::{Cause, Effect, Finding, Span};
+use super::lag::Lag;
+use super::losses::Losses;
+use super::monitor::Sample;
+
+/// Measures how long a member's work has been waiting.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    unstored: Lag,
+    uncommitted: Lag,
+    missing: Lag,
+    unapplied: Lag,
+    losses: Losses,
+    leaderless_since: Option<Duration>,
+}
+
+/// The ages of the oldest work of each kind.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waits {
+    /// An operation of the log's disk.
+    log: Duration,
+    /// Any other operation of the disk.
+    other_disk: Duration,
+    /// An entry of its log that is not durable.
+    unstored: Duration,
+    /// An entry of its log that is not committed.
+    pub(super) uncommitted: Duration,
+    /// An entry that the leader has committed and that it has not stored.
+    missing: Duration,
+    /// An entry that the leader has committed and that it has not applied.
+    unapplied: Duration,
+    /// The time for which every proposal has been lost.
+    losing: Duration,
+    apply_thread: Duration,
+    main_loop: Duration,
+    leaderless: Option<Duration>,
+    /// The index up to which the leader has committed.
+    committed: Index,
+}
+
+impl Timers {
+    /// `committed` is the commit index in the leader's report. No wait counts as longer than `awake`.
+    pub(super) fn measure(
+        &mut self,
+        sample: &Sample<'_>,
+        committed: Index,
+        now: Duration,
+        awake: Duration,
+    ) -> Waits {
+        let status = sample.status;
+        let committed = committed.max(status.commit_index);
+        self.leaderless_since = status
+            .leader
+            .is_none()
+            .then(|| self.leaderless_since.unwrap_or(now));
+        let lag = |lag: &mut Lag, reached, target| lag.measure(reached, target, now).min(awake);
+        Waits {
+            log: sample.disk.log_wait.min(awake),
+            other_disk: sample.disk.other_wait.min(awake),
+            unstored: lag(&mut self.unstored, status.durable_index, status.last.index),
+            uncommitted: lag(&mut self.uncommitted, status.commit_index, status.last.index),
+            missing: lag(&mut self.missing, status.durable_index, committed),
+            unapplied: lag(&mut self.unapplied, status.applied_index, committed),
+            losing: self
+                .losses
+                .measure(sample.lost_proposals, status.term, now)
+                .min(awake),
+            apply_thread: sample.apply_wait.min(awake),
+            main_loop: sample.loop_wait.min(awake),
+            leaderless: self
+                .leaderless_since
+                .map(|since| now.saturating_sub(since).min(awake)),
+            committed,
+        }
+    }
+}
+
+impl Waits {
+    /// True if there is no leader, or if work on which writes depend has been waiting for `limit`.
+    pub(super) fn raise_doubt(&self, limit: Duration) -> bool {
+        let threads = [self.log, self.apply_thread, self.main_loop];
+        let entries = [
+            self.unstored,
+            self.uncommitted,
+            self.missing,
+            self.unapplied,
+            self.losing,
+        ];
+        self.leaderless.is_some() || threads.iter().chain(&entries).any(|wait| *wait >= limit)
+    }
+
+    /// The member's troubles, given that no work may wait for `patience`.
+    pub(super) fn findings(&self, sample: &Sample<'_>, patience: Duration) -> Vec<Finding> {
+        let disk = self.of_disk(sample, patience);
+        let stores = disk
+            .as_ref()
+            .is_none_or(|(_, effect, _)| *effect == Effect::Warning);
+        let stuck = self.of_threads(patience);
+        let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, patience));
+        let leader = self.leaderless.filter(|wait| *wait >= patience).map(|wait| {
+            let detail = format!("has known no leader for {}", Span(wait));
+            (Cause::NoLeader, Effect::NotServing, detail)
+        });
+        let all = [disk, stuck, entries.flatten(), leader].into_iter().flatten();
+        all.map(|(cause, effect, detail)| Finding::new(sample.status.id, cause, effect, detail))
+            .collect()
+    }
+
+    fn of_disk(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
+        let stopped = |cause, detail| Some((cause, Effect::NotStoring, detail));
+        let slow = |detail| Some((Cause::DiskSlow, Effect::Warning, detail));
+        if self.log >= patience {
+            let detail = format!(
+                "has a disk that hangs: a write to it has taken {}",
+                Span(self.log)
+            );
+            stopped(Cause::DiskHung, detail)
+        } else if let Some(error) = sample.disk_error {
+            stopped(Cause::DiskFailed, format!("has a disk that fails: {error}"))
+        } else if self.unstored >= patience {
+            let (cause, kind) = match sample.is_disk_full {
+                true => (Cause::DiskFull, "full"),
+                false => (Cause::DiskSlow, "slow"),
+            };
+            let wait = Span(self.unstored);
+            stopped(
+                cause,
+                format!("has a {kind} disk: entries have waited for it for {wait}"),
+            )
+        } else if sample.disk.sync >= SLOW_SYNC {
+            slow(format!(
+                "has a slow disk: a sync takes {}",
+                Span(sample.disk.sync)
+            ))
+        } else if self.other_disk >= patience {
+            let wait = Span(self.other_disk);
+            slow(format!(
+                "has a slow disk: a read, or a write beside the log, has taken {wait}"
+            ))
+        } else {
+            None
+        }
+    }
+
+    fn of_threads(&self, patience: Duration) -> Option<Trouble> {
+        if self.main_loop >= patience {
+            let detail = format!("has a main loop that has been stuck for {}", Span(self.main_loop));
+            return Some((Cause::LoopStuck, Effect::NotStoring, detail));
+        }
+        (self.apply_thread >= patience).then(|| {
+            let detail = format!(
+                "has a state machine that has been stuck for {}",
+                Span(self.apply_thread)
+            );
+            (Cause::ApplyStuck, Effect::NotServing, detail)
+        })
+    }
+
+    fn of_entries(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
+        let status = sample.status;
+        let behind = |effect, reached: Index, wait| {
+            let entries = self.committed.0.saturating_sub(reached.0);
+            let noun = if entries == 1 { "entry" } else { "entries" };
+            let detail = format!("is {entries} {noun} and {} behind", Span(wait));
+            Some((Cause::Behind, effect, detail))
+        };
+        if self.uncommitted >= patience && status.role == RoleKind::Leader {
+            let detail = format!(
+                "leads, and has an entry that no majority has stored in {}",
+                Span(self.uncommitted)
+            );
+            Some((Cause::Uncommitted, Effect::WritesStop, detail))
+        } else if self.missing >= patience {
+            behind(Effect::NotStoring, status.durable_index, self.missing)
+        } else if self.unapplied >= patience {
+            behind(Effect::NotServing, status.applied_index, self.unapplied)
+        } else if self.uncommitted >= patience && status.leader.is_some() {
+            let detail = format!(
+                "has an entry that has not been committed in {}",
+                Span(self.uncommitted)
+            );
+            Some((Cause::Uncommitted, Effect::NotServing, detail))
+        } else if self.losing >= patience {
+            let detail = format!(
+                "has had no answer to any write that it passed to the leader in {}",
+                Span(self.losing)
+            );
+            Some((Cause::Uncommitted, Effect::NotServing, detail))
+        } else {
+            None
+        }
+    }
+}
+
+type Trouble = (Cause, Effect, String);
+
+/// A sound disk stays far below this, also under load.
+const SLOW_SYNC: Duration = Duration::from_millis(250);

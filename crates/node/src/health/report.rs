@@ -1,0 +1,233 @@
+//! What a member tells the others about itself, and its encoding: a byte with the version, and then protobuf.
+//!
+//! - Fields may be added with new tags, and causes with new names. The version changes only if a field changes its
+//!   meaning, and a member that does not know it treats the sender as one without reports.
+//! - Any bytes decode to an error or to a report of bounded size, whose texts are safe to print.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_raft::{Index, NodeId};
+
+use super::finding::{Cause, Effect, Finding};
+use crate::codec::DecodeError;
+use crate::supervisor::Program;
+
+/// A member's account of itself, and of what it hears.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The time since 1970 by its clock.
+    pub time_of_day: Duration,
+    /// The time since its start.
+    pub uptime: Duration,
+    /// The highest index that it knows to be committed.
+    pub commit_index: Index,
+    /// The highest index that it has applied.
+    pub applied_index: Index,
+    /// The age of its oldest unfinished disk operation.
+    pub disk_wait: Duration,
+    /// The time that a sync of its log usually takes at present.
+    pub sync: Duration,
+    /// The age of its oldest uncommitted entry.
+    pub commit_wait: Duration,
+    /// True if something has been waiting for long, though not long enough for a finding.
+    pub is_in_doubt: bool,
+    /// Its own troubles, the gravest first. A leader adds those of the cluster.
+    pub findings: Vec<Finding>,
+    /// The members of which it is sure that it hears them, or that it does not.
+    pub hearing: BTreeMap<NodeId, Hearing>,
+    /// The members whose clocks are far ahead of its own, and by how much at least.
+    pub clocks_ahead: BTreeMap<NodeId, Duration>,
+    /// The program that it runs, if its machine has a supervisor.
+    pub program: Option<Program>,
+}
+
+/// What a member hears of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hearing {
+    /// It has been hearing the other for some time without a gap.
+    Steady,
+    /// It has heard nothing for too long.
+    Missed,
+}
+
+impl Report {
+    /// The bytes to send. Findings that exceed the bound of 4,000 bytes are left out, from the last on.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let heard = |wanted: Hearing| {
+            let chosen = self.hearing.iter().filter(|(_, hearing)| **hearing == wanted);
+            chosen.take(MAX_PEERS).map(|(node, _)| node.0).collect()
+        };
+        let ahead = self.clocks_ahead.iter().take(MAX_PEERS);
+        let mut wire = WireReport {
+            time_of_day: micros(self.time_of_day),
+            uptime: micros(self.uptime),
+            commit_index: self.commit_index.0,
+            applied_index: self.applied_index.0,
+            disk_wait: micros(self.disk_wait),
+            sync: micros(self.sync),
+            commit_wait: micros(self.commit_wait),
+            is_in_doubt: self.is_in_doubt,
+            findings: self.findings.iter().take(MAX_FINDINGS).map(Into::into).collect(),
+            steady: heard(Hearing::Steady),
+            missed: heard(Hearing::Missed),
+            clocks_ahead: ahead.map(|(node, by)| (node.0, micros(*by))).collect(),
+            version: self.program.map_or(0, |program| program.version),
+            commands: self.program.map_or(0, |program| program.commands),
+            state: self.program.map_or(0, |program| program.state),
+        };
+        while wire.encoded_len() >= MAX_BYTES && wire.findings.pop().is_some() {}
+        [&[VERSION][..], &wire.encode_to_vec()].concat().into()
+    }
+
+    /// Reads bytes from a peer.
+    ///
+    /// # Errors
+    /// If they are of an unknown version, too long, or malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let wire = match bytes {
+            [] => return Err(DecodeError::Empty),
+            _ if bytes.len() > MAX_BYTES => {
+                let (length, max) = (bytes.len() as u64, MAX_BYTES as u64);
+                return Err(DecodeError::TooLarge { length, max });
+            }
+            [VERSION, body @ ..] => WireReport::decode(body)?,
+            [version, ..] => return Err(DecodeError::Kind(*version)),
+        };
+        let heard = |nodes: Vec<u64>, hearing: Hearing| {
+            let nodes = nodes.into_iter().take(MAX_PEERS);
+            nodes.map(move |node| (NodeId(node), hearing))
+        };
+        let ahead = wire.clocks_ahead.into_iter().take(MAX_PEERS);
+        Ok(Self {
+            time_of_day: Duration::from_micros(wire.time_of_day),
+            uptime: Duration::from_micros(wire.uptime),
+            commit_index: Index(wire.commit_index),
+            applied_index: Index(wire.applied_index),
+            disk_wait: Duration::from_micros(wire.disk_wait),
+            sync: Duration::from_micros(wire.sync),
+            commit_wait: Duration::from_micros(wire.commit_wait),
+            is_in_doubt: wire.is_in_doubt,
+            findings: wire
+                .findings
+                .into_iter()
+                .take(MAX_FINDINGS)
+                .map(Into::into)
+                .collect(),
+            hearing: heard(wire.steady, Hearing::Steady)
+                .chain(heard(wire.missed, Hearing::Missed))
+                .collect(),
+            clocks_ahead: ahead
+                .map(|(node, by)| (NodeId(node), Duration::from_micros(by)))
+                .collect(),
+            program: (wire.version != 0).then_some(Program {
+                version: wire.version,
+                commands: wire.commands,
+                state: wire.state,
+            }),
+        })
+    }
+}
+
+/// Times are in microseconds.
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireReport {
+    #[prost(uint64, tag = "1")]
+    time_of_day: u64,
+    #[prost(uint64, tag = "2")]
+    uptime: u64,
+    #[prost(uint64, tag = "3")]
+    commit_index: u64,
+    #[prost(uint64, tag = "4")]
+    applied_index: u64,
+    #[prost(uint64, tag = "5")]
+    disk_wait: u64,
+    #[prost(uint64, tag = "6")]
+    sync: u64,
+    #[prost(uint64, tag = "7")]
+    commit_wait: u64,
+    #[prost(bool, tag = "8")]
+    is_in_doubt: bool,
+    #[prost(message, repeated, tag = "9")]
+    findings: Vec<WireFinding>,
+    #[prost(uint64, repeated, tag = "10")]
+    steady: Vec<u64>,
+    #[prost(uint64, repeated, tag = "11")]
+    missed: Vec<u64>,
+    #[prost(btree_map = "uint64, uint64", tag = "12")]
+    clocks_ahead: BTreeMap<u64, u64>,
+    #[prost(uint32, tag = "13")]
+    version: u32,
+    #[prost(fixed64, tag = "14")]
+    commands: u64,
+    #[prost(fixed64, tag = "15")]
+    state: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireFinding {
+    #[prost(uint64, optional, tag = "1")]
+    member: Option<u64>,
+    #[prost(string, tag = "2")]
+    cause: String,
+    #[prost(uint32, tag = "3")]
+    effect: u32,
+    #[prost(string, tag = "4")]
+    detail: String,
+    #[prost(uint64, optional, tag = "5")]
+    peer: Option<u64>,
+}
+
+impl From<&Finding> for WireFinding {
+    fn from(finding: &Finding) -> Self {
+        Self {
+            member: finding.member.map(|node| node.0),
+            cause: finding.cause.name().to_owned(),
+            effect: match finding.effect {
+                Effect::Warning => 0,
+                Effect::NotServing => 1,
+                Effect::NotStoring => 2,
+                Effect::WritesStop => 3,
+            },
+            detail: printable(&finding.detail),
+            peer: finding.peer.map(|node| node.0),
+        }
+    }
+}
+
+impl From<WireFinding> for Finding {
+    fn from(wire: WireFinding) -> Self {
+        Self {
+            member: wire.member.map(NodeId),
+            cause: Cause::named(&wire.cause),
+            effect: match wire.effect {
+                1 => Effect::NotServing,
+                2 => Effect::NotStoring,
+                3 => Effect::WritesStop,
+                // An effect of a newer release must not fail a probe here.
+                _ => Effect::Warning,
+            },
+            detail: printable(&wire.detail),
+            peer: wire.peer.map(NodeId),
+        }
+    }
+}
+
+fn printable(text: &str) -> String {
+    let characters = text.chars().filter(|character| !character.is_control());
+    characters.take(MAX_DETAIL_CHARACTERS).collect()
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+const VERSION: u8 = 1;
+const MAX_BYTES: usize = 4000;
+/// Three lists of this length fit into a report.
+const MAX_PEERS: usize = 64;
+const MAX_FINDINGS: usize = 16;
+const MAX_DETAIL_CHARACTERS: usize = 300;

@@ -1,0 +1,80 @@
+//! The latest changes that a machine has published. They are numbered from 1, alike on all members.
+//!
+//! After a restore from a backup the numbers jump, as the indexes of the log do. So a number that only the old cluster
+//! has reached is never taken for one of the new cluster.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_raft::Index;
+
+use crate::tuning::RESTORE_GAP;
+
+#[derive(Debug, Default)]
+pub(super) struct ChangeLog {
+    /// The number of the last change that is no longer kept.
+    pub(super) forgotten: u64,
+    pub(super) kept: VecDeque<Change>,
+    bytes: usize,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Change {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+}
+
+/// The change after which a subscriber wants to go on is no longer kept, or was lost in a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forgotten;
+
+impl ChangeLog {
+    pub(super) fn new(forgotten: u64, kept: Vec<Change>) -> Self {
+        Self {
+            forgotten,
+            bytes: kept.iter().map(Change::weight).sum(),
+            kept: kept.into(),
+        }
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.kept.back().map_or(self.forgotten, |change| change.number)
+    }
+
+    /// Adds a change of the entry `index`, and forgets the oldest ones that exceed `max_bytes`.
+    pub(super) fn push(&mut self, value: Bytes, index: Index, max_bytes: usize) {
+        let number = self.last().max(index.0 - index.0 % RESTORE_GAP).saturating_add(1);
+        let change = Change { number, value };
+        self.bytes += change.weight();
+        while self.bytes > max_bytes
+            && let Some(oldest) = self.kept.pop_front()
+        {
+            self.bytes -= oldest.weight();
+            self.forgotten = oldest.number;
+        }
+        self.kept.push_back(change);
+    }
+
+    /// The change that follows the one numbered `number`, with its own number, if there is one yet.
+    pub(super) fn after(&self, number: u64) -> Result<Option<(u64, Bytes)>, Forgotten> {
+        let position = self.kept.partition_point(|change| change.number <= number);
+        let Some(next) = self.kept.get(position) else {
+            return Ok(None);
+        };
+        let before = position
+            .checked_sub(1)
+            .map_or(self.forgotten, |at| self.kept[at].number);
+        match before == number {
+            true => Ok(Some((next.number, next.value.clone()))),
+            false => Err(Forgotten),
+        }
+    }
+}
+
+impl Change {
+    fn weight(&self) -> usize {
+        self.value.len() + 64
+    }
+}

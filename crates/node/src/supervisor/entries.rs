@@ -1,0 +1,93 @@
+//! The supervisor's own entries: the byte `c1`, the version of the format, and protobuf.
+//!
+//! No MessagePack value and no command of sessions begins with that byte.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::comparison::StateDigest;
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(super) enum Own {
+    /// All members run this program, whose version and commands count from here on.
+    #[prost(message, tag = "1")]
+    Upgrade(Upgrade),
+    /// The time has reached this many microseconds since 1970.
+    #[prost(uint64, tag = "2")]
+    Time(u64),
+    /// Each member is to hash its state.
+    #[prost(message, tag = "3")]
+    Check(Check),
+    /// The hash that one member has found.
+    #[prost(message, tag = "4")]
+    Found(Found),
+    /// The hash that is right. A member that has found another stops.
+    #[prost(message, tag = "5")]
+    Verdict(Found),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Upgrade {
+    #[prost(uint32, tag = "1")]
+    pub(super) version: u32,
+    /// The encoded shape of the commands.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) commands: Vec<u8>,
+    /// The microseconds since 1970, for the migration.
+    #[prost(uint64, tag = "3")]
+    pub(super) time: u64,
+    /// The encoded shape of the state.
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) state: Vec<u8>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Check {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Found {
+    /// The index of the check.
+    #[prost(uint64, tag = "1")]
+    pub(super) check: u64,
+    /// The members that have found the digest.
+    #[prost(uint64, repeated, tag = "2")]
+    pub(super) members: Vec<u64>,
+    #[prost(message, required, tag = "3")]
+    pub(super) digest: StateDigest,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Wire {
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5")]
+    own: Option<Own>,
+}
+
+impl Own {
+    pub(super) fn into_entry(self) -> Bytes {
+        let body = Wire { own: Some(self) }.encode_to_vec();
+        [&[MARK, FORMAT][..], &body].concat().into()
+    }
+
+    pub(super) fn of_entry(entry: &[u8]) -> Option<Self> {
+        Wire::decode(entry.strip_prefix(&[MARK, FORMAT])?).ok()?.own
+    }
+}
+
+/// True if these bytes of a command entry are for a supervisor, if the machine has one.
+pub(crate) fn is_own(entry: &[u8]) -> bool {
+    entry.first() == Some(&MARK)
+}
+
+/// An entry of the supervisor's in words.
+pub(crate) fn describe(entry: &[u8]) -> Option<String> {
+    Some(match Own::of_entry(entry)? {
+        Own::Upgrade(upgrade) => format!("all members run version {}", upgrade.version),
+        Own::Time(time) => format!("timers are due: the time is {time} microseconds since 1970"),
+        Own::Check(_) => "the members compare their states".to_owned(),
+        Own::Found(found) => format!("a member has hashed its state at entry {}", found.check),
+        Own::Verdict(found) => format!("the states at entry {} were compared", found.check),
+    })
+}
+
+const MARK: u8 = 0xc1;
+const FORMAT: u8 = 1;

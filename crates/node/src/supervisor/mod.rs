@@ -1,0 +1,142 @@
+//! What a typed machine gets beside its own commands: versions, time, timers, changes, and a comparison of the members.
+//!
+//! A supervisor stands between the log and the user's state. It has a small replicated state of its own, which
+//! follows the user's in each snapshot, and it writes entries of its own into the log.
+//!
+//! - The log records the version in effect and the [`Shape`](crate::encoding::Shape) of its commands, once every
+//!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
+//! - A command that a member cannot read whole stops that member.
+//! - Time comes from the stamps of commands, and from the leader when a timer is due. It never goes back.
+//! - A member whose state differs from that of the others stops.
+//! - Members of releases without a supervisor ignore stamps and the end of a snapshot. They announce no program, so the
+//!   first version is recorded, and comparisons begin, only when the last of them is gone. None can join after that.
+//!
+//! Reading order: `stamp` and `entries` (the log), `engine` (their effect), `context`, `timers` and `changes` (the
+//! user's side), `comparison`, `record` (snapshots), `notices` (for other threads).
+//!
+//! Left out: clocks and the way of a [`Program`] to the other members. Both arrive in a [`Tick`].
+
+mod changes;
+mod comparison;
+mod context;
+mod engine;
+mod entries;
+mod notices;
+mod record;
+mod stamp;
+mod timers;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, NodeId};
+
+pub use changes::Forgotten;
+pub(crate) use context::Effects;
+pub use context::{Context, HasCommands, Publishes};
+pub(crate) use engine::{Application, Supervisor, encode_command};
+pub(crate) use entries::{describe, is_own};
+pub use notices::Notices;
+pub use record::EncodedState;
+pub use stamp::without_stamp;
+
+use crate::machine::ApplyError;
+
+/// The supervisor of a machine, as the [`Applier`](crate::apply::Applier) sees it.
+pub trait Supervise {
+    /// The part that other threads may look at.
+    fn notices(&self) -> &Arc<Notices>;
+
+    /// Decides whether the machine's `command` fits the version in effect. All members decide alike.
+    ///
+    /// # Errors
+    /// If it does not. The entry must be skipped.
+    fn admit(&self, command: &[u8]) -> Result<(), TooNew>;
+
+    /// Applies an entry of the supervisor's own. Returns true if it has put a new version into effect.
+    ///
+    /// # Errors
+    /// If this member must stop.
+    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<bool, ApplyError>;
+
+    /// Returns the entries that this member is to propose now. `members` are those that keep the state.
+    fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes>;
+
+    /// The check of the snapshot that was begun last, once.
+    fn take_read_back(&mut self) -> Option<ReadBack>;
+}
+
+/// What a member knows of the world, at each of its ticks.
+#[derive(Clone, Copy, Debug)]
+pub struct Tick<'a> {
+    /// This member.
+    pub node: NodeId,
+    /// True if it leads.
+    pub is_leader: bool,
+    /// The time since 1970 by its clock.
+    pub time_of_day: Duration,
+    /// The time since the last tick.
+    pub passed: Duration,
+    /// The programs of the other members that were heard lately.
+    pub programs: &'a BTreeMap<NodeId, Program>,
+}
+
+/// What a member tells the others about the machine that it runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Program {
+    /// The machine's version.
+    pub version: u32,
+    /// A hash of the shape of its commands.
+    pub commands: u64,
+    /// A hash of the shape of its state.
+    pub state: u64,
+}
+
+/// A command that was not applied, because not all members know it yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the command was not applied, because {reason}")]
+pub struct TooNew {
+    reason: String,
+    may_pass_soon: bool,
+}
+
+impl TooNew {
+    /// True if no member is known to run another program. The upgrade is then recorded as soon as all were heard.
+    #[must_use]
+    pub fn may_pass_soon(&self) -> bool {
+        self.may_pass_soon
+    }
+}
+
+/// Decodes a snapshot and compares it with the state that it was made of. It is slow, and may run on any thread.
+pub struct ReadBack(Box<dyn FnOnce() -> bool + Send>);
+
+impl ReadBack {
+    /// True if the snapshot holds the state. If not, [`Notices::troubles`] says why.
+    #[must_use]
+    pub fn passes(self) -> bool {
+        self.0()
+    }
+}
+
+impl fmt::Debug for ReadBack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReadBack")
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The members as "n1, n2".
+fn list(members: impl IntoIterator<Item = NodeId>) -> String {
+    let names: Vec<_> = members.into_iter().map(|node| node.to_string()).collect();
+    names.join(", ")
+}

@@ -1,0 +1,158 @@
+//! What a supervisor shows to the other threads of its member.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use quorate_raft::NodeId;
+
+use super::changes::{ChangeLog, Forgotten};
+use super::stamp::Stamp;
+use super::{Program, TooNew, list, micros};
+use crate::machine::Machine;
+
+/// The version in effect, the published changes and the troubles of one member's machine.
+#[derive(Debug)]
+pub struct Notices {
+    program: Program,
+    upgrade: Mutex<Upgrade>,
+    changes: Mutex<ChangeLog>,
+    troubles: Mutex<BTreeMap<Trouble, String>>,
+}
+
+/// How far the upgrade to this member's program has come.
+#[derive(Debug, Default)]
+pub(super) struct Upgrade {
+    /// The version in effect. `None` before the first command.
+    pub(super) version: Option<u32>,
+    /// True if the log has recorded a program, so that all members have a supervisor.
+    pub(super) is_recorded: bool,
+    /// The members that run another program.
+    pub(super) others: Vec<NodeId>,
+    /// The members that have not told their program lately.
+    pub(super) unheard: Vec<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trouble {
+    Snapshot,
+    Comparison,
+    Unwritable,
+}
+
+impl Notices {
+    pub(super) fn new(program: Program) -> Self {
+        Self {
+            program,
+            upgrade: Mutex::default(),
+            changes: Mutex::default(),
+            troubles: Mutex::default(),
+        }
+    }
+
+    /// The program that this member runs.
+    #[must_use]
+    pub fn program(&self) -> Program {
+        self.program
+    }
+
+    /// The version in effect at the last entry applied. `None` if the log has not decided it yet.
+    #[must_use]
+    pub fn version(&self) -> Option<u32> {
+        self.upgrade().version
+    }
+
+    /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.
+    ///
+    /// # Errors
+    /// If the command is of a later version, and there may be members that would not skip it.
+    pub fn stamp<M: Machine>(&self, command: Bytes, time_of_day: Duration) -> Result<Bytes, TooNew> {
+        let Some((_, mut stamp)) = M::inner_command(&command).and_then(Stamp::split) else {
+            return Ok(command);
+        };
+        if stamp.needs > 1 {
+            let upgrade = self.upgrade();
+            if !upgrade.is_recorded {
+                upgrade.allows(stamp.needs, upgrade.version.unwrap_or(1))?;
+            }
+        }
+        stamp.sign(self.program, micros(time_of_day));
+        let mut command = BytesMut::from(command);
+        let start = command.len() - Stamp::BYTES;
+        stamp.write(&mut command[start..]);
+        Ok(command.freeze())
+    }
+
+    /// The number of the last change that was published. Zero if there was none.
+    #[must_use]
+    pub fn last_change(&self) -> u64 {
+        self.changes().last()
+    }
+
+    /// The encoded change that follows the one numbered `number`, with its own number, if there is one yet.
+    ///
+    /// # Errors
+    /// If it is no longer kept.
+    pub fn change_after(&self, number: u64) -> Result<Option<(u64, Bytes)>, Forgotten> {
+        self.changes().after(number)
+    }
+
+    /// What is wrong with the machine, though the member goes on. Each continues a sentence that begins with the
+    /// member's name.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<String> {
+        locked(&self.troubles).values().cloned().collect()
+    }
+
+    pub(super) fn set_trouble(&self, trouble: Trouble, detail: Option<String>) {
+        let mut troubles = locked(&self.troubles);
+        match detail {
+            Some(detail) => troubles.insert(trouble, detail),
+            None => troubles.remove(&trouble),
+        };
+    }
+
+    pub(super) fn upgrade(&self) -> MutexGuard<'_, Upgrade> {
+        locked(&self.upgrade)
+    }
+
+    pub(super) fn changes(&self) -> MutexGuard<'_, ChangeLog> {
+        locked(&self.changes)
+    }
+}
+
+impl Upgrade {
+    /// Refuses a command that `needs` a version after the one in effect.
+    pub(super) fn allows(&self, needs: u32, version: u32) -> Result<(), TooNew> {
+        match needs <= version {
+            true => Ok(()),
+            false => Err(self.refusal(&format!(
+                "it needs version {needs}, and version {version} is in effect"
+            ))),
+        }
+    }
+
+    pub(super) fn refusal(&self, cause: &str) -> TooNew {
+        let remedy = match (self.others.as_slice(), self.unheard.as_slice()) {
+            ([], []) => "propose it again when all members run the new program".to_owned(),
+            ([], unheard) => format!(
+                "start the new program on {}, or remove what is gone for good",
+                list(unheard.iter().copied())
+            ),
+            (others, _) => format!(
+                "all members must run the same program first, and it is another on {}",
+                list(others.iter().copied())
+            ),
+        };
+        TooNew {
+            reason: format!("{cause}: {remedy}"),
+            may_pass_soon: self.others.is_empty(),
+        }
+    }
+}
+
+/// No user's code runs under these locks, so a panic leaves nothing half done.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,50 @@
+//! Commands that wait for their time, in microseconds since 1970.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    by_name: BTreeMap<String, (u64, Bytes)>,
+    by_time: BTreeSet<(u64, String)>,
+}
+
+impl Timers {
+    pub(super) fn set(&mut self, name: String, due: u64, command: Bytes) {
+        self.remove(&name);
+        self.by_time.insert((due, name.clone()));
+        self.by_name.insert(name, (due, command));
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> Option<Bytes> {
+        let (name, (due, command)) = self.by_name.remove_entry(name)?;
+        self.by_time.remove(&(due, name));
+        Some(command)
+    }
+
+    pub(super) fn next_due(&self) -> Option<u64> {
+        self.by_time.first().map(|(due, _)| *due)
+    }
+
+    /// The names of the timers that are due at `now`, the earliest first.
+    pub(super) fn due(&self, now: u64) -> Vec<String> {
+        let due = self.by_time.iter().take_while(|(due, _)| *due <= now);
+        due.map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Removes a timer, unless it was cancelled or postponed since [`Self::due`] named it.
+    pub(super) fn take_if_due(&mut self, name: &str, now: u64) -> Option<Bytes> {
+        self.by_name.get(name).filter(|(due, _)| *due <= now)?;
+        self.remove(name)
+    }
+
+    /// The times and names. The bytes of a command may differ between members, by the order of a hash map.
+    pub(super) fn schedule(&self) -> &BTreeSet<(u64, String)> {
+        &self.by_time
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&String, &(u64, Bytes))> {
+        self.by_name.iter()
+    }
+}

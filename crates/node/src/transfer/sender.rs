@@ -1,0 +1,222 @@
+//! The sending end of a transfer. It keeps the snapshot's file for as long as it lives.
+//!
+//! A peer that knows no lists gets an export of a listed snapshot.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_raft::{
+    Configuration, EntryId, Envelope, GroupId, Index, MemberKind, Message, NodeId, SendSnapshot,
+};
+
+use super::{TransferError, unexpected};
+use crate::codec::frame::{LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
+use crate::codec::{Fetch, Frame, Refusal};
+use crate::compat::Exported;
+use crate::storage::{Outgoing, Snapshots};
+use crate::tuning::{FIRST_TRANSFER_PAUSE, MOST_BROKEN_STREAMS};
+
+/// Takes the frames that are to be sent, in order. It may block until there is room for the next.
+pub type Out<'a> = &'a mut dyn FnMut(Frame) -> io::Result<()>;
+
+/// One snapshot on its way to one peer, over as many streams as that takes.
+#[derive(Debug)]
+pub struct Sender {
+    id: EntryId,
+    outgoing: Outgoing,
+    offer: SnapshotOffer,
+    /// False for a witness, which only needs the members and the position in the log.
+    has_data: bool,
+    /// The form in which the snapshot is offered on the present stream.
+    form: Form,
+    /// Set once the snapshot was exported for a peer that knows no lists.
+    exported: Option<Exported>,
+    /// The number of records that were sent as lost.
+    lost: usize,
+    /// The number of streams that have broken.
+    failures: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Whole,
+    Export,
+    Listed { takes_losses: bool },
+}
+
+/// What the owner of a [`Sender`] does after it has sent the frames of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// It waits for the peer's next frame.
+    Waiting,
+    /// It opens another stream and offers again, because preparing took longer than a peer waits.
+    Prepared,
+    /// Nothing: the peer has the whole snapshot durably.
+    Delivered,
+}
+
+impl Sender {
+    /// Opens the snapshot that the core wants sent. `life` is a random number of this node's present start.
+    ///
+    /// # Errors
+    /// [`TransferError::Damaged`], if it cannot be opened.
+    pub fn open(snapshots: &Snapshots, request: &SendSnapshot, life: u64) -> Result<Self, TransferError> {
+        let id = request.meta.id;
+        let outgoing = snapshots.send(id);
+        let outgoing = outgoing.map_err(|error| TransferError::Damaged(io::Error::other(error)))?;
+        let has_data = request.kind == MemberKind::Full;
+        Ok(Self {
+            id,
+            offer: SnapshotOffer {
+                announcement: request.announcement.clone(),
+                chunks: if has_data { outgoing.chunks() } else { 0 },
+                // A damaged file may be replaced by another one of the same id.
+                life: life ^ u64::from(outgoing.checksum()),
+            },
+            outgoing,
+            has_data,
+            form: Form::Whole,
+            exported: None,
+            lost: 0,
+            failures: 0,
+        })
+    }
+
+    /// Opens the newest snapshot for the member `to`, which has asked for one that reaches the entry `least`. Returns
+    /// `None` if there is none: the owner must have one made for the next request, and answers [`Self::not_yet`].
+    ///
+    /// # Errors
+    /// The answer to a node that gets no snapshot from this one.
+    pub fn on_request(
+        snapshots: &Snapshots,
+        members: &Configuration,
+        (group, from, to): (GroupId, NodeId, NodeId),
+        least: Index,
+        life: u64,
+    ) -> Result<Option<Self>, Refusal> {
+        if !members.is_member(to) || !members.is_member(from) || members.kind(from) != MemberKind::Full {
+            return Err(Refusal::because(
+                "only a member with data sends snapshots, and only to members",
+            ));
+        }
+        let newest = snapshots.newest().ok().flatten();
+        let Some(meta) = newest.filter(|meta| meta.id.index >= least.max(Index(1))) else {
+            return Ok(None);
+        };
+        let request = SendSnapshot {
+            kind: members.kind(to),
+            announcement: Envelope {
+                group,
+                from,
+                to,
+                term: meta.id.term,
+                message: Message::InstallSnapshot(meta.clone()),
+            },
+            meta,
+        };
+        Ok(Self::open(snapshots, &request, life).ok())
+    }
+
+    /// The answer to a request for a snapshot that is still to be made.
+    #[must_use]
+    pub fn not_yet(least: Index) -> Refusal {
+        Refusal::because(format!("it has no snapshot that reaches entry {least} yet"))
+    }
+
+    /// The id of the snapshot.
+    #[must_use]
+    pub fn id(&self) -> EntryId {
+        self.id
+    }
+
+    /// The number of records that no member had, and that the peer was told are lost.
+    #[must_use]
+    pub fn lost_records(&self) -> usize {
+        self.lost
+    }
+
+    /// Begins on a new stream, whose ends have agreed on `version` of the protocol.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be read, or `out` fails.
+    pub fn offer(&mut self, version: u32, out: Out<'_>) -> Result<Sent, TransferError> {
+        let offer = self.offer.clone();
+        let frame = if !self.has_data || !self.outgoing.is_listed() {
+            self.form = Form::Whole;
+            Frame::SnapshotOffer(offer)
+        } else if version >= LISTS_SINCE {
+            let takes_losses = version >= LOSSES_SINCE;
+            self.form = Form::Listed { takes_losses };
+            Frame::ListOffer(offer)
+        } else if let Some(exported) = &self.exported {
+            self.form = Form::Export;
+            Frame::SnapshotOffer(exported.offer(offer))
+        } else {
+            self.exported = Some(Exported::count(&self.outgoing)?);
+            return Ok(Sent::Prepared);
+        };
+        out(frame).map_err(TransferError::Broken)?;
+        Ok(Sent::Waiting)
+    }
+
+    /// Takes the peer's next frame. The answer to a request has about `budget` bytes.
+    ///
+    /// # Errors
+    /// If the peer refuses or breaks the protocol, the snapshot cannot be read, or `out` fails.
+    pub fn on_frame(&mut self, frame: Frame, budget: usize, out: Out<'_>) -> Result<Sent, TransferError> {
+        match (frame, self.form) {
+            // Even as the first answer: the peer may have the snapshot from an earlier leader.
+            (Frame::SnapshotDone, _) => return Ok(Sent::Delivered),
+            (Frame::SnapshotResume { next }, Form::Whole) => self.send_chunks(next, out)?,
+            (Frame::SnapshotResume { next }, Form::Export) => {
+                let exported = self
+                    .exported
+                    .as_ref()
+                    .expect("an export is counted before it is offered");
+                exported.send(&self.outgoing, next, out)?;
+            }
+            (Frame::Fetch(fetch), Form::Listed { takes_losses }) => {
+                let parts = self.answer(&fetch, budget, takes_losses)?;
+                out(Frame::Fetched(parts)).map_err(TransferError::Broken)?;
+            }
+            (other, _) => return Err(unexpected(other)),
+        }
+        Ok(Sent::Waiting)
+    }
+
+    /// A stream could not be opened or has ended early, because of `error` if that came from here. Returns the
+    /// pause after which another one is to be tried, or `None` if the transfer has failed.
+    pub fn tries_again(&mut self, error: Option<&TransferError>) -> Option<Duration> {
+        self.failures += 1;
+        let is_final = matches!(
+            error,
+            Some(TransferError::Damaged(_) | TransferError::Unsendable(_))
+        );
+        (!is_final && self.failures < MOST_BROKEN_STREAMS)
+            .then(|| FIRST_TRANSFER_PAUSE * (1 << (self.failures - 1)))
+    }
+
+    fn send_chunks(&self, first: u32, out: Out<'_>) -> Result<(), TransferError> {
+        for number in first..self.offer.chunks {
+            let data = self.outgoing.chunk(number).map_err(TransferError::Damaged)?;
+            out(Frame::SnapshotChunk { number, data }).map_err(TransferError::Broken)?;
+        }
+        Ok(())
+    }
+
+    fn answer(
+        &mut self,
+        fetch: &Fetch,
+        budget: usize,
+        takes_losses: bool,
+    ) -> Result<Vec<Bytes>, TransferError> {
+        if takes_losses {
+            let parts = self.outgoing.answer_despite_losses(fetch, budget, &mut self.lost);
+            return parts.map_err(TransferError::Damaged);
+        }
+        self.outgoing
+            .answer(fetch, budget)
+            .map_err(|error| self.outgoing.unreadable(error))
+    }
+}

@@ -1,0 +1,10 @@
+//! The tests of one member without threads. They are one program, which builds faster than many.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
+
+mod apply;
+mod codec;
+mod driver;
+mod segments;
+mod sessions;
+mod storage;

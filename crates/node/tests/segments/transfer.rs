@@ -1,0 +1,251 @@
+//! Transfers from frame to frame, and the ways around records that no other member has.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_node::apply::{ApplyTask, Respond};
+use quorate_node::codec::{Frame, frame};
+use quorate_node::transfer::{Received, Receiver, Sender, Sent, Stream, TransferError};
+use quorate_node::{Machine, storage::Snapshots};
+use quorate_raft::{
+    Entry, EntryId, Envelope, Index, MemberKind, Message, NodeId, Payload, SendSnapshot, Term,
+};
+
+use super::*;
+
+const RECEIVER: NodeId = NodeId(3);
+
+/// One stream from a sender, and the frames that are on their way to the receiver.
+struct Line {
+    sender: Sender,
+    stream: Stream,
+    frames: VecDeque<Frame>,
+}
+
+impl Line {
+    /// The leader `from` of `term` offers its newest snapshot on the stream `number`.
+    fn offer(snapshots: &Snapshots, (from, term): (u64, u64), number: u64, version: u32) -> Self {
+        let (meta, peer) = (snapshots.newest().unwrap().unwrap(), NodeId(from));
+        let announcement = Envelope {
+            group: GroupId(1),
+            from: peer,
+            to: RECEIVER,
+            term: Term(term),
+            message: Message::InstallSnapshot(meta.clone()),
+        };
+        let kind = MemberKind::Full;
+        let mut sender = Sender::open(
+            snapshots,
+            &SendSnapshot {
+                kind,
+                announcement,
+                meta,
+            },
+            7,
+        )
+        .unwrap();
+        let mut frames = VecDeque::new();
+        while sender.offer(version, &mut queue(&mut frames)).unwrap() == Sent::Prepared {}
+        let requested = None;
+        let stream = Stream {
+            number,
+            peer,
+            requested,
+        };
+        Self {
+            sender,
+            stream,
+            frames,
+        }
+    }
+
+    /// Carries one frame to the receiver, and its request back.
+    fn step(&mut self, receiver: &mut Receiver) -> Result<Received, TransferError> {
+        let received = receiver.on_frame(self.stream, self.frames.pop_front().unwrap())?;
+        if let Received::Ask(request) = &received {
+            self.sender
+                .on_frame(request.clone(), 2000, &mut queue(&mut self.frames))?;
+        }
+        Ok(received)
+    }
+
+    /// Returns the number of frames that it took.
+    fn finish(&mut self, receiver: &mut Receiver) -> Result<usize, TransferError> {
+        let mut frames = 1;
+        while !matches!(self.step(receiver)?, Received::Complete(_)) {
+            frames += 1;
+        }
+        Ok(frames)
+    }
+}
+
+fn queue(frames: &mut VecDeque<Frame>) -> impl FnMut(Frame) -> std::io::Result<()> {
+    |frame| {
+        frames.push_back(frame);
+        Ok(())
+    }
+}
+
+fn empty() -> (Member, Receiver) {
+    let member = Member::with(&[]);
+    let receiver = Receiver::new(RECEIVER, member.snapshots.clone());
+    (member, receiver)
+}
+
+fn restore(member: &mut Member) {
+    let restore = member.snapshots.newest().unwrap();
+    let task = ApplyTask {
+        restore,
+        ..ApplyTask::default()
+    };
+    member.applier.process::<member::Nobody>(task).unwrap();
+}
+
+#[test]
+fn a_transfer_is_resumed_by_its_sender_even_if_the_old_stream_is_not_closed() {
+    let sender = Member::with(&HISTORY);
+    for version in [2, frame::VERSION] {
+        let whole = Line::offer(&sender.snapshots, (1, 1), 1, version)
+            .finish(&mut empty().1)
+            .unwrap();
+        let (mut member, mut receiver) = empty();
+        let mut dead = Line::offer(&sender.snapshots, (1, 1), 1, version);
+        (0..5).for_each(|_| drop(dead.step(&mut receiver).unwrap()));
+        let mut next = Line::offer(&sender.snapshots, (1, 1), 2, version);
+        next.step(&mut receiver).unwrap();
+        assert!(dead.step(&mut receiver).is_err());
+        assert_eq!(next.finish(&mut receiver).unwrap(), whole - 5);
+        restore(&mut member);
+        assert_eq!(numbers(&member.segments()), after(4));
+    }
+}
+
+#[test]
+fn a_later_leader_takes_the_place_of_an_earlier_one_and_begins_anew() {
+    let sender = Member::with(&HISTORY);
+    let (_member, mut receiver) = empty();
+    let mut earlier = Line::offer(&sender.snapshots, (1, 1), 1, 2);
+    (0..5).for_each(|_| drop(earlier.step(&mut receiver).unwrap()));
+    let mut later = Line::offer(&sender.snapshots, (2, 2), 2, 2);
+    assert_eq!(
+        later.step(&mut receiver).unwrap(),
+        Received::Ask(Frame::SnapshotResume { next: 0 })
+    );
+    let refused = Line::offer(&sender.snapshots, (1, 1), 3, 2).step(&mut receiver);
+    assert!(matches!(refused, Ok(Received::Refuse(_))), "{refused:?}");
+    later.finish(&mut receiver).unwrap();
+}
+
+#[test]
+fn a_broken_transfer_that_nobody_resumes_is_removed() {
+    let (sender, (member, mut receiver)) = (Member::with(&HISTORY), empty());
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 1, 2);
+    line.step(&mut receiver).unwrap();
+    let files = |receiver: &mut Receiver| {
+        receiver.expire().unwrap();
+        member.disk.list(Path::new("snapshots")).unwrap().len()
+    };
+    assert_eq!([files(&mut receiver), files(&mut receiver)], [1, 1]);
+    receiver.on_closed(line.stream);
+    assert_eq!([files(&mut receiver), files(&mut receiver)], [1, 0]);
+}
+
+/// A member whose record 1 is damaged.
+fn damaged() -> Member {
+    let member = Member::with(&[(300, 1)]).restart();
+    member.disk.flip(&member.files()[0], 70, 1).unwrap();
+    member
+}
+
+#[test]
+fn a_record_that_no_member_has_travels_as_lost_and_is_repaired_when_it_turns_up() {
+    let (sender, (mut member, mut receiver)) = (damaged(), empty());
+    let old = Line::offer(&sender.snapshots, (1, 1), 1, 3).finish(&mut receiver);
+    assert!(
+        matches!(old, Err(TransferError::Unsendable(_))),
+        "no new snapshot is asked for: {old:?}"
+    );
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 2, frame::VERSION);
+    line.finish(&mut receiver).unwrap();
+    assert_eq!(line.sender.lost_records(), 1);
+    restore(&mut member);
+
+    assert!(!member.records.store().repair());
+    assert_eq!(member.segments().lost(), [at(1)]);
+    assert_eq!(
+        member
+            .segments()
+            .from(at(2))
+            .unwrap()
+            .filter(|(_, read)| read.is_ok())
+            .count(),
+        299
+    );
+    let healthy = Member::with(&[(300, 1)]);
+    member
+        .records
+        .store()
+        .set_owner(Arc::new(Peer(healthy.snapshots)));
+    assert!(member.records.store().repair());
+    assert_eq!(
+        (numbers(&member.segments()).len(), member.segments().lost()),
+        (300, Vec::new())
+    );
+}
+
+/// A caller that notes whether it got a response.
+struct Caller(std::sync::mpsc::Sender<bool>);
+
+impl Respond<()> for Caller {
+    fn respond(self, (): ()) {
+        self.0.send(true).unwrap();
+    }
+
+    fn lose(self) {
+        self.0.send(false).unwrap();
+    }
+}
+
+#[test]
+fn a_command_that_needs_a_lost_record_is_passed_with_the_snapshot_of_another_member() {
+    // The second command reads record 1, and the third removes it.
+    let commands = [(300, 1), (1, 0), (310, 2), (320, 1)];
+    assert!(
+        damaged().apply(commands[1]).is_err(),
+        "without other members it cannot go on"
+    );
+
+    let (mut member, healthy) = (damaged(), Member::with(&commands[..3]).snapshots);
+    let snapshots = member.snapshots.clone();
+    member.snapshots.set_fetcher(Box::new(move |least| {
+        assert_eq!(least, Index(2));
+        let mut receiver = Receiver::new(RECEIVER, snapshots.clone());
+        Line::offer(&healthy, (1, 1), 1, frame::VERSION)
+            .finish(&mut receiver)
+            .is_ok()
+    }));
+    let (answer, answers) = std::sync::mpsc::channel();
+    for (index, command) in (2..).zip(&commands[1..]) {
+        assert!(
+            index != 3 || member.applier.begin_snapshot().is_none(),
+            "the core could not take it"
+        );
+        let id = EntryId::new(Index(index), Term(1));
+        let command: Bytes = Shelf::encode(*command).unwrap();
+        let task = ApplyTask {
+            entries: vec![Entry {
+                id,
+                payload: Payload::Command(command),
+            }],
+            proposers: vec![(id, Caller(answer.clone()))],
+            ..ApplyTask::default()
+        };
+        assert_eq!(member.applier.process(task).unwrap().applied, id.index);
+    }
+    assert_eq!(Vec::from_iter(answers.try_iter()), [false, false, true]);
+    assert_eq!(
+        numbers(&member.segments()),
+        numbers(&Member::with(&commands).segments())
+    );
+    assert!(member.applier.snapshot_due());
+}

@@ -1,0 +1,221 @@
+//! Prepares the data directories of a new cluster: from a backup, or from a state in memory.
+
+use std::fs::File;
+use std::io::{self, BufReader, Seek};
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_node::tuning::CHUNK_BYTES;
+use quorate_raft::{EntryId, Index, Term};
+use quorate_segments::{Position, Segments};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::file::{Block, ReadError, Reader};
+use super::{Backup, BackupError};
+use crate::config::{Config, Start};
+use crate::error::StartError;
+use crate::machine::{Machine, StateMachine, Typed};
+use crate::sessions::{SessionLimits, Sessions};
+use crate::storage::{self, Beginning, RESTORED, StateChunks, kind};
+use crate::{Large, LargeStateMachine, Values, cluster_id, threads};
+
+/// Reads a whole backup, checks its checksums, and describes it.
+///
+/// # Errors
+/// If the file cannot be read, is not a backup, or is damaged.
+pub fn verify(file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+    let path = file.as_ref();
+    let file = File::open(path).map_err(|error| BackupError::file(path, error))?;
+    Ok(check(&file).map_err(|error| unreadable(path, error))?.0)
+}
+
+impl Config {
+    /// Prepares this node's data directory from a backup, as a member of a new cluster. Blocks meanwhile.
+    ///
+    /// Call it for each member in [`Config::peers`] with the same file, and then start the nodes as usual. The
+    /// directory must be empty or missing, and is not touched if the file is damaged.
+    ///
+    /// The new cluster gets an id of its own, so its members and those of the old cluster refuse each other even with
+    /// the same settings. Its indexes and terms begin far above those in the backup, so that no index, session or
+    /// [`FencingToken`](crate::FencingToken) that the old cluster gave out later is given again.
+    ///
+    /// # Errors
+    /// If the file is damaged, the directory is in use, a setting is wrong, or something cannot be written.
+    pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        let path = file.as_ref();
+        if storage::is_used(&self.data_dir) {
+            let problem =
+                "it holds the data of a node already; move it away, or restore into a new directory";
+            return Err(BackupError::directory(&self.data_dir, problem));
+        }
+        let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
+        let (backup, checksum) = check(&file).map_err(|error| unreadable(path, error))?;
+        file.rewind().map_err(|error| BackupError::file(path, error))?;
+        let (reader, header) =
+            Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
+        let mut config = self.clone();
+        config.cluster = cluster_id::restored(self.cluster, checksum);
+        let beginning = Beginning {
+            id: EntryId::new(
+                Index(header.last.index.0 + crate::tuning::RESTORE_GAP),
+                Term(header.last.term.0 + TERM_GAP),
+            ),
+            segments: header.last_position.map(|_| quorate_segments::Options::default()),
+        };
+        let last_position = header.last_position.unwrap_or_default();
+        config.prepare(header.kind, beginning, |segments| {
+            fill(reader, &segments, last_position)
+        })?;
+        Ok(backup)
+    }
+
+    /// Prepares this node's data directory for a new cluster that begins with `state` in place of `S::default()`.
+    ///
+    /// Call it for each member in [`Config::peers`] with the same state, and then call [`Config::start`].
+    ///
+    /// # Errors
+    /// If a setting is wrong, the directory is not empty, or the state cannot be encoded or written.
+    pub fn bootstrap<S: StateMachine>(&self, state: S) -> Result<(), StartError> {
+        self.bootstrap_machine(Typed::from(state), |_| Ok(()))
+    }
+
+    /// As [`Config::bootstrap`], for a node that is started with [`Config::start_with_sessions`].
+    ///
+    /// # Errors
+    /// As [`Config::bootstrap`].
+    pub fn bootstrap_with_sessions<S>(&self, state: S) -> Result<(), StartError>
+    where
+        S: StateMachine<Response: Serialize + DeserializeOwned>,
+    {
+        let machine = Sessions::new(Typed::from(state), SessionLimits::default());
+        self.bootstrap_machine(machine, |_| Ok(()))
+    }
+
+    /// As [`Config::bootstrap`], for a node that is started with [`Config::start_large`]. `state` inserts the values,
+    /// in the same order on each member, and returns the state with their handles.
+    ///
+    /// # Errors
+    /// As [`Config::bootstrap`], and the error of `state`.
+    pub fn bootstrap_large<S: LargeStateMachine>(
+        &self,
+        state: impl FnOnce(&mut Values) -> io::Result<S>,
+    ) -> Result<(), StartError> {
+        self.bootstrap_machine(Large::default(), |machine| machine.begin_with(state))
+    }
+
+    /// As [`Config::bootstrap`], for any machine. `fill` can change the machine after it has got its segments.
+    ///
+    /// # Errors
+    /// As [`Config::bootstrap`], and the error of `fill`.
+    pub fn bootstrap_machine<M: Machine>(
+        &self,
+        mut machine: M,
+        fill: impl FnOnce(&mut M) -> io::Result<()>,
+    ) -> Result<(), StartError> {
+        let beginning = Beginning {
+            id: RESTORED,
+            segments: machine.segment_options(),
+        };
+        if beginning.segments.is_none() {
+            // First, so that a state that cannot be encoded leaves the directory as it is.
+            let kind = machine.kind();
+            let chunks = fill(&mut machine).and_then(|()| chunks_of(&mut machine));
+            let chunks = chunks.map_err(|error| StartError::Config {
+                setting: "state",
+                problem: error.to_string(),
+            })?;
+            return self.prepare(kind, beginning, |_| Ok(Box::new(chunks)));
+        }
+        self.prepare(machine.kind(), beginning, |segments| {
+            machine.attach(segments);
+            fill(&mut machine)?;
+            Ok(Box::new(chunks_of(&mut machine)?))
+        })
+    }
+
+    fn prepare<'a>(
+        &self,
+        kind: Option<String>,
+        beginning: Beginning,
+        fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
+    ) -> Result<(), StartError> {
+        if self.start == Start::Join {
+            return Err(StartError::Config {
+                setting: "start",
+                problem: "a node that joins gets its state from the members; prepare only the first members"
+                    .to_owned(),
+            });
+        }
+        let kind = kind.as_deref().map(kind::format);
+        let files = Vec::from_iter(kind.iter().map(|text| (kind::FILE, text.as_bytes())));
+        threads::bootstrap_at(self, &files, beginning.id, |disk, options| {
+            storage::bootstrap_at(disk, options, &files, beginning, fill)
+        })
+    }
+}
+
+/// The chunks of a snapshot of a machine that is not used afterwards. Fails if they cannot be read back.
+pub(super) fn chunks_of<M: Machine>(machine: &mut M) -> io::Result<impl Iterator<Item = io::Result<Bytes>>> {
+    let mut view = machine.begin_snapshot();
+    if let Some(supervisor) = machine.supervisor()
+        && supervisor
+            .take_read_back()
+            .is_some_and(|read_back| !read_back.passes())
+    {
+        let troubles = supervisor.notices().troubles().join("; ");
+        return Err(io::Error::other(format!("a node with this state {troubles}")));
+    }
+    Ok(std::iter::from_fn(move || {
+        let chunk = machine.snapshot_chunk(&mut view, CHUNK_BYTES);
+        chunk.map_err(io::Error::other).transpose()
+    }))
+}
+
+/// Reads a file to its end. Returns its description and its checksum.
+fn check(file: &File) -> Result<(Backup, u32), ReadError> {
+    let (mut reader, header) = Reader::begin(BufReader::new(file))?;
+    while reader.next()?.is_some() {}
+    let (checksum, bytes) = reader.progress();
+    Ok((Backup::of(header, bytes), checksum))
+}
+
+/// Appends the records of a backup, and returns its chunks.
+fn fill(
+    mut reader: Reader<BufReader<File>>,
+    segments: &Segments,
+    last_position: Position,
+) -> io::Result<StateChunks<'static>> {
+    let mut blocks = std::iter::from_fn(move || reader.next().map_err(io::Error::other).transpose())
+        .fuse()
+        .peekable();
+    while let Some(Ok(Block::Record(position, record))) =
+        blocks.next_if(|block| matches!(block, Ok(Block::Record(..))))
+    {
+        segments.append(position, record).map_err(io::Error::other)?;
+    }
+    // The position of a removed record must not be given again: the state may still have its handle.
+    if segments.last() < last_position {
+        let placeholder = segments.append(last_position, Bytes::from_static(&[0]));
+        placeholder
+            .and_then(|()| segments.remove(last_position))
+            .map_err(io::Error::other)?;
+    }
+    Ok(Box::new(blocks.map(|block| match block? {
+        Block::Chunk(chunk) => Ok(chunk),
+        Block::Record(..) => Err(io::Error::other("a record follows a chunk")),
+    })))
+}
+
+fn unreadable(path: &Path, error: ReadError) -> BackupError {
+    match error {
+        ReadError::Io(source) => BackupError::file(path, source),
+        ReadError::Foreign | ReadError::Newer(_) | ReadError::Damaged { .. } => BackupError::Invalid {
+            path: path.to_owned(),
+            problem: error.to_string(),
+        },
+    }
+}
+
+/// More terms than the old cluster can have had after a backup: 11 days of one election a second.
+const TERM_GAP: u64 = 1_000_000;

@@ -1,0 +1,187 @@
+//! Writes the file of a backup, and takes its state from a running node.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufWriter};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, Index};
+use quorate_segments::{Position, Segments};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::file::{Block, Header, Writer};
+use super::{Backup, BackupError};
+use crate::driver::{DriverInput, Failure};
+use crate::error::ReadError;
+use crate::machine::Machine;
+use crate::replica::{Replica, Retry, is_retryable};
+use crate::storage::StorageError;
+use crate::threads::Read;
+
+impl<M: Machine> Replica<M> {
+    /// Saves the state to `file`, with every command that was acknowledged before this call. Any member but a witness
+    /// can do that, and it goes on serving meanwhile.
+    ///
+    /// The node saves a snapshot and copies it. An existing file is replaced once the new one is complete and durable.
+    /// [`Config::restore`](crate::Config::restore) makes a new cluster of the file.
+    ///
+    /// # Errors
+    /// If no majority was reached in time, or the snapshot or the file cannot be written.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        let path = file.as_ref().to_owned();
+        let index = self.read_index().await.map_err(BackupError::NotCurrent)?;
+        self.snapshot_from(index).await?;
+        let node = &self.shared;
+        let (snapshots, cluster, kind) = (node.snapshots(), node.cluster, node.kind.clone());
+        let copy = move || {
+            let failed = |error: &dyn std::fmt::Display| BackupError::Snapshot(error.to_string());
+            let (last, snapshot) = loop {
+                let newest = snapshots.ids().map_err(|error| failed(&error))?;
+                let newest = newest.last().copied().unwrap_or(EntryId::ZERO);
+                // This keeps the snapshot and its segments on the disk.
+                match snapshots.send(newest) {
+                    // A newer one has just taken its place.
+                    Err(StorageError::NoSnapshot { .. }) if newest != EntryId::ZERO => {}
+                    opened => break (newest, opened.map_err(|error| failed(&error))?),
+                }
+            };
+            let header = Header {
+                cluster,
+                last,
+                last_position: snapshot.segments().map(Segments::last),
+                kind,
+            };
+            let chunks = (0..snapshot.chunks()).map(|number| snapshot.chunk(number));
+            write(&path, header, snapshot.segments(), chunks, &failed)
+        };
+        match tokio::task::spawn_blocking(copy).await {
+            Ok(saved) => saved,
+            Err(error) => Err(BackupError::Snapshot(error.to_string())),
+        }
+    }
+
+    /// An index up to which the log has every command that was acknowledged before this call.
+    async fn read_index(&self) -> Result<Index, ReadError> {
+        let deadline = Instant::now() + self.shared.request_timeout;
+        let mut retry = Retry::new(self, deadline);
+        loop {
+            let (caller, index) = oneshot::channel();
+            self.shared.inbox.submit(DriverInput::Read {
+                reader: Read::Index(caller),
+                consistency: quorate_raft::Consistency::Linearizable,
+            });
+            let index = timeout_at(deadline, index)
+                .await
+                .map_err(|_elapsed| ReadError::TimedOut)?;
+            let error = match index.unwrap_or(Err(Failure::Stopped)) {
+                Ok(index) => return Ok(index),
+                Err(Failure::Stopped) => return Err(self.stopped().await.into()),
+                Err(Failure::Rejected(why)) if !is_retryable(why) => return Err(ReadError::Rejected(why)),
+                Err(Failure::Rejected(why)) => ReadError::Rejected(why),
+                Err(Failure::Unknown) => ReadError::TimedOut,
+            };
+            if !retry.wait().await {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Waits until the node has a snapshot that reaches `index`.
+    async fn snapshot_from(&self, index: Index) -> Result<(), BackupError> {
+        let stopped = |stopped| BackupError::NotCurrent(ReadError::Stopped(stopped));
+        let (mut begun, mut applied) = (0, (Index::ZERO, Instant::now()));
+        loop {
+            let status = self.status().await.map_err(stopped)?;
+            if status.snapshot.index >= index {
+                return Ok(());
+            }
+            // A snapshot can begin only when the last one has ended.
+            if begun > MAX_SNAPSHOTS {
+                let why = "it gave up each one that it began; its log and its health say why, for example a full disk";
+                return Err(BackupError::Snapshot(why.to_owned()));
+            }
+            if status.applied_index >= index {
+                begun += u32::from(self.trigger_snapshot().await.map_err(stopped)?.is_some());
+            } else if status.applied_index > applied.0 {
+                applied = (status.applied_index, Instant::now());
+            } else if applied.1.elapsed() > self.shared.request_timeout {
+                return Err(BackupError::NotCurrent(ReadError::TimedOut));
+            }
+            let mut status = self.watch_status();
+            let saved = status.wait_for(|status| status.snapshot.index >= index);
+            let _ = tokio::time::timeout(LOOK_EVERY, saved).await;
+        }
+    }
+}
+
+/// Writes a state to `path`. `unreadable` makes the error for a part of the state that cannot be read.
+pub(super) fn write(
+    path: &Path,
+    header: Header,
+    segments: Option<&Segments>,
+    chunks: impl Iterator<Item = io::Result<Bytes>>,
+    unreadable: &dyn Fn(&dyn std::fmt::Display) -> BackupError,
+) -> Result<Backup, BackupError> {
+    let failed = |error| BackupError::file(path, error);
+    let records = segments.map(|segments| segments.from(Position::START));
+    let records = records.transpose().map_err(|error| unreadable(&error))?;
+    let unfinished = Unfinished::beside(path).map_err(failed)?;
+    let mut writer = Writer::begin(BufWriter::new(&unfinished.file), &header).map_err(failed)?;
+    for (position, record) in records.into_iter().flatten() {
+        let record = record.map_err(|error| unreadable(&error))?;
+        writer.write(&Block::Record(position, record)).map_err(failed)?;
+    }
+    for chunk in chunks {
+        let chunk = chunk.map_err(|error| unreadable(&error))?;
+        writer.write(&Block::Chunk(chunk)).map_err(failed)?;
+    }
+    let bytes = writer.finish().map_err(failed)?;
+    unfinished.rename(path).map_err(failed)?;
+    Ok(Backup::of(header, bytes))
+}
+
+/// A file under a temporary name, which is removed when this is dropped.
+struct Unfinished {
+    file: File,
+    path: PathBuf,
+}
+
+impl Unfinished {
+    fn beside(path: &Path) -> io::Result<Self> {
+        // A rename would put the backup in the place of a device or a pipe.
+        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(io::Error::other(
+                "it is not a regular file; name the file to write",
+            ));
+        }
+        let random = getrandom::u32().map_err(io::Error::other)?;
+        let path = path.with_added_extension(format!("{random:08x}.tmp"));
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        Ok(Self { file, path })
+    }
+
+    fn rename(self, to: &Path) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, to)?;
+        let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        // After the rename there is nothing to remove.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// The number of snapshots that may be given up before a backup is.
+const MAX_SNAPSHOTS: u32 = 3;
+const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -1,0 +1,143 @@
+//! A member's answer to one request of a client.
+//!
+//! - The bytes of a client never reach the log. A command is decoded whole, and proposed like one of the member's own.
+//! - A client cannot propose the commands by which a leader moves the sessions' time or sets their limits.
+
+use std::panic::catch_unwind;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_node::encoding;
+use quorate_raft::Rejection;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::wire::{Answer, Call, Request};
+use crate::error::{ProposeError, ReadError};
+use crate::machine::Repeatable;
+use crate::replica::{Consistency, Replica, is_retryable};
+use crate::sessions::{Command, Refusal, Reply, Sessions};
+
+pub(super) async fn answer<M>(node: &Replica<Sessions<M>>, request: Request) -> Answer
+where
+    M: Repeatable<
+            Command: Serialize + DeserializeOwned,
+            Query: Serialize + DeserializeOwned,
+            Answer: Serialize,
+        >,
+{
+    // A little less than the client waits, so that it learns the reason.
+    let patience = Duration::from_millis(request.patience_millis.into()) * 9 / 10;
+    let deadline = Instant::now() + patience.min(node.shared.request_timeout);
+    match request.call {
+        Call::Propose(command) => match typed::<M>(command) {
+            Ok(command) => propose(node, command, deadline).await,
+            Err(why) => Answer::Never(why),
+        },
+        Call::Query(consistency, query) => match decode("query", &query) {
+            Ok(query) => ask(node, query, consistency, deadline).await,
+            Err(why) => Answer::Never(why),
+        },
+    }
+}
+
+/// The answer in place of one that the port can never hold.
+pub(super) fn too_large(is_query: bool, bytes: usize) -> Answer {
+    match is_query {
+        true => Answer::Never(format!(
+            "the answer has {bytes} bytes, more than `ClientPort::max_buffered_bytes`"
+        )),
+        false => Answer::Reply(Reply::Refused(Refusal::ResponseNotKept)),
+    }
+}
+
+fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
+    command: Command<Bytes>,
+) -> Result<Command<M::Command>, String> {
+    Ok(match command {
+        Command::Open { ttl } => Command::Open { ttl },
+        Command::Close { session } => Command::Close { session },
+        Command::KeepAlive {
+            session,
+            acknowledged_below,
+        } => Command::KeepAlive {
+            session,
+            acknowledged_below,
+        },
+        Command::Apply {
+            session,
+            seq,
+            acknowledged_below,
+            command,
+        } => Command::Apply {
+            session,
+            seq,
+            acknowledged_below,
+            command: decode("command", &command)?,
+        },
+        Command::Plain(_) | Command::Advance { .. } | Command::Configure(_) => {
+            return Err("a client may only open, use, renew and close sessions".to_owned());
+        }
+    })
+}
+
+fn decode<T: Serialize + DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
+    let decoded = catch_unwind(|| encoding::decode_untrusted(bytes));
+    let decoded = decoded.unwrap_or_else(|_told| Err("its `Deserialize` panicked".to_owned()));
+    decoded.map_err(|why| {
+        format!("the member cannot read the {what}, so its types differ from the client's: {why}")
+    })
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "after all other errors a command is never applied"
+)]
+async fn propose<M: Repeatable>(
+    node: &Replica<Sessions<M>>,
+    command: Command<M::Command>,
+    deadline: Instant,
+) -> Answer {
+    match node.propose_until(command, deadline).await {
+        Ok(Reply::Applied(response)) => Answer::Reply(match M::encode_response(&response) {
+            Ok(response) => Reply::Applied(response),
+            Err(_) => Reply::Refused(Refusal::ResponseNotKept),
+        }),
+        Ok(Reply::Opened(session)) => Answer::Reply(Reply::Opened(session)),
+        Ok(Reply::Done) => Answer::Reply(Reply::Done),
+        Ok(Reply::Refused(refusal)) => Answer::Reply(Reply::Refused(refusal)),
+        Err(ProposeError::Unknown | ProposeError::Stopped(_)) => Answer::Unknown,
+        Err(ProposeError::Rejected(rejection)) => rejected(rejection),
+        Err(error) => Answer::Never(error.to_string()),
+    }
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "all other errors are the query's own"
+)]
+async fn ask<M: Repeatable<Answer: Serialize>>(
+    node: &Replica<Sessions<M>>,
+    query: M::Query,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Answer {
+    // A local query has no deadline. It keeps its place among the connection's requests for as long as it is queued.
+    match node.query_until(query, consistency, deadline).await {
+        Ok(answer) => match super::encode(&answer) {
+            Ok(answer) => Answer::Reply(Reply::Applied(answer)),
+            Err(error) => Answer::Never(format!("the answer cannot be encoded: {error}")),
+        },
+        Err(ReadError::Rejected(rejection)) => rejected(rejection),
+        Err(error @ (ReadError::TimedOut | ReadError::Stopped(_))) => Answer::Later(error.to_string()),
+        Err(error) => Answer::Never(error.to_string()),
+    }
+}
+
+fn rejected(rejection: Rejection) -> Answer {
+    match is_retryable(rejection) || matches!(rejection, Rejection::Witness | Rejection::Removed) {
+        true => Answer::Later(rejection.to_string()),
+        false => Answer::Never(rejection.to_string()),
+    }
+}

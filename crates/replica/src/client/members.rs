@@ -1,0 +1,200 @@
+//! A client's choice of a member.
+//!
+//! - All requests share one connection, until it breaks or its member fails to serve one of them.
+//! - Then the other addresses are tried in turn, and that one last. An address that does not answer delays the next
+//!   only for a moment, and the first member that is ready is taken.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::ClientError;
+use super::connection::Connection;
+use super::wire::{Answer, Call};
+use crate::cluster_id;
+use crate::codec::frame::ClusterId;
+use crate::sessions::retrying::{Attempt, Link, Miss};
+use crate::sessions::{Command, Reply};
+use crate::tls::ClientSecurity;
+
+/// The members that a client knows.
+pub(super) struct Members {
+    cluster: ClusterId,
+    security: Option<Arc<ClientSecurity>>,
+    /// In the order in which they are tried.
+    addresses: Mutex<Vec<String>>,
+    present: Mutex<Option<Arc<Connection>>>,
+    /// Held by the one request that connects.
+    connecting: tokio::sync::Mutex<()>,
+}
+
+impl Members {
+    pub(super) fn new(addresses: Vec<String>, cluster: ClusterId, security: Option<ClientSecurity>) -> Self {
+        let members = Self {
+            cluster,
+            security: security.map(Arc::new),
+            addresses: Mutex::default(),
+            present: Mutex::default(),
+            connecting: tokio::sync::Mutex::new(()),
+        };
+        members.set_addresses(addresses);
+        members
+    }
+
+    pub(super) fn set_addresses(&self, mut addresses: Vec<String>) {
+        // Clients with the same list spread over the members.
+        let first = getrandom::u32().unwrap_or(0) as usize % addresses.len().max(1);
+        addresses.rotate_left(first);
+        self.present
+            .lock()
+            .take_if(|present| !addresses.contains(&present.address));
+        *self.addresses.lock() = addresses;
+    }
+
+    /// The address of the member in use.
+    pub(super) fn present_address(&self) -> Option<String> {
+        self.present().map(|present| present.address.clone())
+    }
+
+    /// Makes one attempt at a request.
+    pub(super) async fn call(
+        &self,
+        call: Call,
+        patience: Duration,
+    ) -> Result<Reply<Bytes>, Miss<ClientError>> {
+        let (begun, is_query) = (Instant::now(), matches!(call, Call::Query(..)));
+        let connection = match self.present() {
+            Some(connection) => connection,
+            None => Box::pin(self.connect(patience)).await.map_err(Miss::Later)?,
+        };
+        let address = &connection.address;
+        let unavailable = |why: &str| Miss::Later(ClientError::Unavailable(format!("{address}: {why}")));
+        // A command that is sent without the time for its answer would have an unknown outcome.
+        let Some(patience) = patience
+            .checked_sub(begun.elapsed())
+            .filter(|left| *left >= patience / 2)
+        else {
+            return Err(unavailable("it was slow to connect"));
+        };
+        let (bytes, most) = (size_of_call(&call), connection.welcome.max_request_bytes);
+        if bytes > most {
+            let why = format!("it has {bytes} bytes, and `ClientPort::max_request_bytes` is {most}");
+            return Err(Miss::Never(ClientError::Refused(why)));
+        }
+        let miss = match tokio::time::timeout(patience, connection.call(call, patience)).await {
+            Ok(Answer::Reply(reply)) => return Ok(reply),
+            Ok(Answer::Never(why)) => return Err(Miss::Never(ClientError::Refused(why))),
+            Ok(Answer::Later(why)) => unavailable(&why),
+            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) if is_query => unavailable("it did not answer"),
+            // A member gives up shortly before its client would, so this can be a timeout too.
+            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) => Miss::TimedOut,
+        };
+        self.leave(&connection);
+        Err(miss)
+    }
+
+    fn present(&self) -> Option<Arc<Connection>> {
+        self.present.lock().clone().filter(|present| present.is_open())
+    }
+
+    /// Turns away from a member. Requests that are under way there go on.
+    fn leave(&self, connection: &Arc<Connection>) {
+        if self
+            .present
+            .lock()
+            .take_if(|present| Arc::ptr_eq(present, connection))
+            .is_some()
+        {
+            // The sort is stable.
+            self.addresses
+                .lock()
+                .sort_by_key(|address| *address == connection.address);
+        }
+    }
+
+    async fn connect(&self, patience: Duration) -> Result<Arc<Connection>, ClientError> {
+        let deadline = Instant::now() + patience;
+        let connecting = timeout_at(deadline, self.connecting.lock()).await;
+        let _connecting =
+            connecting.map_err(|_elapsed| ClientError::Unavailable("no member has answered".to_owned()))?;
+        if let Some(connection) = self.present() {
+            return Ok(connection);
+        }
+        let addresses = self.addresses.lock().clone();
+        let mut failures = vec!["it did not answer".to_owned(); addresses.len()];
+        let (mut untried, mut attempts) = (addresses.iter().cloned().enumerate(), JoinSet::new());
+        while Instant::now() < deadline {
+            if let Some((number, address)) = untried.next() {
+                let security = self.security.clone();
+                attempts
+                    .spawn(async move { (number, Connection::open(&address, security.as_deref()).await) });
+            }
+            match timeout_at(deadline.min(Instant::now() + HEAD_START), attempts.join_next()).await {
+                Ok(None) => break,
+                Ok(Some(Ok((number, Err(error))))) => failures[number] = error.to_string(),
+                Ok(Some(Ok((number, Ok(connection))))) => {
+                    let (found, own) = (ClusterId(connection.welcome.cluster), self.cluster);
+                    if cluster_id::belongs_to(found, own) {
+                        return Ok(Arc::clone(self.present.lock().insert(Arc::new(connection))));
+                    }
+                    failures[number] = format!(
+                        "it is a member of cluster {found}, not {own}: give `ClientConfig` the cluster of its `Config`"
+                    );
+                }
+                Ok(Some(Err(_))) | Err(_) => {}
+            }
+        }
+        // Those that there was no time for come first in the next round.
+        let tried = addresses.len() - untried.len();
+        if let Some(known) = self.addresses.lock().get_mut(..addresses.len()) {
+            known.rotate_left(tried);
+        }
+        let failures = addresses.iter().zip(failures).take(tried);
+        let failures = Vec::from_iter(failures.map(|(address, why)| format!("{address}: {why}")));
+        Err(ClientError::Unavailable(failures.join("; ")))
+    }
+}
+
+fn size_of_call(call: &Call) -> u64 {
+    match call {
+        Call::Query(_, bytes) | Call::Propose(Command::Apply { command: bytes, .. }) => bytes.len() as u64,
+        Call::Propose(_) => 0,
+    }
+}
+
+impl Link for Arc<Members> {
+    type Response = Bytes;
+    type Error = ClientError;
+
+    fn attempt(
+        &self,
+        command: Command<Bytes>,
+        patience: Duration,
+    ) -> impl Future<Output = Attempt<Self>> + Send + use<> {
+        let members = Arc::clone(self);
+        async move { members.call(Call::Propose(command), patience).await }
+    }
+
+    fn send_and_forget(&self, command: Command<Bytes>) {
+        if let Some(connection) = self.present() {
+            connection.send_and_forget(Call::Propose(command));
+        }
+    }
+
+    /// A client can outlive its cluster, and a new cluster gives the same ids to other sessions. Requests of two clients
+    /// must not be taken for each other then.
+    fn count_from(&self) -> u64 {
+        getrandom::u64().unwrap_or(0) >> 2
+    }
+
+    async fn pause(&self, longest: Duration) {
+        tokio::time::sleep(longest).await;
+    }
+}
+
+/// The time for which an address is tried alone.
+const HEAD_START: Duration = Duration::from_millis(200);

@@ -1,0 +1,420 @@
+//! A member's port for clients: its settings, its connections and their bounds.
+//!
+//! - Connections are limited in all, and for each address.
+//! - A connection has a limited number of requests under way. Further ones wait in the socket.
+//! - Requests and answers beyond a small size share one budget of memory.
+//! - A connection that stalls in the middle of a frame, reads no answers, or stays silent is closed.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorate_connections::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, LogThrottle, SharedLimit};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader, BufWriter};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::calls;
+use super::wire::{self, Answer, Frame, Request, Welcome};
+use crate::error::StartError;
+use crate::machine::Repeatable;
+use crate::replica::Replica;
+use crate::sessions::Sessions;
+use crate::sessions::retrying::WINDOW;
+use crate::threads::Running;
+use crate::tls::{PortSecurity, PortTls, Stream};
+
+/// The settings of a member's port for clients. See [`Replica::serve_clients`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientPort {
+    /// The address on which to listen, as `host:port`.
+    pub listen: String,
+    /// TLS for the port. Unless set, connections are plain TCP, and whoever reaches the port can read and write.
+    pub tls: Option<PortTls>,
+    /// The number of connections; 512 by default. Further ones are closed.
+    pub max_connections: usize,
+    /// The number of connections from one IP address, or from one IPv6 network of 64 bits; 128 by default.
+    pub max_connections_per_address: usize,
+    /// The size of one encoded command or query; 2 MiB by default.
+    pub max_request_bytes: u32,
+    /// The memory for the requests and answers of all connections; 64 MiB by default. Those of up to 1 KiB do not count.
+    /// It is also the size of the largest answer.
+    pub max_buffered_bytes: u32,
+}
+
+impl ClientPort {
+    /// The default settings for a port at this address.
+    #[must_use]
+    pub fn new(listen: impl Into<String>) -> Self {
+        Self {
+            listen: listen.into(),
+            tls: None,
+            max_connections: 512,
+            max_connections_per_address: 128,
+            max_request_bytes: 2 << 20,
+            max_buffered_bytes: 64 << 20,
+        }
+    }
+
+    fn check(&self) -> Result<(), StartError> {
+        let (setting, problem) = if self.max_connections == 0 {
+            ("max_connections", "it is 0: no client could connect")
+        } else if self.max_connections_per_address == 0 {
+            ("max_connections_per_address", "it is 0: no client could connect")
+        } else if self.max_request_bytes < SMALL_BYTES {
+            ("max_request_bytes", "it is less than 1 KiB")
+        } else if self.max_buffered_bytes / 2 < self.max_request_bytes {
+            ("max_buffered_bytes", "it is less than twice max_request_bytes")
+        } else {
+            return Ok(());
+        };
+        let problem = problem.to_owned();
+        Err(StartError::Config { setting, problem })
+    }
+}
+
+impl<M> Replica<Sessions<M>>
+where
+    M: Repeatable<
+            Command: Serialize + DeserializeOwned,
+            Query: Serialize + DeserializeOwned,
+            Answer: Serialize,
+        >,
+{
+    /// Opens a port for [`Client`](crate::Client)s, and returns its address. The port is served by tasks of the
+    /// present runtime until the node stops.
+    ///
+    /// A client can propose any command and ask any query. What the member cannot read whole is refused, and never
+    /// reaches the log.
+    ///
+    /// # Errors
+    /// If a setting is wrong, the certificates cannot be used, or the address is taken.
+    pub async fn serve_clients(&self, settings: ClientPort) -> Result<SocketAddr, StartError> {
+        settings.check()?;
+        let unusable = |setting, problem| StartError::Config { setting, problem };
+        let security = settings.tls.as_ref().map(PortSecurity::of_port).transpose();
+        let security = security.map_err(|error| unusable("tls", error.to_string()))?;
+        let listener = TcpListener::bind(&settings.listen).await.map_err(|error| {
+            let address = &settings.listen;
+            unusable(
+                "listen",
+                format!("cannot listen for clients on {address}: {error}"),
+            )
+        })?;
+        let address = listener.local_addr().map_err(StartError::System)?;
+        let port = Arc::new(Port {
+            node: Arc::downgrade(&self.shared),
+            label: self.node().0.to_string(),
+            budget: Arc::new(Semaphore::new(settings.max_buffered_bytes as usize)),
+            complaints: LogThrottle::once_in(LOG_PERIOD),
+            security,
+            settings,
+        });
+        let mut status = self.watch_status();
+        tokio::spawn(async move {
+            // The channel closes when the node has ended.
+            let ended = async { while status.changed().await.is_ok() {} };
+            tokio::select! {
+                () = ended => {}
+                () = port.accept(listener) => {}
+                () = port.keep_certificates_fresh() => {}
+            }
+        });
+        Ok(address)
+    }
+}
+
+/// The state that the connections of a port share.
+struct Port<M: Repeatable> {
+    /// Weak, so that the node still ends with its last handle.
+    node: Weak<Running<Sessions<M>>>,
+    /// The node's label in metrics.
+    label: String,
+    settings: ClientPort,
+    security: Option<PortSecurity>,
+    /// One permit for each byte.
+    budget: Arc<Semaphore>,
+    complaints: LogThrottle<String>,
+}
+
+/// The place of a connection within the limits.
+struct Admission {
+    of_address: ConnectionPermit,
+    _of_all: OwnedSemaphorePermit,
+}
+
+/// An answer that waits to be written, with what it holds until then.
+struct Unsent {
+    frame: Bytes,
+    _memory: Option<OwnedSemaphorePermit>,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl<M> Port<M>
+where
+    M: Repeatable<
+            Command: Serialize + DeserializeOwned,
+            Query: Serialize + DeserializeOwned,
+            Answer: Serialize,
+        >,
+{
+    /// Accepts connections. Dropping the future closes them all.
+    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+        let places = Arc::new(Semaphore::new(
+            self.settings.max_connections.min(Semaphore::MAX_PERMITS),
+        ));
+        let limiter = Arc::new(ConnectionLimiter::new(ConnectionLimits {
+            per_address: self.settings.max_connections_per_address,
+            pending: SharedLimit::NONE,
+            handshakes: SharedLimit::in_parts(MAX_HANDSHAKES, 4),
+        }));
+        let mut connections = JoinSet::new();
+        loop {
+            metrics::gauge!("quorate_client_connections", "node" => self.label.clone())
+                .set(connections.len() as f64);
+            let accepted = tokio::select! {
+                biased;
+                Some(_) = connections.join_next() => continue,
+                accepted = listener.accept() => accepted,
+            };
+            let (socket, address) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // For example too many open files.
+                    self.complain(None, format!("cannot accept a connection of a client: {error}"));
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let setting = match (
+                limiter.enter(address.ip()),
+                Arc::clone(&places).try_acquire_owned(),
+            ) {
+                (Ok(of_address), Ok(_of_all)) => {
+                    let permit = Arc::new(Admission { of_address, _of_all });
+                    connections.spawn(Arc::clone(self).serve(socket, address, permit));
+                    continue;
+                }
+                (_, Err(_)) => "max_connections",
+                (Err(_), _) => "max_connections_per_address",
+            };
+            metrics::counter!("quorate_client_refused_connections_total", "node" => self.label.clone())
+                .increment(1);
+            let why = format!("a client's connection was closed at once, because of `ClientPort::{setting}`");
+            self.complain(Some(address), why);
+        }
+    }
+
+    async fn keep_certificates_fresh(&self) {
+        match &self.security {
+            Some(security) => security.keep_fresh().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn serve(self: Arc<Self>, socket: TcpStream, address: SocketAddr, permit: Arc<Admission>) {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match self.converse(socket, &permit).await {
+            Err(error) if ![UnexpectedEof, ConnectionReset, BrokenPipe].contains(&error.kind()) => {
+                self.complain(
+                    Some(address),
+                    format!("a client's connection was closed: {error}"),
+                );
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+
+    async fn converse(self: &Arc<Self>, socket: TcpStream, permit: &Arc<Admission>) -> io::Result<()> {
+        socket.set_nodelay(true)?;
+        let greeted = async {
+            let (mut stream, certificate) = match &self.security {
+                None => (Stream::from(socket), None),
+                Some(security) => {
+                    let _turn = permit.of_address.handshake().await;
+                    security.accept(socket, STALL).await.map_err(io::Error::other)?
+                }
+            };
+            wire::read_greeting(&mut stream).await?;
+            Ok((stream, certificate))
+        };
+        let (stream, certificate) = within(STALL, "it sent no greeting", greeted).await?;
+        let (input, output) = tokio::io::split(stream);
+        let mut output = BufWriter::new(output);
+        let message = self.welcome();
+        let is_welcome = matches!(message, Answer::Welcome(_));
+        let first = [
+            Bytes::from_static(wire::GREETING),
+            Frame { id: 0, message }.encode(),
+        ];
+        within(STALL, NOT_READING, wire::write_all(&mut output, first.iter())).await?;
+        if !is_welcome {
+            return Ok(());
+        }
+        let distrusted = async {
+            match certificate {
+                Some(mut certificate) => io::Error::other(certificate.lost().await),
+                None => std::future::pending().await,
+            }
+        };
+        // Bounded by the turns that its answers hold.
+        let (answers, unsent) = mpsc::unbounded_channel();
+        tokio::select! {
+            ended = self.read_requests(BufReader::new(input), answers, permit) => ended,
+            ended = write_answers(output, unsent) => ended,
+            error = distrusted => Err(error),
+        }
+    }
+
+    /// The first message. A member that cannot serve says so, and the client turns to another.
+    fn welcome(&self) -> Answer {
+        let Some(node) = self
+            .node
+            .upgrade()
+            .filter(|node| node.stop_signal.reason().is_none())
+        else {
+            return Answer::Later("it has stopped".to_owned());
+        };
+        if node.status.borrow().leader.is_none() {
+            return Answer::Later("it knows no leader".to_owned());
+        }
+        Answer::Welcome(Welcome {
+            cluster: node.cluster.0,
+            max_request_bytes: self.settings.max_request_bytes.into(),
+        })
+    }
+
+    async fn read_requests(
+        self: &Arc<Self>,
+        mut input: impl AsyncRead + Unpin,
+        answers: mpsc::UnboundedSender<Unsent>,
+        permit: &Arc<Admission>,
+    ) -> io::Result<()> {
+        let turns = Arc::new(Semaphore::new(MAX_REQUESTS));
+        loop {
+            let turn = Arc::clone(&turns)
+                .acquire_owned()
+                .await
+                .map_err(io::Error::other)?;
+            let Ok(length) = timeout(SILENCE, input.read_u32_le()).await else {
+                return Ok(());
+            };
+            let length = length?;
+            if length > self.settings.max_request_bytes + FRAME_OVERHEAD_BYTES {
+                return Err(wire::invalid(
+                    "a request is larger than `ClientPort::max_request_bytes`",
+                ));
+            }
+            let memory = self.reserve(length).await?;
+            let body = within(
+                STALL,
+                "it stalled within a request",
+                wire::read_body(&mut input, length),
+            )
+            .await?;
+            let request = Frame::<Request>::decode(body)?;
+            let (port, answers) = (Arc::clone(self), answers.clone());
+            // It outlives the connection, by its deadline at most: a client closes its session and leaves.
+            let permit = Arc::clone(permit);
+            tokio::spawn(async move {
+                let (frame, _memory) = port.answer(request, memory).await;
+                let _ = answers.send(Unsent {
+                    frame,
+                    _memory,
+                    _turn: turn,
+                });
+                // So long the connection counts against the limits.
+                drop(permit);
+            });
+        }
+    }
+
+    /// Waits for the memory of a request.
+    async fn reserve(&self, bytes: u32) -> io::Result<Option<OwnedSemaphorePermit>> {
+        if bytes <= SMALL_BYTES {
+            return Ok(None);
+        }
+        let reserved = async { Ok(Arc::clone(&self.budget).acquire_many_owned(bytes).await.ok()) };
+        within(STALL, NO_MEMORY, reserved).await
+    }
+
+    async fn answer(
+        &self,
+        Frame { id, message }: Frame<Request>,
+        memory: Option<OwnedSemaphorePermit>,
+    ) -> (Bytes, Option<OwnedSemaphorePermit>) {
+        let encode = |message: Answer| Frame { id, message }.encode();
+        let is_query = matches!(message.call, wire::Call::Query(..));
+        let frame = encode(match self.node.upgrade() {
+            Some(shared) => calls::answer(&Replica { shared }, message).await,
+            None => Answer::Later("it has stopped".to_owned()),
+        });
+        drop(memory);
+        let (bytes, most) = (frame.len(), self.settings.max_buffered_bytes);
+        let Some(bytes) = u32::try_from(bytes).ok().filter(|bytes| *bytes <= most) else {
+            return (encode(calls::too_large(is_query, bytes)), None);
+        };
+        if bytes <= SMALL_BYTES {
+            return (frame, None);
+        }
+        // An answer does not wait for memory, because it would hold its own meanwhile.
+        match Arc::clone(&self.budget).try_acquire_many_owned(bytes) {
+            Ok(memory) => (frame, Some(memory)),
+            Err(_) if is_query => (encode(Answer::Later(NO_MEMORY.to_owned())), None),
+            // The client repeats the command, and gets the response that its session has kept.
+            Err(_) => (encode(Answer::Unknown), None),
+        }
+    }
+
+    fn complain(&self, address: Option<SocketAddr>, text: String) {
+        if self.complaints.is_due(text.clone(), Instant::now()) {
+            tracing::warn!(address = address.map(tracing::field::display), "{text}");
+        }
+    }
+}
+
+async fn write_answers(
+    mut output: impl AsyncWrite + Unpin,
+    mut unsent: mpsc::UnboundedReceiver<Unsent>,
+) -> io::Result<()> {
+    let mut batch = Vec::new();
+    while unsent.recv_many(&mut batch, MAX_REQUESTS).await > 0 {
+        let frames = Vec::from_iter(batch.iter().map(|unsent| unsent.frame.clone()));
+        within(STALL, NOT_READING, wire::write_all(&mut output, frames.iter())).await?;
+        batch.clear();
+    }
+    Ok(())
+}
+
+async fn within<T>(
+    limit: Duration,
+    otherwise: &str,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let timed_out = |_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, otherwise));
+    timeout(limit, work).await.unwrap_or_else(timed_out)
+}
+
+/// The requests of one connection that are under way, or whose answers are not written yet.
+#[allow(clippy::cast_possible_truncation, reason = "the window is small")]
+const MAX_REQUESTS: usize = WINDOW as usize;
+const MAX_HANDSHAKES: usize = 64;
+/// The size up to which a frame needs no memory from the budget.
+const SMALL_BYTES: u32 = 1 << 10;
+/// More than a frame holds beside its command or query.
+const FRAME_OVERHEAD_BYTES: u32 = 64;
+/// The time for a greeting, for one request, and for the answers that wait.
+const STALL: Duration = Duration::from_secs(10);
+/// The time after which a connection without requests is closed. Its client connects again when it needs to.
+const SILENCE: Duration = Duration::from_secs(120);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+const NOT_READING: &str = "it does not read its answers";
+const NO_MEMORY: &str = "the memory of `ClientPort::max_buffered_bytes` is in use";

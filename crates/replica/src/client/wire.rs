@@ -1,0 +1,284 @@
+//! The messages between a client and a member. `docs/internals/formats/library.md` draws them.
+//!
+//! Decoding does no I/O, and no bytes make it panic.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::replica::Consistency;
+use crate::sessions::{Command, Refusal, Reply, Seq, SessionId};
+
+/// The first bytes that each end sends.
+pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x01\0\0\0";
+
+/// Reads the other end's greeting. Later versions go on speaking this one.
+pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    let mut greeting = [0; GREETING.len()];
+    input.read_exact(&mut greeting).await?;
+    match greeting[..8] == GREETING[..8] {
+        true => Ok(()),
+        false => Err(invalid("the other end speaks another protocol")),
+    }
+}
+
+/// A message with the number that ties an answer to its request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Frame<T> {
+    pub(super) id: u64,
+    pub(super) message: T,
+}
+
+/// A message of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    /// The time after which the client no longer waits for the answer.
+    pub(super) patience_millis: u32,
+    pub(super) call: Call,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    Propose(Command<Bytes>),
+    Query(Consistency, Bytes),
+}
+
+/// A message of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// The first message.
+    Welcome(Welcome),
+    /// The reply of the sessions. The answer to a query is `Applied`.
+    Reply(Reply<Bytes>),
+    /// Nothing was applied. Another member, or a later attempt, may succeed.
+    Later(String),
+    /// Nothing was applied, and another attempt is of no use.
+    Never(String),
+    /// The command may be applied.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Welcome {
+    pub(super) cluster: u64,
+    pub(super) max_request_bytes: u64,
+}
+
+impl Frame<Request> {
+    pub(super) fn encode(&self) -> Bytes {
+        let patience = self.message.patience_millis.to_le_bytes();
+        match &self.message.call {
+            Call::Propose(command) => frame(self.id, PROPOSE, &patience, &command.encode()),
+            Call::Query(Consistency::Linearizable, query) => frame(self.id, READ, &patience, query),
+            Call::Query(Consistency::Lease, query) => frame(self.id, READ_BY_LEASE, &patience, query),
+            Call::Query(Consistency::Local, query) => frame(self.id, READ_LOCAL, &patience, query),
+        }
+    }
+
+    /// Decodes the bytes after the length.
+    pub(super) fn decode(mut bytes: Bytes) -> io::Result<Self> {
+        let (id, kind) = (bytes.try_get_u64_le()?, bytes.try_get_u8()?);
+        let patience_millis = bytes.try_get_u32_le()?;
+        let call = match kind {
+            PROPOSE => Call::Propose(Command::decode(bytes).map_err(io::Error::other)?),
+            READ => Call::Query(Consistency::Linearizable, bytes),
+            READ_BY_LEASE => Call::Query(Consistency::Lease, bytes),
+            READ_LOCAL => Call::Query(Consistency::Local, bytes),
+            _ => return Err(invalid("there is no such kind of request")),
+        };
+        let message = Request {
+            patience_millis,
+            call,
+        };
+        Ok(Self { id, message })
+    }
+}
+
+impl Frame<Answer> {
+    pub(super) fn encode(&self) -> Bytes {
+        let with = |kind, numbers: &[u64], body: &[u8]| {
+            let fields = Vec::from_iter(numbers.iter().flat_map(|number| number.to_le_bytes()));
+            frame(self.id, kind, &fields, body)
+        };
+        match &self.message {
+            Answer::Welcome(welcome) => with(WELCOME, &[welcome.cluster, welcome.max_request_bytes], &[]),
+            Answer::Later(why) => with(LATER, &[], why.as_bytes()),
+            Answer::Never(why) => with(NEVER, &[], why.as_bytes()),
+            Answer::Unknown => with(UNKNOWN, &[], &[]),
+            Answer::Reply(Reply::Applied(response)) => with(APPLIED, &[], response),
+            Answer::Reply(Reply::Opened(session)) => with(OPENED, &[session.0], &[]),
+            Answer::Reply(Reply::Done) => with(DONE, &[], &[]),
+            Answer::Reply(Reply::Refused(refusal)) => match *refusal {
+                Refusal::UnknownSession(session) => with(EXPIRED, &[session.0], &[]),
+                Refusal::BeyondWindow { seq, end } => with(BEYOND_WINDOW, &[seq.0, end.0], &[]),
+                Refusal::Acknowledged {
+                    seq,
+                    acknowledged_below,
+                } => with(ACKNOWLEDGED, &[seq.0, acknowledged_below.0], &[]),
+                Refusal::ResponseNotKept => with(RESPONSE_NOT_KEPT, &[], &[]),
+                // A client does nothing about the others but report them.
+                Refusal::TooManySessions { .. } | Refusal::NameTaken(_) | _ => {
+                    with(NEVER, &[], refusal.to_string().as_bytes())
+                }
+            },
+        }
+    }
+
+    /// Decodes the bytes after the length.
+    pub(super) fn decode(mut bytes: Bytes) -> io::Result<Self> {
+        let (id, kind) = (bytes.try_get_u64_le()?, bytes.try_get_u8()?);
+        let refused = |refusal| Answer::Reply(Reply::Refused(refusal));
+        let mut number = || bytes.try_get_u64_le();
+        let message = match kind {
+            WELCOME => Answer::Welcome(Welcome {
+                cluster: number()?,
+                max_request_bytes: number()?,
+            }),
+            LATER => Answer::Later(String::from_utf8_lossy(&bytes).into_owned()),
+            NEVER => Answer::Never(String::from_utf8_lossy(&bytes).into_owned()),
+            UNKNOWN => Answer::Unknown,
+            APPLIED => Answer::Reply(Reply::Applied(bytes)),
+            OPENED => Answer::Reply(Reply::Opened(SessionId(number()?))),
+            DONE => Answer::Reply(Reply::Done),
+            EXPIRED => refused(Refusal::UnknownSession(SessionId(number()?))),
+            BEYOND_WINDOW => refused(Refusal::BeyondWindow {
+                seq: Seq(number()?),
+                end: Seq(number()?),
+            }),
+            ACKNOWLEDGED => refused(Refusal::Acknowledged {
+                seq: Seq(number()?),
+                acknowledged_below: Seq(number()?),
+            }),
+            RESPONSE_NOT_KEPT => refused(Refusal::ResponseNotKept),
+            _ => return Err(invalid("there is no such kind of answer")),
+        };
+        Ok(Self { id, message })
+    }
+}
+
+fn frame(id: u64, kind: u8, fields: &[u8], body: &[u8]) -> Bytes {
+    let length = 9 + fields.len() + body.len();
+    let mut bytes = BytesMut::with_capacity(4 + length);
+    // Both ends refuse to send a frame that is nearly as long as that.
+    bytes.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
+    bytes.put_u64_le(id);
+    bytes.put_u8(kind);
+    bytes.put_slice(fields);
+    bytes.put_slice(body);
+    bytes.freeze()
+}
+
+/// Reads the bytes of a frame after its length. Memory grows with the bytes that arrive.
+pub(super) async fn read_body(input: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Bytes> {
+    let mut body = Vec::with_capacity(length.min(FIRST_READ_BYTES) as usize);
+    input.take(length.into()).read_to_end(&mut body).await?;
+    match body.len() == length as usize {
+        true => Ok(body.into()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// Writes frames, and flushes once after the last.
+pub(super) async fn write_all<'a>(
+    output: &mut (impl AsyncWrite + Unpin),
+    frames: impl Iterator<Item = &'a Bytes>,
+) -> io::Result<()> {
+    for frame in frames {
+        output.write_all(frame).await?;
+    }
+    output.flush().await
+}
+
+pub(super) fn invalid(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+const FIRST_READ_BYTES: u32 = 64 << 10;
+const PROPOSE: u8 = 1;
+const READ: u8 = 2;
+const READ_BY_LEASE: u8 = 3;
+const READ_LOCAL: u8 = 4;
+const WELCOME: u8 = 1;
+const LATER: u8 = 2;
+const NEVER: u8 = 3;
+const UNKNOWN: u8 = 4;
+const APPLIED: u8 = 5;
+const OPENED: u8 = 6;
+const DONE: u8 = 7;
+const EXPIRED: u8 = 8;
+const BEYOND_WINDOW: u8 = 9;
+const RESPONSE_NOT_KEPT: u8 = 10;
+const ACKNOWLEDGED: u8 = 11;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    #[test]
+    fn frames_of_clients_have_the_bytes_of_their_first_version() {
+        let (session, body) = (SessionId(3), Bytes::from_static(b"\x2a"));
+        let mut lines = Vec::new();
+        for call in [
+            Call::Propose(Command::Close { session }),
+            Call::Query(Consistency::Linearizable, body.clone()),
+            Call::Query(Consistency::Lease, body.clone()),
+            Call::Query(Consistency::Local, body.clone()),
+        ] {
+            let patience_millis = 1000;
+            let message = Request {
+                patience_millis,
+                call,
+            };
+            let frame = Frame { id: 7, message };
+            assert_eq!(
+                Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(),
+                frame
+            );
+            lines.push(hex(&frame.encode()));
+        }
+        let (seq, end) = (Seq(9), Seq(8));
+        for message in [
+            Answer::Welcome(Welcome {
+                cluster: 1,
+                max_request_bytes: 2,
+            }),
+            Answer::Later("a".to_owned()),
+            Answer::Never("b".to_owned()),
+            Answer::Unknown,
+            Answer::Reply(Reply::Applied(body)),
+            Answer::Reply(Reply::Opened(session)),
+            Answer::Reply(Reply::Done),
+            Answer::Reply(Reply::Refused(Refusal::UnknownSession(session))),
+            Answer::Reply(Reply::Refused(Refusal::BeyondWindow { seq, end })),
+            Answer::Reply(Reply::Refused(Refusal::ResponseNotKept)),
+            Answer::Reply(Reply::Refused(Refusal::Acknowledged {
+                seq,
+                acknowledged_below: end,
+            })),
+        ] {
+            let frame = Frame { id: 7, message };
+            assert_eq!(Frame::<Answer>::decode(frame.encode().slice(4..)).unwrap(), frame);
+            lines.push(hex(&frame.encode()));
+        }
+        let golden = include_str!("../../tests/golden/client-frames-v1.txt");
+        assert_eq!(lines, Vec::from_iter(golden.lines()));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_frame_of_a_client_causes_a_panic(bytes in proptest::collection::vec(0..12_u8, 0..64)) {
+            let bytes = Bytes::from(bytes);
+            if let Ok(frame) = Frame::<Request>::decode(bytes.clone()) {
+                assert_eq!(Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(), frame);
+            }
+            if let Ok(frame) = Frame::<Answer>::decode(bytes) {
+                assert_eq!(Frame::<Answer>::decode(frame.encode().slice(4..)).unwrap(), frame);
+            }
+        }
+    }
+}

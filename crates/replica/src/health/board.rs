@@ -1,0 +1,82 @@
+//! The place where a node's handles find the verdict, and leave the application's findings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use quorate_node::health::{Finding, Verdict};
+use quorate_raft::NodeId;
+
+/// The latest verdict, and the findings that the application has set.
+pub(crate) struct Board {
+    /// With the time at which it was made.
+    verdict: RwLock<(Arc<Verdict>, Instant)>,
+    given: Mutex<BTreeMap<&'static str, Vec<Finding>>>,
+    /// The proposals of unknown outcome since the last one that succeeded.
+    pub(super) lost_proposals: AtomicU64,
+}
+
+impl Board {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            verdict: RwLock::new((Arc::new(Verdict::unknown(node)), Instant::now())),
+            given: Mutex::default(),
+            lost_proposals: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn post(&self, verdict: Arc<Verdict>) {
+        *self.verdict.write() = (verdict, Instant::now());
+    }
+
+    /// The latest verdict, or "unknown" if its thread has stalled, for example in a log that blocks.
+    pub(crate) fn verdict(&self, now: Instant) -> Arc<Verdict> {
+        let (verdict, made) = &*self.verdict.read();
+        match now.saturating_duration_since(*made) < VERDICT_LIFE {
+            true => Arc::clone(verdict),
+            false => Arc::new(Verdict::unknown(verdict.node)),
+        }
+    }
+
+    pub(crate) fn note_lost_proposal(&self) {
+        self.lost_proposals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn note_success(&self) {
+        // Reading first keeps the threads of successful callers from sharing a write.
+        if self.lost_proposals.load(Ordering::Relaxed) != 0 {
+            self.lost_proposals.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Replaces the findings of one topic.
+    pub(crate) fn set(&self, topic: &'static str, findings: Vec<Finding>) {
+        self.given.lock().insert(topic, findings);
+    }
+
+    /// The findings of all topics.
+    pub(super) fn given(&self) -> Vec<Finding> {
+        self.given.lock().values().flatten().cloned().collect()
+    }
+}
+
+const VERDICT_LIFE: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use quorate_node::health::{Cause, Effect, State};
+
+    use super::*;
+
+    #[test]
+    fn a_verdict_that_is_not_renewed_becomes_unknown() {
+        let (board, before) = (Board::new(NodeId(1)), Instant::now());
+        let finding = Finding::new(NodeId(1), Cause::DiskHung, Effect::NotStoring, "hangs");
+        board.post(Arc::new(Verdict::of(NodeId(1), finding)));
+        assert_ne!(board.verdict(before).state, State::Unknown);
+        assert_eq!(board.verdict(Instant::now() + VERDICT_LIFE).state, State::Unknown);
+    }
+}

@@ -1,0 +1,244 @@
+//! The thread that measures a node, exchanges reports, and publishes and logs the verdict.
+//!
+//! It waits for no disk, no socket and no other thread, since any of them may be what hangs.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorate_node::health::{
+    Cause, Change, Connection, Effect, Finding, Journal, Monitor, Sample, TICK, Verdict,
+};
+use quorate_raft::{Index, NodeId, Status};
+use tokio::sync::watch;
+
+use super::{Board, DiskActivity};
+use crate::clock::read_clocks;
+use crate::codec::MemberContext;
+use crate::config::{Config, Observer};
+use crate::local::LocalNetwork;
+use crate::queue::{Queue, Taken};
+use crate::storage::Snapshots;
+use crate::supervision::Supervision;
+use crate::transport::{Link, LinkState, Links, Step};
+
+/// The way in which reports travel.
+pub(crate) enum Peers {
+    Sockets(Arc<Links>),
+    Local(LocalNetwork),
+}
+
+/// Returns the certificates for peers that are in use, each with its name and its dates in seconds since 1970.
+pub(crate) type Certificates = Box<dyn Fn() -> Vec<(&'static str, RangeInclusive<i64>)> + Send>;
+
+/// The parts of a node that are measured. `W` is the work of its apply thread.
+pub(crate) struct Sources<W> {
+    pub(crate) status: watch::Receiver<Arc<Status>>,
+    pub(crate) peers: Peers,
+    pub(crate) certificates: Certificates,
+    pub(crate) disk: Arc<DiskActivity>,
+    pub(crate) has_log_reserve: Arc<AtomicBool>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) apply: Arc<Queue<W>>,
+    /// Grows with each tick of the main loop.
+    pub(crate) ticks: Arc<AtomicU64>,
+    pub(crate) supervision: Option<Arc<Supervision>>,
+}
+
+/// Follows the health of the cluster for one node.
+pub(crate) struct Watcher<W> {
+    sources: Sources<W>,
+    board: Arc<Board>,
+    origin: Instant,
+    monitor: Monitor,
+    journal: Journal,
+    /// The batch that the apply thread works on, and the index that it has reached.
+    apply: Unchanged<Option<(u64, Index)>>,
+    ticks: Unchanged<u64>,
+    names: BTreeMap<NodeId, String>,
+    observer: Option<Arc<dyn Observer>>,
+}
+
+impl<W> Watcher<W> {
+    pub(crate) fn new(config: &Config, sources: Sources<W>, board: Arc<Board>) -> Self {
+        Self {
+            sources,
+            board,
+            origin: Instant::now(),
+            monitor: Monitor::new(config.tick * config.election_ticks, Duration::ZERO),
+            journal: Journal::default(),
+            apply: Unchanged::default(),
+            ticks: Unchanged::default(),
+            names: config.names.clone(),
+            observer: config.observer.clone(),
+        }
+    }
+
+    /// Makes verdicts until `stop` is closed.
+    pub(crate) fn run(&mut self, stop: &Queue<()>) {
+        let mut next = Instant::now();
+        while stop.take(&mut Vec::new(), Some(next)) == Taken::Open {
+            next = Instant::now() + TICK;
+            let status = Arc::clone(&self.sources.status.borrow());
+            self.take_reports(&status);
+            let verdict = Arc::new(self.judge(&status));
+            let report = self.monitor.report().encode();
+            match &self.sources.peers {
+                Peers::Sockets(links) => links.publish(report),
+                Peers::Local(network) => network.publish_report(status.id, report),
+            }
+            if let Some(supervision) = &self.sources.supervision {
+                *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
+                supervision.correct_clock(&verdict);
+            }
+            self.board.post(Arc::clone(&verdict));
+            self.log(&verdict, &status);
+        }
+    }
+
+    fn take_reports(&mut self, status: &Status) {
+        let mut take = |peer, heard: Option<Instant>, report: Option<(Bytes, Instant)>, connection| {
+            if let Some(at) = heard {
+                self.monitor.hear(peer, at.saturating_duration_since(self.origin));
+            }
+            if let Some((bytes, at)) = report {
+                self.monitor
+                    .receive(peer, &bytes, at.saturating_duration_since(self.origin));
+            }
+            self.monitor.set_connection(peer, connection);
+        };
+        match &self.sources.peers {
+            Peers::Sockets(links) => {
+                for (peer, link) in links.all() {
+                    let connection = connection_of(&link);
+                    take(peer, link.heard, link.report, connection);
+                }
+            }
+            Peers::Local(network) => {
+                for peer in status.configuration.members() {
+                    let report = network.report_for(status.id, peer);
+                    let is_gone = report.is_none();
+                    take(
+                        peer,
+                        None,
+                        report,
+                        if is_gone {
+                            Connection::Refused
+                        } else {
+                            Connection::Ordinary
+                        },
+                    );
+                }
+            }
+        }
+    }
+
+    fn judge(&mut self, status: &Status) -> Verdict {
+        let clocks = read_clocks(self.origin);
+        let now = clocks.monotonic;
+        let batch = self.sources.apply.batch_in_work();
+        let apply_wait = self
+            .apply
+            .since(batch.map(|batch| (batch, status.applied_index)), now);
+        let disk_error = self.sources.disk.probe_error.lock().clone();
+        let sample = Sample {
+            disk: self.sources.disk.figures(),
+            is_disk_full: !self.sources.has_log_reserve.load(Ordering::Relaxed),
+            disk_error: disk_error.as_deref(),
+            apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
+            loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
+            lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
+            findings: &self.findings(status.id, clocks.real),
+            program: self.sources.supervision.as_ref().map(|own| own.notices.program()),
+            ..Sample::new(status, clocks.real)
+        };
+        self.monitor.tick(now, &sample)
+    }
+
+    /// The troubles that are not waits.
+    fn findings(&self, node: NodeId, time_of_day: Duration) -> Vec<Finding> {
+        let mut findings = self.board.given();
+        findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
+        let records = self.sources.snapshots.records();
+        let damaged = records.map_or(0, |records| records.segments().usage().damaged_records);
+        if damaged > 0 {
+            let detail = match damaged {
+                1 => "has a damaged record on its disk".to_owned(),
+                _ => format!("has {damaged} damaged records on its disk"),
+            };
+            findings.push(Finding::new(node, Cause::DamagedRecord, Effect::Warning, detail));
+        }
+        let now = i64::try_from(time_of_day.as_secs()).unwrap_or(i64::MAX);
+        for (what, valid) in (self.sources.certificates)() {
+            // Open connections outlive a certificate. One that cannot be made again shows as a silent member.
+            findings.extend(Finding::of_certificate(node, what, valid, now, Effect::Warning));
+        }
+        findings
+    }
+
+    fn log(&mut self, verdict: &Verdict, status: &Status) {
+        let changes = self.journal.changes(verdict, self.origin.elapsed());
+        let name = |node| self.name_of(node, status);
+        let (by, health) = (name(status.id), verdict.state.name());
+        let has_alarm = verdict
+            .findings
+            .iter()
+            .any(|finding| finding.cause == Cause::Alarm);
+        for change in changes {
+            match change {
+                // Whoever raises an alarm logs it.
+                Change::Began(finding) | Change::Ended(finding) if finding.cause == Cause::Alarm => {}
+                // Space that was low has run out.
+                Change::Ended(finding) if finding.cause == Cause::SpaceLow && has_alarm => {}
+                Change::Began(finding) => {
+                    let (text, cause) = (finding.describe(name), finding.cause.name());
+                    tracing::warn!(name = %by, %health, %cause, "{text}. {}", finding.cause.advice());
+                }
+                Change::Ended(finding) => {
+                    let (text, cause) = (finding.describe(name), finding.cause.name());
+                    tracing::info!(name = %by, %health, %cause, "resolved: {text}");
+                }
+            }
+        }
+    }
+
+    fn name_of(&self, node: NodeId, status: &Status) -> String {
+        let observed = self.observer.as_ref().and_then(|observer| observer.name_of(node));
+        let in_log = MemberContext::of(&status.configuration.info(node)).name;
+        let mut names = [observed, Some(in_log), self.names.get(&node).cloned()]
+            .into_iter()
+            .flatten();
+        let name = names.find(|name| !name.is_empty());
+        name.unwrap_or_else(|| format!("node {:016x}", node.0))
+    }
+}
+
+fn connection_of(link: &Link) -> Connection {
+    match &link.state {
+        LinkState::Connected if link.has_reports == Some(false) => Connection::WithoutReports,
+        LinkState::Connected | LinkState::Connecting => Connection::Ordinary,
+        LinkState::Down {
+            step: Step::Refused, ..
+        } => Connection::Refused,
+        LinkState::Down { error, .. } => Connection::Failed(error.clone()),
+    }
+}
+
+/// Measures how long a value has stayed the same.
+#[derive(Default)]
+struct Unchanged<T> {
+    value: T,
+    changed: Duration,
+}
+
+impl<T: PartialEq> Unchanged<T> {
+    fn since(&mut self, value: T, now: Duration) -> Duration {
+        if value != self.value {
+            (self.value, self.changed) = (value, now);
+        }
+        now.saturating_sub(self.changed)
+    }
+}

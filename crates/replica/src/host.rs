@@ -1,0 +1,94 @@
+//! The program that runs a node, and the advice that fits it.
+//!
+//! The users of a program that embeds the library have none of the server's commands and flags.
+
+use crate::storage::StorageError;
+
+/// The program that runs a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Host {
+    /// A program with its own state machine.
+    #[default]
+    Library,
+    /// Quorate's server. It logs the events of the core, keeps metrics, finds its cluster's id and stops a removed
+    /// member by itself.
+    Server,
+}
+
+impl Host {
+    /// The way to change a member's address.
+    pub(crate) fn update_member(self) -> &'static str {
+        match self {
+            Self::Library => "`Replica::change_members`",
+            Self::Server => "`quorate ctl member update`",
+        }
+    }
+
+    /// The way to replace a member.
+    pub(crate) fn replace_member(self) -> &'static str {
+        match self {
+            Self::Library => "`Replica::replace`",
+            Self::Server => "`quorate member replace`",
+        }
+    }
+
+    /// The steps that make a new cluster of the data in `directory`.
+    pub(crate) fn restore_from(self, directory: &str) -> String {
+        match self {
+            Self::Library => format!(
+                "stop all members, save the state in {directory} (`Config::backup`), and restore every member from that \
+                 file (`Config::restore`)"
+            ),
+            Self::Server => format!(
+                "stop all members, save its state (`quorate snapshot save backup.db --data-dir {directory}`), and restore \
+                 every member from that file (`quorate snapshot restore --bump-revision 1000000000 --mark-compacted`)"
+            ),
+        }
+    }
+
+    /// The error about a directory that is not a node's. Only the server can take over etcd's data.
+    pub(crate) fn reword(self, error: StorageError) -> StorageError {
+        match (self, error) {
+            (Self::Library, StorageError::EtcdData { directory }) => {
+                let found = "etcd's data".to_owned();
+                StorageError::NotEmpty { directory, found }
+            }
+            (_, error) => error,
+        }
+    }
+
+    /// The name of a setting, given as that of the field in [`Config`](crate::Config).
+    pub(crate) fn setting(self, field: &str) -> String {
+        match self {
+            Self::Library => format!("`Config::{field}`"),
+            Self::Server => field.replace('_', "-"),
+        }
+    }
+
+    /// The place at which clients are served, for the log.
+    pub(crate) fn client_port(self) -> &'static str {
+        match self {
+            Self::Library => "another port (`Replica::serve_clients`)",
+            Self::Server => "other URLs (--listen-client-urls)",
+        }
+    }
+
+    /// The same, for a client that has come to the port for members.
+    pub(crate) fn client_port_for_strangers(self) -> &'static str {
+        match self {
+            Self::Library => "another port",
+            Self::Server => "the URLs of --listen-client-urls",
+        }
+    }
+
+    /// A further explanation for a member that comes with an unknown data directory.
+    pub(crate) fn other_cluster(self) -> &'static str {
+        match self {
+            Self::Library => {
+                ". Or it is a member of another cluster with the same id: check `Config::peers`, and give each cluster \
+                 its own `Config::cluster_name`"
+            }
+            Self::Server => "",
+        }
+    }
+}

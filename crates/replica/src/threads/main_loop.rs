@@ -1,0 +1,282 @@
+//! The loop that owns the driver, and its timers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_raft::{RoleKind, Status};
+use tokio::sync::watch;
+
+use super::batching::{Batching, Turn};
+use super::inbox::{Inbox, LoopInput};
+use super::ports::{ApplyWork, ThreadPorts};
+use super::reactor::{Reactor, Wait};
+use super::settings::SettingsCheck;
+use crate::clock::read_clocks;
+use crate::config::Config;
+use crate::driver::{Driver, DriverInput};
+use crate::machine::Machine;
+use crate::queue::Queue;
+
+/// The loop that owns the driver, and with it the consensus core.
+pub(super) struct MainLoop<M: Machine> {
+    pub(super) driver: Driver<ThreadPorts<M>>,
+    pub(super) inbox: Arc<Inbox<M>>,
+    status: watch::Sender<Arc<Status>>,
+    ticker: Ticker,
+    /// Grows while the loop runs, which shows that it is not stuck.
+    pub(super) ticks: Arc<AtomicU64>,
+    /// The ticks by which the first election timeout is shortened. `None` once that is done.
+    head_start: Option<u32>,
+    upkeep: UpkeepTimer,
+    /// `None` once it is done.
+    settings_check: Option<SettingsCheck>,
+    apply: Arc<Queue<ApplyWork<M>>>,
+    /// The start of the node, if leaders hold leases. The core then needs the time.
+    leases_since: Option<Instant>,
+}
+
+impl<M: Machine> MainLoop<M> {
+    /// Time begins for the node.
+    pub(super) fn new(
+        config: &Config,
+        driver: Driver<ThreadPorts<M>>,
+        inbox: Arc<Inbox<M>>,
+        apply: &Arc<Queue<ApplyWork<M>>>,
+        status: watch::Sender<Arc<Status>>,
+    ) -> Self {
+        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
+        let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
+        Self {
+            head_start: may_hurry.then_some(config.election_ticks / 2),
+            driver,
+            inbox,
+            status,
+            ticker: Ticker::new(config.tick, Instant::now()),
+            ticks: Arc::default(),
+            upkeep: UpkeepTimer::new(M::UPKEEP_EVERY),
+            settings_check: SettingsCheck::new(config, Instant::now()),
+            apply: Arc::clone(apply),
+            leases_since: config.leases.map(|_| Instant::now()),
+        }
+    }
+
+    /// Runs until the node is to end, and then fails all waiting requests.
+    pub(super) fn run(&mut self, reactor: &mut Reactor) {
+        let (mut others, mut requests) = (Vec::new(), Vec::new());
+        let mut batching = Batching::new(Instant::now());
+        let mut delayed_until = None;
+        let mut running = true;
+        while running {
+            let wait = Wait {
+                next_tick: self.ticker.next,
+                delayed_until,
+                batch: batching.next(),
+            };
+            reactor.wait(&self.inbox, wait);
+            let left = self.inbox.take(&mut others, &mut requests);
+            let turn = Turn {
+                under_way: self.driver.under_way(),
+                taken: requests.len(),
+                left,
+            };
+            // After the inputs have arrived, and before the first is handled: see `Driver::tell_time`.
+            if let Some(since) = self.leases_since {
+                self.driver.tell_time(read_clocks(since));
+            }
+            for input in others.drain(..).chain(requests.drain(..)) {
+                match input {
+                    LoopInput::Driver(input) => self.driver.handle(input),
+                    LoopInput::Status(asker) => {
+                        // The caller may have given up.
+                        let _ = asker.send(self.driver.status());
+                    }
+                    LoopInput::Stop => running = false,
+                }
+            }
+            let now = Instant::now();
+            batching.note(turn, now);
+            // Ticks come after the messages: otherwise a node could campaign against a leader whose heartbeat is
+            // waiting here.
+            let ticks = self.ticker.due(now);
+            for _ in 0..ticks {
+                self.driver.handle(DriverInput::Tick);
+            }
+            self.shorten_first_timeout();
+            // A node that ends acknowledges nothing more: its disk may have failed.
+            if running {
+                self.flush();
+                delayed_until = self.driver.ports_mut().end_turn(now);
+                self.publish(ticks > 0);
+                if ticks > 0 {
+                    self.ticks.fetch_add(1, Ordering::Relaxed);
+                    self.call_to_upkeep();
+                    self.compare_settings();
+                }
+            }
+        }
+        self.driver.stop();
+    }
+
+    /// Carries out what the core wants, including the consequences of work that is complete at once.
+    fn flush(&mut self) {
+        self.driver.flush();
+        // A log in memory finishes its work at once, and that may cause more.
+        while !self.driver.ports().done.is_empty() {
+            for input in std::mem::take(&mut self.driver.ports_mut().done) {
+                self.driver.handle(input);
+            }
+            self.driver.flush();
+        }
+    }
+
+    /// If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
+    fn shorten_first_timeout(&mut self) {
+        // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
+        let Some(ticks) = self
+            .head_start
+            .take_if(|_| self.driver.ports().has_tried_all_peers())
+        else {
+            return;
+        };
+        if self.driver.status().leader.is_none() {
+            (0..ticks).for_each(|_| self.driver.handle(DriverInput::Tick));
+        }
+    }
+
+    fn call_to_upkeep(&mut self) {
+        let role = self.status.borrow().role;
+        if let Some(passed) = self.upkeep.due(role, Instant::now()) {
+            // The queue is closed only when the node ends.
+            let _ = self.apply.push(ApplyWork::Upkeep(passed));
+        }
+    }
+
+    fn compare_settings(&mut self) {
+        if let Some(check) = self.settings_check.take_if(|check| check.is_due(Instant::now())) {
+            check.warn(&self.status.borrow().configuration);
+        }
+    }
+
+    fn publish(&mut self, ticked: bool) {
+        let role_changed = std::mem::take(&mut self.driver.ports_mut().role_changed);
+        if role_changed || ticked {
+            let status = self.driver.status();
+            self.driver.ports().note_acknowledged(&status);
+            self.status.send_if_modified(|shown| {
+                let differs = differ(shown, &status);
+                if differs {
+                    *shown = Arc::new(status);
+                }
+                differs
+            });
+        }
+    }
+}
+
+/// Decides when the leader's machine must do its upkeep.
+#[derive(Debug)]
+pub(super) struct UpkeepTimer {
+    every: Option<Duration>,
+    /// The last upkeep, or the moment when this node became the leader. `None` if it does not lead.
+    last: Option<Instant>,
+}
+
+impl UpkeepTimer {
+    pub(super) fn new(every: Option<Duration>) -> Self {
+        Self { every, last: None }
+    }
+
+    /// Returns the time since the last upkeep if the next one is due.
+    fn due(&mut self, role: RoleKind, now: Instant) -> Option<Duration> {
+        if role != RoleKind::Leader {
+            self.last = None;
+            return None;
+        }
+        let passed = now - *self.last.get_or_insert(now);
+        (passed >= self.every?).then(|| {
+            self.last = Some(now);
+            passed
+        })
+    }
+}
+
+/// True if a status has news: a quiet node wakes none of its watchers.
+fn differ(a: &Status, b: &Status) -> bool {
+    (a.term, a.role, a.leader) != (b.term, b.role, b.leader)
+        || (a.commit_index, a.applied_index, a.durable_index)
+            != (b.commit_index, b.applied_index, b.durable_index)
+        || (a.last, a.base, a.snapshot) != (b.last, b.base, b.snapshot)
+        || a.configuration != b.configuration
+        || a.configuration_index != b.configuration_index
+        || a.progress != b.progress
+        || a.refuses != b.refuses
+}
+
+/// Decides when ticks are due. After a pause of the process only a few missed ticks are made up for: the leader
+/// may have been there all the time.
+pub(super) struct Ticker {
+    tick: Duration,
+    next: Instant,
+}
+
+impl Ticker {
+    pub(super) fn new(tick: Duration, now: Instant) -> Self {
+        Self {
+            tick,
+            next: now + tick,
+        }
+    }
+
+    fn due(&mut self, now: Instant) -> u32 {
+        let mut due = 0;
+        while self.next <= now && due < MAX_CATCH_UP_TICKS {
+            due += 1;
+            self.next += self.tick;
+        }
+        if self.next <= now {
+            self.next = now + self.tick;
+        }
+        due
+    }
+}
+
+const MAX_CATCH_UP_TICKS: u32 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leaders_upkeep_counts_the_time_since_it_leads() {
+        let start = Instant::now();
+        let every = Duration::from_millis(500);
+        let mut timer = UpkeepTimer::new(Some(every));
+        assert_eq!(timer.due(RoleKind::Follower, start), None);
+        assert_eq!(
+            timer.due(RoleKind::Leader, start + every * 2),
+            None,
+            "it has just begun to lead"
+        );
+        assert_eq!(timer.due(RoleKind::Leader, start + every * 3), Some(every));
+        assert_eq!(timer.due(RoleKind::Leader, start + every * 3), None);
+        assert_eq!(timer.due(RoleKind::Leader, start + every * 5), Some(every * 2));
+        assert_eq!(timer.due(RoleKind::Candidate, start + every * 7), None);
+        assert_eq!(timer.due(RoleKind::Leader, start + every * 9), None);
+        let mut never = UpkeepTimer::new(None);
+        assert_eq!(never.due(RoleKind::Leader, start), None);
+        assert_eq!(never.due(RoleKind::Leader, start + every * 9), None);
+    }
+
+    #[test]
+    fn a_long_pause_is_made_up_for_by_a_few_ticks_only() {
+        let start = Instant::now();
+        let tick = Duration::from_millis(10);
+        let mut ticker = Ticker::new(tick, start);
+        assert_eq!(ticker.due(start), 0);
+        assert_eq!(ticker.due(start + tick), 1);
+        assert_eq!(ticker.due(start + tick * 1000), MAX_CATCH_UP_TICKS);
+        assert_eq!(ticker.due(start + tick * 1000), 0);
+        assert_eq!(ticker.due(start + tick * 1001), 1);
+    }
+}

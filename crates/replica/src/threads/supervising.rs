@@ -1,0 +1,47 @@
+//! The ticks of a machine's supervisor, on the apply thread.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_node::supervisor::Tick;
+use quorate_raft::{RoleKind, Status};
+use tokio::sync::watch;
+
+use super::inbox::Inbox;
+use super::requests::Asker;
+use crate::apply::Applier;
+use crate::machine::Machine;
+use crate::supervision::Supervision;
+
+pub(super) struct Supervising {
+    pub(super) supervision: Arc<Supervision>,
+    pub(super) status: watch::Receiver<Arc<Status>>,
+    pub(super) every: Duration,
+    pub(super) last: Instant,
+}
+
+impl Supervising {
+    pub(super) fn next_tick(&self) -> Instant {
+        self.last + self.every
+    }
+
+    /// Call it after each batch of work, and at [`Self::next_tick`].
+    pub(super) fn after_batch<M: Machine>(&mut self, applier: &mut Applier<M, Asker<M>>, inbox: &Inbox<M>) {
+        self.supervision.announce();
+        let now = Instant::now();
+        if now < self.next_tick() {
+            return;
+        }
+        let status = Arc::clone(&self.status.borrow());
+        let tick = Tick {
+            node: status.id,
+            is_leader: status.role == RoleKind::Leader,
+            time_of_day: self.supervision.time_of_day(),
+            passed: now - std::mem::replace(&mut self.last, now),
+            programs: &self.supervision.programs.lock().clone(),
+        };
+        for entry in applier.tick(&tick) {
+            drop(inbox.propose(entry));
+        }
+    }
+}

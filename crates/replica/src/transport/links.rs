@@ -1,0 +1,153 @@
+//! What this node knows of its connections to each peer, and the reports that members send each other.
+//!
+//! - A report is opaque here. The latest one goes to every peer four times a second, on the stream of signals.
+//! - Any thread may ask. No lock is held during I/O.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_raft::NodeId;
+use tokio::sync::watch;
+
+use super::roster::Roster;
+use crate::codec::StartRecord;
+use crate::codec::frame::{MAX_REPORT_BYTES, SIGNALS_SINCE};
+
+/// The links to all peers.
+pub(crate) struct Links {
+    roster: watch::Receiver<Arc<Roster>>,
+    own_report: Mutex<Bytes>,
+    links: Mutex<BTreeMap<NodeId, Link>>,
+    /// The start that each peer has reported last.
+    starts: watch::Sender<BTreeMap<NodeId, StartRecord>>,
+}
+
+/// The link to one peer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Link {
+    /// The peer's latest report, with the time of its arrival.
+    pub(crate) report: Option<(Bytes, Instant)>,
+    /// The latest time at which bytes of the peer's messages were known to arrive.
+    pub(crate) heard: Option<Instant>,
+    /// False if the peer's release sends no reports. `None` before the first handshake.
+    pub(crate) has_reports: Option<bool>,
+    /// The state of this node's stream of messages to the peer.
+    pub(crate) state: LinkState,
+}
+
+/// The state of a stream of messages.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum LinkState {
+    /// The first attempt is under way.
+    #[default]
+    Connecting,
+    Connected,
+    Down {
+        /// The step at which the last attempt failed.
+        step: Step,
+        /// The reason, as a phrase that names the step.
+        error: String,
+    },
+}
+
+/// The step at which a connection fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// The name of the host is not resolved.
+    Lookup,
+    /// The host does not answer.
+    Connect,
+    /// The host answers, and nothing listens on the port: the peer's process is gone.
+    Refused,
+    /// The handshake of TLS or of the protocol fails.
+    Handshake,
+    /// The connection was established, and broke or stalled.
+    Stream,
+}
+
+impl Links {
+    pub(super) fn new(roster: watch::Receiver<Arc<Roster>>) -> Self {
+        Self {
+            roster,
+            own_report: Mutex::default(),
+            links: Mutex::default(),
+            starts: watch::Sender::default(),
+        }
+    }
+
+    /// Sets the report that the peers get from now on.
+    ///
+    /// # Panics
+    /// If it has more than [`MAX_REPORT_BYTES`].
+    pub(crate) fn publish(&self, report: Bytes) {
+        assert!(
+            report.len() <= MAX_REPORT_BYTES,
+            "a report of {} bytes",
+            report.len()
+        );
+        *self.own_report.lock() = report;
+    }
+
+    /// The links to the other members.
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, Link> {
+        let roster = Arc::clone(&self.roster.borrow());
+        let links = self.links.lock();
+        let link = |peer: &NodeId| (*peer, links.get(peer).cloned().unwrap_or_default());
+        roster.contacts().keys().map(link).collect()
+    }
+
+    pub(super) fn own_report(&self) -> Bytes {
+        self.own_report.lock().clone()
+    }
+
+    pub(super) fn note_report(&self, peer: NodeId, report: Bytes) {
+        if !report.is_empty() {
+            self.change(peer, |link| link.report = Some((report, Instant::now())));
+        }
+    }
+
+    pub(super) fn note_heard(&self, peer: NodeId) {
+        self.change(peer, |link| link.heard = Some(Instant::now()));
+    }
+
+    /// Notes a successful handshake, and the version of the protocol that it agreed on.
+    pub(super) fn note_version(&self, peer: NodeId, version: u32) {
+        self.change(peer, |link| link.has_reports = Some(version >= SIGNALS_SINCE));
+    }
+
+    /// Notes the start that a peer has reported in a handshake.
+    pub(super) fn note_start(&self, peer: NodeId, start: StartRecord) {
+        self.starts
+            .send_if_modified(|starts| starts.insert(peer, start) != Some(start));
+    }
+
+    /// Waits until `peer` reports another start than its present one.
+    pub(super) async fn restarted(&self, peer: NodeId) {
+        let mut starts = self.starts.subscribe();
+        let present = starts.borrow().get(&peer).copied();
+        // The sender is `self`, so it outlives this wait.
+        drop(
+            starts
+                .wait_for(|starts| starts.get(&peer) != present.as_ref())
+                .await,
+        );
+    }
+
+    pub(super) fn note_connected(&self, peer: NodeId) {
+        self.change(peer, |link| link.state = LinkState::Connected);
+    }
+
+    pub(super) fn note_down(&self, peer: NodeId, step: Step, error: &dyn Display) {
+        let error = error.to_string();
+        self.change(peer, |link| link.state = LinkState::Down { step, error });
+    }
+
+    /// Only nodes that were dialed or have passed a handshake come here, and their number is bounded.
+    fn change(&self, peer: NodeId, change: impl FnOnce(&mut Link)) {
+        change(self.links.lock().entry(peer).or_default());
+    }
+}

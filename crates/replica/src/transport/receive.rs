@@ -1,0 +1,156 @@
+//! The receiving ends of the streams of messages and of signals.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_raft::{Envelope, Message, NodeId};
+use tokio::time::{Instant, sleep};
+
+use super::TransportContext;
+use super::connection::{Connection, ConnectionError};
+use crate::codec::Frame;
+use crate::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
+
+/// Receives messages until the connection ends, and tells the sender how far they have arrived.
+pub(super) async fn messages(
+    shared: &TransportContext,
+    mut connection: Connection,
+    from: NodeId,
+) -> Result<Infallible, ConnectionError> {
+    let mut envelopes = Vec::new();
+    let (mut read, mut told) = (0, 0);
+    let mut receipt_due = pin!(sleep(Duration::ZERO));
+    // The peer is up, so the dialer need not wait for the end of its pause.
+    shared.arrival_of(from).notify_one();
+    loop {
+        let bytes = tokio::select! {
+            biased;
+            () = &mut receipt_due, if told < read => {
+                send_receipt(shared, &mut connection, from, read).await?;
+                told = read;
+                continue;
+            }
+            bytes = connection.fill() => bytes?,
+        };
+        if told == read {
+            receipt_due.as_mut().reset(Instant::now() + RECEIPT_AFTER);
+        }
+        read += bytes as u64;
+        let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
+        if let Some(number) = shared.pass_on(from, bytes, &mut envelopes, decoded)? {
+            connection.write(&Frame::Pong { number }).await?;
+        }
+    }
+}
+
+/// Receives reports and urgent messages until the connection ends.
+pub(super) async fn signals(
+    shared: &TransportContext,
+    mut connection: Connection,
+    from: NodeId,
+) -> Result<Infallible, ConnectionError> {
+    let mut envelopes = Vec::new();
+    loop {
+        let bytes = connection.fill().await?;
+        let decoded = decode_signals(shared, &mut connection, from, &mut envelopes);
+        shared.pass_on(from, bytes, &mut envelopes, decoded)?;
+    }
+}
+
+async fn send_receipt(
+    shared: &TransportContext,
+    connection: &mut Connection,
+    from: NodeId,
+    bytes: u64,
+) -> Result<(), ConnectionError> {
+    shared.links.note_heard(from);
+    if connection.has_partial_frame() {
+        shared.deliver.peer_busy(from);
+    }
+    match connection.has_signals() {
+        true => connection.write(&Frame::Receipt { bytes }).await,
+        false => Ok(()),
+    }
+}
+
+/// Decodes all complete messages. Returns the number of the ping to be answered: the last one, if there are
+/// several.
+fn decode_messages(
+    shared: &TransportContext,
+    connection: &mut Connection,
+    from: NodeId,
+    envelopes: &mut Vec<Envelope>,
+) -> Result<Option<u64>, ConnectionError> {
+    let mut ping = None;
+    while let Some(frame) = connection.next(MAX_BODY_BYTES)? {
+        match frame {
+            Frame::Message(envelope) => envelopes.push(shared.check_message(envelope, from)?),
+            Frame::Ping { number } if connection.has_pings() => ping = Some(number),
+            other => return Err(ConnectionError::Unexpected(other.name())),
+        }
+    }
+    Ok(ping)
+}
+
+fn decode_signals(
+    shared: &TransportContext,
+    connection: &mut Connection,
+    from: NodeId,
+    envelopes: &mut Vec<Envelope>,
+) -> Result<(), ConnectionError> {
+    while let Some(frame) = connection.next(MAX_HANDSHAKE_BYTES)? {
+        match frame {
+            Frame::Message(envelope) => envelopes.push(shared.check_message(envelope, from)?),
+            Frame::Report(report) => shared.links.note_report(from, report),
+            other => return Err(ConnectionError::Unexpected(other.name())),
+        }
+    }
+    Ok(())
+}
+
+impl TransportContext {
+    /// Gives the loop the messages that were decoded from one read. Those before a bad frame are valid, just as
+    /// they are before a broken connection.
+    fn pass_on<T>(
+        &self,
+        from: NodeId,
+        bytes: usize,
+        envelopes: &mut Vec<Envelope>,
+        decoded: Result<T, ConnectionError>,
+    ) -> Result<T, ConnectionError> {
+        if !envelopes.is_empty() {
+            self.take_in(from, envelopes);
+        }
+        self.observe(|observer| match decoded {
+            Ok(_) => observer.received(from, bytes),
+            Err(_) => observer.not_received(from, 1),
+        });
+        decoded
+    }
+
+    fn check_message(&self, envelope: Envelope, from: NodeId) -> Result<Envelope, ConnectionError> {
+        self.check_address(&envelope, from)?;
+        // For the core this message means that the snapshot is on the disk. So it must only come after the data.
+        if let Message::InstallSnapshot(_) = envelope.message {
+            return Err(ConnectionError::Unexpected(
+                "InstallSnapshot without data, in a message",
+            ));
+        }
+        Ok(envelope)
+    }
+
+    /// Checks that a peer sends messages only from itself, and only to this node.
+    pub(super) fn check_address(&self, envelope: &Envelope, from: NodeId) -> Result<(), ConnectionError> {
+        if envelope.from == from && envelope.to == self.identity.node {
+            return Ok(());
+        }
+        Err(ConnectionError::Misaddressed {
+            from: envelope.from,
+            to: envelope.to,
+        })
+    }
+}
+
+/// The time from the arrival of bytes until a receipt tells of them.
+const RECEIPT_AFTER: Duration = Duration::from_millis(100);

@@ -1,0 +1,198 @@
+//! Requests that the program on one member sends to the program on another, such as for its statistics.
+//!
+//! - The transport does not interpret them. They use connections of their own, so they delay no heartbeat.
+//! - At most [`MAX_PENDING`] requests to one peer are under way. Further ones are refused, and none waits.
+//! - A request ends, with its connection, when its caller stops waiting.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_raft::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::connection::{Connection, ConnectionError};
+use super::{LinkState, TransportContext, bulk};
+use crate::codec::frame::{MAX_BODY_BYTES, REQUESTS_SINCE};
+use crate::codec::{Frame, Refusal};
+use crate::machine::Machine;
+use crate::replica::Replica;
+
+impl<M: Machine> Replica<M> {
+    /// Sends a request to the program on another member, and returns its response. The caller sets the time limit.
+    /// The error is a phrase that says why there is no response.
+    ///
+    /// This is for `quorate-server`, and may change in any release.
+    #[doc(hidden)]
+    pub async fn request_of_peer(&self, peer: NodeId, body: Bytes) -> Result<Bytes, String> {
+        let requests = self.shared.requests.as_ref().ok_or("this node has no sockets")?;
+        let (respond, response) = oneshot::channel();
+        let request = Outgoing { peer, body, respond };
+        let sent = requests.outgoing.try_send(request);
+        sent.map_err(|_| "this member cannot send a request now")?;
+        response.await.map_err(|_| "this member is stopping")?
+    }
+
+    /// Sets the function that gets the requests of other members, with the means to respond. It runs on the loop's
+    /// thread, and must not block. Only the first call has an effect.
+    ///
+    /// This is for `quorate-server`, and may change in any release.
+    #[doc(hidden)]
+    pub fn on_peer_request(&self, handler: impl Fn(Bytes, oneshot::Sender<Bytes>) + Send + Sync + 'static) {
+        if let Some(requests) = &self.shared.requests {
+            requests.handler.get_or_init(|| Box::new(handler));
+        }
+    }
+}
+
+/// The ends that the program and the transport share.
+pub(crate) struct Requests {
+    outgoing: mpsc::Sender<Outgoing>,
+    handler: OnceLock<Handler>,
+}
+
+type Handler = Box<dyn Fn(Bytes, oneshot::Sender<Bytes>) + Send + Sync>;
+
+/// A request of this node.
+pub(super) struct Outgoing {
+    peer: NodeId,
+    body: Bytes,
+    respond: oneshot::Sender<Result<Bytes, String>>,
+}
+
+/// The connections to one peer.
+struct Pool {
+    permits: Arc<Semaphore>,
+    /// The unused ones, each with the time of its last response.
+    idle: Mutex<Vec<(Connection, Instant)>>,
+}
+
+impl Requests {
+    pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
+        let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
+        let handler = OnceLock::new();
+        (Arc::new(Self { outgoing, handler }), receiver)
+    }
+
+    /// The frame that answers a peer's request.
+    pub(super) async fn respond(&self, body: Bytes) -> Frame {
+        let (respond, response) = oneshot::channel();
+        match self.handler.get() {
+            Some(handler) => handler(body, respond),
+            None => drop(respond),
+        }
+        match timeout(bulk::SILENCE, response).await {
+            Ok(Ok(response)) => Frame::Response(response),
+            _ => Frame::Refusal(Refusal::because("it answers no requests now")),
+        }
+    }
+}
+
+/// Sends this node's requests for as long as it runs.
+pub(super) async fn send(shared: Arc<TransportContext>, mut requests: mpsc::Receiver<Outgoing>) {
+    let mut pools: BTreeMap<NodeId, Arc<Pool>> = BTreeMap::new();
+    loop {
+        let request = match pools.is_empty() {
+            true => Ok(requests.recv().await),
+            false => timeout(KEPT_IDLE, requests.recv()).await,
+        };
+        pools.retain(|_, pool| {
+            let mut idle = pool.idle.lock();
+            idle.retain(|(_, since)| since.elapsed() < KEPT_IDLE);
+            !idle.is_empty() || Arc::strong_count(pool) > 1
+        });
+        let request = match request {
+            Ok(Some(request)) => request,
+            Ok(None) => return,
+            Err(_elapsed) => continue,
+        };
+        let pool = pools.entry(request.peer).or_insert_with(|| {
+            let (permits, idle) = (Arc::new(Semaphore::new(MAX_PENDING)), Mutex::default());
+            Arc::new(Pool { permits, idle })
+        });
+        match Arc::clone(&pool.permits).try_acquire_owned() {
+            Ok(permit) => drop(tokio::spawn(carry(
+                Arc::clone(&shared),
+                Arc::clone(pool),
+                request,
+                permit,
+            ))),
+            Err(_) => drop(
+                request
+                    .respond
+                    .send(Err("it has not answered earlier requests yet".to_owned())),
+            ),
+        }
+    }
+}
+
+async fn carry(
+    shared: Arc<TransportContext>,
+    pool: Arc<Pool>,
+    request: Outgoing,
+    _permit: OwnedSemaphorePermit,
+) {
+    let Outgoing {
+        peer,
+        body,
+        mut respond,
+    } = request;
+    tokio::select! {
+        response = exchange(&shared, &pool, peer, body) => drop(respond.send(response)),
+        () = respond.closed() => {}
+    }
+}
+
+async fn exchange(
+    shared: &TransportContext,
+    pool: &Pool,
+    peer: NodeId,
+    body: Bytes,
+) -> Result<Bytes, String> {
+    match shared.links.all().remove(&peer).map(|link| link.state) {
+        None => return Err("it is not a member".to_owned()),
+        // Connections to a frozen process would pile up in its queue, and all arrive when it goes on.
+        Some(LinkState::Down { error, .. }) => return Err(error),
+        Some(LinkState::Connecting | LinkState::Connected) => {}
+    }
+    let request = Frame::Request(body);
+    let idle = pool.idle.lock().pop();
+    // The peer may have restarted since, so a failure here is not final.
+    if let Some((connection, _)) = idle
+        && let Ok(response) = exchange_on(connection, pool, &request).await
+    {
+        return Ok(response);
+    }
+    let connection = bulk::dial(shared, peer)
+        .await
+        .map_err(|error| error.to_string())?;
+    if connection.version() < REQUESTS_SINCE {
+        return Err("it runs an earlier release".to_owned());
+    }
+    let response = exchange_on(connection, pool, &request).await;
+    response.map_err(|error| error.to_string())
+}
+
+async fn exchange_on(
+    mut connection: Connection,
+    pool: &Pool,
+    request: &Frame,
+) -> Result<Bytes, ConnectionError> {
+    connection.write(request).await?;
+    match connection.read(MAX_BODY_BYTES).await? {
+        Frame::Response(response) => {
+            pool.idle.lock().push((connection, Instant::now()));
+            Ok(response)
+        }
+        Frame::Refusal(refusal) => Err(refusal.into()),
+        other => Err(ConnectionError::Unexpected(other.name())),
+    }
+}
+
+const MAX_PENDING: usize = 8;
+const MAX_QUEUED: usize = 256;
+/// An unused connection is closed after once or twice this time, before [`bulk::SILENCE`] makes the peer complain.
+const KEPT_IDLE: Duration = Duration::from_secs(10);

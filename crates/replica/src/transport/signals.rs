@@ -1,0 +1,77 @@
+//! The sending end of a stream of signals: this node's reports, and the messages that overtake a backlog.
+//!
+//! - It runs beside a stream of messages, and ends with that.
+//! - It is never idle and never has much to carry, so the system notices a cut link here first.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::TransportContext;
+use super::connection::{Connection, ConnectionError, Exchanged};
+use super::dial::Backoff;
+use super::send_queue::SendQueue;
+use crate::codec::{Frame, StreamKind, frame};
+
+/// Keeps a stream of signals to a peer. Returns if the link seems cut, so that the stream of messages is replaced too.
+pub(super) async fn keep(
+    shared: Arc<TransportContext>,
+    to: NodeId,
+    address: String,
+    lane: Arc<SendQueue>,
+) -> ConnectionError {
+    let mut backoff = Backoff::new(shared.patience / 2);
+    loop {
+        match Connection::dial(&shared, to, &address, StreamKind::Signals).await {
+            Ok(connection) => {
+                lane.connect_signals();
+                let Err(error) = send(&shared, to, &lane, connection).await;
+                lane.disconnect_signals();
+                // A link that is merely full may lose the packets of this stream and still carry the other.
+                if lane.with_backlog(|backlog| backlog.is_moving()) != Some(true) {
+                    return error;
+                }
+            }
+            Err(error) => {
+                let reason = (Some(to), format!("signals: {error}"));
+                if shared.complaints.is_due(reason, std::time::Instant::now()) {
+                    tracing::warn!(peer = %shared.describe(to), %error, "the second connection, for signs of life, is not made");
+                }
+            }
+        }
+        tokio::time::sleep(backoff.next()).await;
+    }
+}
+
+async fn send(
+    shared: &TransportContext,
+    to: NodeId,
+    lane: &SendQueue,
+    mut connection: Connection,
+) -> Result<Infallible, ConnectionError> {
+    let mut batch = Vec::new();
+    let mut reports = interval(REPORT_EVERY);
+    reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let is_idle = !connection.is_writing();
+        tokio::select! {
+            exchanged = connection.exchange() => match exchanged? {
+                Exchanged::Written => continue,
+                Exchanged::Read => return Err(ConnectionError::Unexpected("answering")),
+            },
+            () = lane.take_signals(&mut batch), if is_idle => {
+                batch.drain(..).for_each(|envelope| frame::encode_message(&envelope, connection.queue()));
+            }
+            _ = reports.tick(), if is_idle => {
+                frame::encode(&Frame::Report(shared.links.own_report()), connection.queue());
+            }
+        }
+        let bytes = connection.queue().len();
+        shared.observe(|observer| observer.sent(to, bytes));
+    }
+}
+
+const REPORT_EVERY: Duration = Duration::from_millis(250);

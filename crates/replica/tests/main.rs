@@ -1,0 +1,18 @@
+//! The tests of the library, with real threads, files and connections. They are one program, which builds faster than many.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
+
+mod backup;
+mod client_sessions;
+mod clients;
+mod cluster;
+mod common;
+mod disk;
+mod full;
+mod hostile;
+mod local;
+mod members;
+mod mistakes;
+mod peers;
+mod segments;
+mod service;

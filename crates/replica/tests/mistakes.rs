@@ -1,0 +1,268 @@
+//! What becomes of a user's mistakes, on real nodes: a change without a version, a type that serde cannot read back, an
+//! `apply` that is not deterministic, a `query` that panics.
+
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
+
+use quorate::health::Cause;
+use quorate::{
+    ChangesError, Context, ProposeError, Publishes, ReadError, ReplicaOf, SessionLimits, StateMachine,
+    Stopped,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::common::{Cluster, eventually};
+
+/// A machine that has this state, these commands and this rule.
+macro_rules! machine {
+    ($name:ident { $($field:tt)* }, $command:ty, |$state:ident, $given:pat_param| $apply:expr, $query:expr) => {
+        #[derive(Debug, Default, Serialize, Deserialize)]
+        struct $name { $($field)* }
+
+        impl StateMachine for $name {
+            type Command = $command;
+            type Response = bool;
+            type Query = ();
+            type Answer = String;
+
+            fn apply(&mut self, $given: $command) -> bool {
+                let $state = self;
+                $apply
+            }
+
+            fn query(&self, (): ()) -> String {
+                let $state = self;
+                format!("{:?}", $query)
+            }
+        }
+    };
+}
+
+#[derive(Serialize, Deserialize)]
+enum Sell {
+    Seat { seat: u8 },
+}
+
+#[derive(Serialize, Deserialize)]
+enum SellMore {
+    Seat {
+        seat: u8,
+        #[serde(default)]
+        and_next: bool,
+    },
+    Refund,
+}
+
+machine!(Seats { sold: HashSet<u8> }, Sell, |seats, Sell::Seat { seat }| seats.sold.insert(seat), seats.sold.len());
+
+machine!(
+    MoreSeats { sold: HashSet<u8>, #[serde(default)] sales: u64 },
+    SellMore,
+    |seats, command| match command {
+        SellMore::Seat { seat, and_next } => seats.sold.insert(seat) && (!and_next || seats.sold.insert(seat + 1)),
+        SellMore::Refund => seats.sold.drain().count() > 0,
+    },
+    seats.sold.len()
+);
+
+machine!(
+    CountedSeats { sold: HashSet<u8>, #[serde(default)] sales: u64 },
+    Sell,
+    |seats, Sell::Seat { seat }| {
+        seats.sales += 1;
+        seat < 100 && seats.sold.insert(seat)
+    },
+    (seats.sold.len(), seats.sales)
+);
+
+/// Addresses and directories for `size` nodes, none of which runs.
+fn place(size: u64) -> Cluster {
+    Cluster::prepare(size, size, |config| config)
+}
+
+fn start<S: StateMachine>(place: &Cluster, node: u64) -> ReplicaOf<S> {
+    place.config(node).start().unwrap()
+}
+
+/// Proposes a command that may be applied twice, until its outcome is known.
+async fn propose<S: StateMachine>(
+    node: &ReplicaOf<S>,
+    command: impl Fn() -> S::Command,
+) -> Result<S::Response, ProposeError> {
+    eventually("the outcome is known", || async {
+        Some(node.propose(command()).await).filter(|outcome| !matches!(outcome, Err(ProposeError::Unknown)))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_field_or_variant_waits_for_all_members_even_without_a_version() {
+    let place = place(3);
+    let old = [1, 2, 3].map(|node| start::<Seats>(&place, node));
+    old[0].wait_for_version(1).await.unwrap();
+    old[0].shutdown().await;
+    let first = start::<MoreSeats>(&place, 1);
+    let seat = |seat, and_next| move || SellMore::Seat { seat, and_next };
+    propose(&first, seat(1, false)).await.unwrap();
+    let refusal = propose(&first, seat(2, true)).await.unwrap_err().to_string();
+    assert!(refusal.contains("the field `and_next`"), "{refusal}");
+    let refusal = propose(&first, || SellMore::Refund)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("the variant `Refund`"), "{refusal}");
+    assert_eq!(old[1].read(()).await.unwrap(), "1");
+
+    let mut new = vec![first];
+    for node in [2, 3] {
+        old[node - 1].shutdown().await;
+        new.push(start(&place, node as u64));
+    }
+    eventually("the new field is accepted", || async {
+        propose(&new[0], seat(2, true)).await.ok()
+    })
+    .await;
+    for node in &new {
+        assert_eq!(node.read(()).await.unwrap(), "3");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_in_good_order_leaves_nothing_to_replay() {
+    let place = place(1);
+    let old = start::<Seats>(&place, 1);
+    for seat in [1, 200] {
+        old.propose(Sell::Seat { seat }).await.unwrap();
+    }
+    old.shutdown().await;
+    assert_eq!(start::<CountedSeats>(&place, 1).read(()).await.unwrap(), "(2, 0)");
+}
+
+machine!(Lottery { drawn: Vec<u32> }, (), |lottery, ()| {
+    lottery.drawn.extend((0..100).collect::<HashSet<u32>>());
+    true
+}, lottery.drawn.len());
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_whose_apply_takes_from_a_hash_set_stop() {
+    let place = place(3);
+    let nodes = [1, 2, 3].map(|node| start::<Lottery>(&place, node));
+    nodes[0].wait_for_version(1).await.unwrap();
+    // They may stop before it is answered.
+    let _ = propose(&nodes[0], || ()).await;
+    let reason = eventually("a member stops", || async {
+        nodes.iter().find_map(|node| node.failure())
+    })
+    .await;
+    assert!(reason.to_string().contains("the order of a hash map"), "{reason}");
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Rule {
+    Ban { address: IpAddr },
+    Open,
+}
+
+machine!(Rules { rules: Vec<Rule> }, Rule, |rules, rule| {
+    let address = IpAddr::from([10, 0, 0, 1]);
+    rules.rules.extend([rule, Rule::Ban { address }]);
+    true
+}, rules.rules.len());
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_cannot_be_read_back_enters_neither_the_log_nor_a_snapshot() {
+    let place = place(1);
+    let node = start::<Rules>(&place, 1);
+    let address = IpAddr::from([10, 0, 0, 2]);
+    assert!(matches!(
+        node.propose(Rule::Ban { address }).await,
+        Err(ProposeError::Encode(_))
+    ));
+    node.propose(Rule::Open).await.unwrap();
+    node.trigger_snapshot().await.unwrap().unwrap();
+    let finding = eventually("health says so", || async {
+        let findings = &node.health().findings;
+        findings
+            .iter()
+            .find(|finding| finding.cause == Cause::StateMachine)
+            .cloned()
+    })
+    .await;
+    assert!(finding.detail.contains("Rules` cannot be read back"), "{finding}");
+    let backup = node.backup(place.data_dir(1).with_extension("backup")).await;
+    assert!(backup.unwrap_err().to_string().contains("gave up"));
+    node.shutdown().await;
+    // The whole log is replayed, and a local read waits for that.
+    assert_eq!(start::<Rules>(&place, 1).read_local(()).await.unwrap(), "2");
+}
+
+machine!(Fragile { values: BTreeMap<u8, u8> }, (), |fragile, ()| fragile.values.insert(0, 7).is_none(), fragile.values[&0]);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_a_query_fails_only_that_query() {
+    let place = place(1);
+    let node = start::<Fragile>(&place, 1);
+    assert_eq!(node.read(()).await, Err(ReadError::Panicked));
+    assert_eq!(node.read_local(()).await, Err(Stopped::QueryPanicked));
+    node.propose(()).await.unwrap();
+    assert_eq!(node.read(()).await.unwrap(), "7");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_state_of_another_machine_is_refused() {
+    let place = place(1);
+    let node = start::<Fragile>(&place, 1);
+    node.propose(()).await.unwrap();
+    node.shutdown().await;
+    let refusal = place.config(1).start::<Seats>().unwrap_err().to_string();
+    assert!(refusal.contains("`values`"), "{refusal}");
+}
+
+/// Counts down by timers, and publishes each number.
+#[derive(Default, Serialize, Deserialize)]
+struct Countdown;
+
+impl StateMachine for Countdown {
+    type Command = u8;
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply_with(&mut self, number: u8, context: &mut Context<'_, Self>) {
+        context.publish(number);
+        if number > 0 {
+            context.set_timer("next", std::time::Duration::from_millis(20), number - 1);
+        }
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+impl Publishes for Countdown {
+    type Change = u8;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscriber_resumes_on_another_member_while_timers_go_on() {
+    let place = place(3);
+    let start = |node| {
+        place
+            .config(node)
+            .start_with_sessions::<Countdown>(SessionLimits::default())
+    };
+    let nodes = [1, 2, 3].map(|node| start(node).unwrap());
+    let mut changes = nodes[0].changes(0);
+    nodes[0].open_session().await.unwrap().propose(9).await.unwrap();
+    assert_eq!(changes.next().await, Ok((1, 9)));
+    nodes[0].shutdown().await;
+    let mut seen = vec![9];
+    while seen.len() < 10 {
+        match changes.next().await {
+            Ok((_, number)) => seen.push(number),
+            Err(ChangesError::Stopped(_)) => changes = nodes[1].changes(changes.position()),
+            Err(other) => panic!("{other}"),
+        }
+    }
+    assert_eq!(seen, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
+}

@@ -1,0 +1,14 @@
+//! The tests of the storage engine. They are one program, which builds faster than many.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
+
+mod bad_disk;
+mod calls;
+mod common;
+mod crash;
+mod damage;
+mod dictionaries;
+mod golden;
+mod mangled;
+mod os_disk;
+mod twin;

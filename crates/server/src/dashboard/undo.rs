@@ -1,0 +1,245 @@
+//! The page's undo: `quorate_undo` over this member's services, with the rights of the caller.
+//!
+//! - The page gets the names of the changes, and no values. To write, it names the two revisions of its preview, and
+//!   the changes are found again. Leases have no revisions, so it also names those that its changes need.
+//! - A write goes on if the page is closed: half a namespace is worse than a whole one.
+//! - The changes are charged to the caller's budget, and limited. Larger undos are for `quorate ctl undo`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::StreamExt;
+use quorate_etcd_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::LeaseId;
+use quorate_undo::{Change, Conflicts, Exceptions, Limits, Revisions, Scan, Selection, Store, Target, Undo};
+use serde_json::{Value, json};
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::api::{Fields, on_behalf};
+use crate::auth::Session;
+use crate::budget::{Account, Charge, Share};
+use crate::keyspace::machine::Query;
+use crate::node::{Node, answer};
+use crate::services::{Kv, RangePart};
+use crate::translate;
+
+/// This member, as one caller uses it.
+pub(super) struct Local {
+    pub(super) node: Arc<Node>,
+    pub(super) session: Session,
+    pub(super) account: Arc<Account>,
+}
+
+impl Local {
+    /// The changes of an undo. Without a `target`, a namespace goes back to just before its deletion.
+    pub(super) async fn preview(self, fields: &Fields) -> Result<Value, Status> {
+        let selection = selection(fields)?;
+        let target = match fields.number("target")? {
+            0 => Target::BeforeDeletion,
+            revision => Target::Revision(revision),
+        };
+        let revisions = target.resolve(&self, &selection).await?;
+        let undo = self.undo(fields, selection, revisions)?;
+        let (mut memory, mut changes) = (self.memory(), Vec::new());
+        let plan = undo.preview(&self, |change| {
+            memory.take(change).map(|()| changes.push(describe(change)))
+        });
+        let plan = plan.await;
+        let mut answer = json!({"target": revisions.target, "current": revisions.current, "tooLarge": true});
+        if !memory.is_full() {
+            let plan = plan?;
+            let warnings = plan.warnings().into_iter();
+            answer["warnings"] = warnings
+                .map(|warning| json!({"topic": warning.topic, "text": warning.text}))
+                .collect();
+            answer["leaseEnded"] = plan.lease_ended.into();
+            answer["tooLarge"] = (plan.transactions > 1).into();
+        }
+        answer["changes"] = changes.into();
+        Ok(answer)
+    }
+
+    /// Writes the changes of a preview, `except` those of some keys.
+    pub(super) async fn write(self, fields: &Fields) -> Result<Value, Status> {
+        let (target, current) = (fields.number("target")?, fields.number("current")?);
+        if target == 0 || current < target {
+            return Err(Status::invalid_argument(
+                "quorate: give the two revisions of a preview",
+            ));
+        }
+        let undo = self.undo(fields, selection(fields)?, Revisions { target, current })?;
+        let mut memory = self.memory();
+        let mut leases = BTreeSet::new();
+        let plan = undo.preview(&self, |change| {
+            leases.extend(needed_lease(change));
+            memory.take(change)
+        });
+        let plan = plan.await?;
+        let previewed = fields.get("leases").as_array().into_iter().flatten();
+        if leases
+            != previewed
+                .filter_map(|id| id.as_str()?.parse().ok())
+                .collect::<BTreeSet<i64>>()
+        {
+            return Err(Status::failed_precondition(
+                "quorate: a lease has ended since the preview: look at a new one",
+            ));
+        }
+        if plan.transactions > 1 {
+            return Err(too_large());
+        }
+        let writing = tokio::spawn(async move {
+            let _until_written = memory;
+            undo.write(&self, plan, Conflicts::Keep, |_| {}).await
+        });
+        let outcome = writing
+            .await
+            .map_err(|_| Status::unavailable("quorate: this member is stopping"))??;
+        Ok(json!({
+            "written": outcome.written,
+            "before": outcome.revisions.map(|(before, _)| before),
+            "left": outcome.left.iter().map(|key| BASE64_STANDARD.encode(key)).collect::<Value>(),
+        }))
+    }
+
+    fn undo(&self, fields: &Fields, selection: Selection, revisions: Revisions) -> Result<Undo, Status> {
+        let mut except = Exceptions::default();
+        for key in fields.get("except").as_array().into_iter().flatten() {
+            let key = key.as_str().and_then(|key| BASE64_STANDARD.decode(key).ok());
+            except.add_key(
+                key.ok_or_else(|| Status::invalid_argument("quorate: except must have keys in base64"))?,
+            );
+        }
+        let limits = &self.node.config().limits;
+        Ok(Undo {
+            selection,
+            except,
+            revisions,
+            deleted_only: *fields.get("deletedOnly") == true,
+            detach: *fields.get("detach") == true,
+            limits: Limits {
+                max_txn_ops: limits.max_txn_ops,
+                max_request_bytes: limits.max_request_bytes,
+            },
+        })
+    }
+
+    fn memory(&self) -> Memory {
+        let (charge, bytes) = (self.account.charge(Share::Streams, 0), 0);
+        Memory { charge, bytes }
+    }
+
+    fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = on_behalf(&self.session, message);
+        request.extensions_mut().insert(Arc::clone(&self.account));
+        request
+    }
+}
+
+fn selection(fields: &Fields) -> Result<Selection, Status> {
+    let keys = fields.bytes("keys")?;
+    match fields.get("by").as_str() {
+        Some("name") => Ok(Selection::Key(keys)),
+        Some("prefix") => Ok(Selection::Prefix(keys)),
+        Some("pattern") => Ok(Selection::pattern(&keys)),
+        Some("namespace") => Selection::namespace(&keys),
+        _ => Err(Status::invalid_argument(
+            "quorate: by must be name, prefix, pattern or namespace",
+        )),
+    }
+}
+
+/// The lease with which a change writes its key.
+fn needed_lease(change: &Change) -> Option<i64> {
+    change.then.as_ref().map(|kv| kv.lease).filter(|id| *id != 0)
+}
+
+fn describe(change: &Change) -> Value {
+    let lease = |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| kv.lease);
+    let mut entry = json!({"key": BASE64_STANDARD.encode(&change.key), "verb": change.verb().name()});
+    if change.then.is_some() && lease(&change.then) != lease(&change.now) {
+        entry["lease"] = lease(&change.then).to_string().into();
+    }
+    if let Some(id) = needed_lease(change) {
+        entry["needsLease"] = id.to_string().into();
+    }
+    if let Some(object) = &change.object {
+        entry["kind"] = object.kind.as_str().into();
+        entry["name"] = object.name.as_str().into();
+        entry["rights"] = object.is_about_rights().into();
+    }
+    entry
+}
+
+/// The memory of the changes so far.
+struct Memory {
+    charge: Charge,
+    bytes: usize,
+}
+
+impl Memory {
+    fn take(&mut self, change: &Change) -> Result<(), Status> {
+        self.bytes += change.bytes() + 3 * change.key.len() + CHANGE_BYTES;
+        if self.is_full() {
+            return Err(too_large());
+        }
+        if let Some(missing @ 1..) = self.bytes.checked_sub(self.charge.bytes()) {
+            let more = self
+                .charge
+                .account()
+                .reserve_or_refuse(Share::Streams, missing.max(STEP_BYTES))?;
+            self.charge.absorb(more);
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes > MAX_BYTES
+    }
+}
+
+fn too_large() -> Status {
+    Status::failed_precondition("quorate: these changes are too many for the page: use `quorate ctl undo`")
+}
+
+impl Store for Local {
+    type Scan = LocalScan;
+
+    async fn scan(&self, request: RangeRequest) -> Result<LocalScan, Status> {
+        let parts = Kv::new(&self.node).range_stream(self.request(request)).await?;
+        Ok(LocalScan(parts.into_inner().boxed()))
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        let response = Kv::new(&self.node).range(self.request(request)).await?;
+        response.into_inner().whole(&self.node, &self.account).await
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let response = Kv::new(&self.node).txn(self.request(request)).await?;
+        response.into_inner().whole(&self.node, &self.account).await
+    }
+
+    async fn is_lease_alive(&self, id: i64) -> Result<bool, Status> {
+        let answer = answer!(self.node.read(Query::Lease(LeaseId(id))).await?, Lease);
+        let (_, lease) = answer.map_err(|error| translate::refused(&error))?;
+        Ok(lease.is_some())
+    }
+}
+
+/// A read of a range at one revision.
+pub(super) struct LocalScan(BoxStream<RangePart>);
+
+impl Scan for LocalScan {
+    async fn next_part(&mut self) -> Result<Option<Vec<KeyValue>>, Status> {
+        Ok(self.0.next().await.transpose()?.map(|part| part.response.kvs))
+    }
+}
+
+const MAX_BYTES: usize = 32 << 20;
+/// The memory of a change besides its bytes: in the plan, and as JSON.
+const CHANGE_BYTES: usize = 1200;
+const STEP_BYTES: usize = 64 << 10;

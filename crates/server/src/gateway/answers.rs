@@ -1,0 +1,175 @@
+//! The response of a method as pieces of JSON, which are made as the client reads them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::Stream;
+use http::Response;
+use http_body::Body as _;
+use quorate_etcd_json::{Route, Streams, Transcoder};
+use tokio::sync::oneshot;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::error;
+use crate::budget::{Account, Share};
+use crate::node::Node;
+use crate::threads::Work;
+
+/// The rest of a response.
+pub(super) struct Answers {
+    node: Arc<Node>,
+    account: Arc<Account>,
+    body: Body,
+    /// `None` only while a thread has it.
+    transcoder: Option<Transcoder>,
+    streams: Streams,
+    /// Reports that the client's messages have become unreadable.
+    refused: Option<oneshot::Receiver<Status>>,
+}
+
+/// The reason why a response ended with an error.
+pub(super) enum Ended {
+    /// A message of the client was unreadable.
+    Unreadable(Status),
+    /// The method failed.
+    Failed(Status),
+}
+
+impl Answers {
+    /// Begins to translate a response. Each message of a stream is one line.
+    pub(super) fn of(
+        (node, account): (&Arc<Node>, Arc<Account>),
+        route: &Route,
+        response: Response<Body>,
+        refused: Option<oneshot::Receiver<Status>>,
+    ) -> Result<Answers, Status> {
+        failure(response.headers())?;
+        let wrapping = match route.streams {
+            Streams::Neither => ("", ""),
+            Streams::Responses | Streams::Both => ("{\"result\":", "}\n"),
+        };
+        Ok(Answers {
+            node: Arc::clone(node),
+            account,
+            body: response.into_body(),
+            transcoder: Some(Transcoder::new(&route.response, wrapping)),
+            streams: route.streams,
+            refused,
+        })
+    }
+
+    /// The next piece; `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Ended> {
+        let Some(mut json) = self.next_text().await? else {
+            return Ok(None);
+        };
+        // Some clients take each chunk of HTTP for one line.
+        while self.streams != Streams::Neither && self.is_within_message() && json.len() < WHOLE_LINE_BYTES {
+            let _line = self.account.charge(Share::Streams, json.capacity());
+            let Some(more) = self.next_text().await? else {
+                break;
+            };
+            json.extend(more);
+        }
+        // Without spare capacity, because only its length is charged.
+        Ok(Some(json.into_boxed_slice().into()))
+    }
+
+    async fn next_text(&mut self) -> Result<Option<Vec<u8>>, Ended> {
+        // The last piece may have had several messages.
+        let mut piece = Bytes::new();
+        loop {
+            let json = self
+                .translate(std::mem::take(&mut piece))
+                .await
+                .map_err(Ended::Failed)?;
+            if !json.is_empty() {
+                return Ok(Some(json));
+            }
+            let frame = tokio::select! {
+                // An unreadable message explains more than the end of the call that it causes.
+                biased;
+                status = refusal(&mut self.refused) => return Err(Ended::Unreadable(status)),
+                frame = std::future::poll_fn(|context| std::pin::Pin::new(&mut self.body).poll_frame(context)) => frame,
+            };
+            match frame
+                .transpose()
+                .map_err(Ended::Failed)?
+                .map(http_body::Frame::into_data)
+            {
+                Some(Ok(data)) => piece = data,
+                Some(Err(frame)) => frame
+                    .trailers_ref()
+                    .map_or(Ok(()), failure)
+                    .map_err(Ended::Failed)?,
+                // The method may have ended only because the client's messages did. Their error is the reason then.
+                None => {
+                    let refusal = self.refused.as_mut().and_then(|refused| refused.try_recv().ok());
+                    return refusal.map_or(Ok(None), |status| Err(Ended::Unreadable(status)));
+                }
+            }
+        }
+    }
+
+    /// True if the pieces so far end within a message.
+    pub(super) fn is_within_message(&self) -> bool {
+        self.transcoder.as_ref().is_none_or(Transcoder::is_within_message)
+    }
+
+    /// The remaining pieces. An error is the last line, or breaks the connection if it comes within a message.
+    pub(super) fn stream(self) -> impl Stream<Item = Result<Bytes, Status>> {
+        futures::stream::unfold(Some(self), async |answers| {
+            let mut answers = answers?;
+            match answers.next().await.transpose()? {
+                Ok(piece) => Some((Ok(piece), Some(answers))),
+                Err(Ended::Unreadable(status) | Ended::Failed(status)) => match answers.is_within_message() {
+                    true => Some((Err(status), None)),
+                    false => Some((Ok(error::last_line(&status).into()), None)),
+                },
+            }
+        })
+    }
+
+    async fn translate(&mut self, piece: Bytes) -> Result<Vec<u8>, Status> {
+        let mut transcoder = self.transcoder.take().expect("no translation is under way");
+        transcoder.push(&piece);
+        // The charge of the piece says that the client has yet to read it, which is not so here.
+        let _copy = self
+            .account
+            .charge(self.account.response_share(), 2 * transcoder.unread());
+        drop(piece);
+        let is_quick = transcoder.unread() <= QUICK_BYTES;
+        let translate = move || (transcoder.translate(), transcoder);
+        let (json, transcoder) = match is_quick {
+            true => translate(),
+            false => self.node.turn(Work::Bulk).await.run(translate).await?,
+        };
+        self.transcoder = Some(transcoder);
+        Ok(json?)
+    }
+}
+
+/// The error in the headers or trailers of a response, if there is one.
+fn failure(headers: &http::HeaderMap) -> Result<(), Status> {
+    let status = Status::from_header_map(headers);
+    status
+        .filter(|status| status.code() != Code::Ok)
+        .map_or(Ok(()), Err)
+}
+
+/// Waits until a message of the client is unreadable, and returns the error. Never returns otherwise.
+async fn refusal(refused: &mut Option<oneshot::Receiver<Status>>) -> Status {
+    if let Some(refusal) = refused
+        && let Ok(status) = refusal.await
+    {
+        return status;
+    }
+    *refused = None;
+    std::future::pending().await
+}
+
+/// The most bytes that are translated on the connection's thread.
+const QUICK_BYTES: usize = 16 << 10;
+/// A longer line of a stream is sent in several chunks.
+const WHOLE_LINE_BYTES: usize = 4 << 20;

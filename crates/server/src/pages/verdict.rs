@@ -1,0 +1,197 @@
+//! The replica's verdict in the forms that probes, `ctl` and the dashboard take.
+//!
+//! Alarms are findings, but no obstacle here. etcd has its own rules for them: each probe checks them apart, and
+//! clients must reach a member to end one.
+
+use std::time::Duration;
+
+use quorate::health::{Cause, Finding, MemberHealth, Verdict};
+use quorate_etcd_api::etcdserverpb::RangeRequest;
+use serde_json::{Value, json};
+use tonic::metadata::MetadataValue;
+use tonic::{Response, Status};
+
+use crate::node::Node;
+
+/// The troubles, in one line, if writes through this member fail.
+pub(crate) fn obstacle(node: &Node) -> Option<String> {
+    let verdict = node.replica().health();
+    let is_failing = verdict.obstacles().any(|finding| finding.cause != Cause::Alarm);
+    is_failing.then(|| troubles(node, &verdict).join("; "))
+}
+
+/// Runs the check of a probe, unless writes through this member fail or begin to.
+///
+/// # Errors
+/// The troubles, in one line.
+pub(crate) async fn unless_failing<T>(node: &Node, check: impl Future<Output = T>) -> Result<T, String> {
+    // A script that has just started the missing member must not be told that it is still missing.
+    let mut looks = 0..LOOKS_FOR_RECOVERY;
+    while let Some(troubles) = obstacle(node) {
+        if !may_be_over(node) || looks.next().is_none() {
+            return Err(troubles);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let failing = async {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if let Some(troubles) = obstacle(node) {
+                return troubles;
+            }
+        }
+    };
+    tokio::select! {
+        outcome = check => Ok(outcome),
+        troubles = failing => Err(troubles),
+    }
+}
+
+/// True if there is a leader, and the verdict still has a member missing or catching up.
+fn may_be_over(node: &Node) -> bool {
+    let passing = [Cause::Down, Cause::Silent, Cause::NoLeader, Cause::Behind];
+    let verdict = node.replica().health();
+    node.has_leader()
+        && verdict
+            .findings
+            .iter()
+            .any(|finding| passing.contains(&finding.cause))
+}
+
+/// Runs a check that needs only this member's state machine, unless that is stuck.
+///
+/// # Errors
+/// If it is stuck.
+pub(crate) async fn unless_stuck<T>(
+    node: &Node,
+    check: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let stuck = async {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let verdict = node.replica().health();
+            if verdict
+                .obstacles()
+                .any(|finding| finding.cause == Cause::ApplyStuck)
+            {
+                return Status::unavailable(format!("quorate: {}", troubles(node, &verdict).join("; ")));
+            }
+        }
+    };
+    tokio::select! {
+        outcome = check => outcome,
+        status = stuck => Err(status),
+    }
+}
+
+/// Runs a check of liveness. Returns `None` if it waits for this member's hung disk, which a restart would not mend.
+pub(crate) async fn unless_disk_hangs<T>(node: &Node, check: impl Future<Output = T>) -> Option<T> {
+    let hangs = async {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let verdict = node.replica().health();
+            let mut own = verdict
+                .findings
+                .iter()
+                .filter(|finding| finding.member == Some(verdict.node));
+            if own.any(|finding| finding.cause == Cause::DiskHung) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        outcome = check => Some(outcome),
+        () = hangs => None,
+    }
+}
+
+/// True for the read by which `etcdctl endpoint health` judges a member.
+pub(crate) fn is_health_read(request: &RangeRequest) -> bool {
+    request.key == "health" && request.range_end.is_empty() && !request.serializable
+}
+
+/// Refuses that read while writes fail. A read needs no disk, so it would succeed.
+pub(crate) async fn admit_health_read(node: &Node) -> Result<(), Status> {
+    // Clients repeat a call that is UNAVAILABLE until their deadline, and then show only that.
+    let refusal = |troubles| Status::failed_precondition(format!("quorate: writes fail: {troubles}"));
+    unless_failing(node, async {}).await.map_err(refusal)
+}
+
+/// Adds the troubles of all members to the metadata of a response, where `quorate ctl endpoint health` finds them.
+pub(crate) fn with_troubles<T>(node: &Node, mut response: Response<T>) -> Response<T> {
+    let verdict = node.replica().health();
+    let has_started = verdict
+        .members
+        .get(&verdict.node)
+        .is_some_and(|own| own.uptime > FIRST_REPORTS);
+    let is_named = |id| verdict.findings.iter().any(|finding| finding.member == Some(id));
+    let members = verdict.members.iter();
+    let unknown = members.filter(|(id, member)| has_started && !member.has_report && !is_named(**id));
+    let unknown = unknown.map(|(id, _)| {
+        format!(
+            "the health of {} is unknown: it sends no reports",
+            node.name_of(*id)
+        )
+    });
+    for line in troubles(node, &verdict)
+        .into_iter()
+        .chain(unknown)
+        .take(MAX_LINES)
+    {
+        let line = MetadataValue::from_bytes(line.as_bytes());
+        response.metadata_mut().append_bin("quorate-health-bin", line);
+    }
+    response
+}
+
+/// One sentence for each trouble but the alarms, the gravest first.
+pub(super) fn troubles(node: &Node, verdict: &Verdict) -> Vec<String> {
+    let findings = verdict
+        .findings
+        .iter()
+        .filter(|finding| finding.cause != Cause::Alarm);
+    findings
+        .take(MAX_LINES)
+        .map(|finding| finding.describe(|id| node.name_of(id)))
+        .collect()
+}
+
+/// The whole verdict.
+pub(crate) fn json(node: &Node) -> Value {
+    let verdict = node.replica().health();
+    let hex = |id: quorate::NodeId| format!("{:x}", id.0);
+    let finding = |finding: &Finding| {
+        json!({
+            "member": finding.member.map(hex),
+            "cause": finding.cause.name(),
+            "effect": finding.effect.name(),
+            "text": finding.describe(|id| node.name_of(id)),
+            "advice": finding.cause.advice(),
+        })
+    };
+    let member = |(id, member): (&quorate::NodeId, &MemberHealth)| {
+        let seconds = |time: Duration| member.has_report.then_some(time.as_secs_f64());
+        json!({
+            "id": hex(*id),
+            "name": node.name_of(*id),
+            "state": member.state.name(),
+            "uptime": seconds(member.uptime),
+            "diskWait": seconds(member.disk_wait),
+            "sync": seconds(member.sync),
+            "commitWait": seconds(member.commit_wait),
+        })
+    };
+    json!({
+        "state": verdict.state.name(),
+        "findings": verdict.findings.iter().map(finding).collect::<Value>(),
+        "members": verdict.members.iter().map(member).collect::<Value>(),
+    })
+}
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Enough for a report to be made, sent and judged, and less than the second that Kubernetes gives a probe.
+const LOOKS_FOR_RECOVERY: u32 = 15;
+/// The time after a start within which the first reports come.
+const FIRST_REPORTS: Duration = Duration::from_secs(3);
+/// Clients limit the size of headers and of error messages.
+const MAX_LINES: usize = 8;

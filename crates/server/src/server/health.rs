@@ -1,0 +1,84 @@
+//! Gives the replica's verdict the troubles that only the server knows, and gives the verdict to gRPC's health service.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use quorate::NodeId;
+use quorate::health::{Cause, Effect, Finding};
+use quorate_kv::{Alarm, MemberId};
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+
+use crate::connection::security::ClientTlsAcceptor;
+use crate::keyspace::machine::Query;
+use crate::node::{Node, answer};
+use crate::pages::verdict;
+use crate::translate::alarm_name;
+
+/// Keeps gRPC's health service at the verdict. Never returns.
+pub(super) async fn serve_status(node: Arc<Node>, reporter: HealthReporter) {
+    let mut shown = ServingStatus::Serving;
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let status = match verdict::obstacle(&node) {
+            Some(_) => ServingStatus::NotServing,
+            None => ServingStatus::Serving,
+        };
+        if std::mem::replace(&mut shown, status) != status {
+            reporter.set_service_status("", status).await;
+        }
+    }
+}
+
+/// Reports the certificates for clients. Never returns.
+pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTlsAcceptor>) {
+    let own = node.replica().node();
+    while let Some(validity) = acceptor.validity() {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let now = i64::try_from(now).unwrap_or(i64::MAX);
+        let check = |what, dates, effect| Finding::of_certificate(own, what, dates, now, effect);
+        // Clients may trust another authority than the one that this member knows.
+        let authority = validity
+            .authority
+            .and_then(|dates| check("certificate authority for clients", dates, Effect::Warning));
+        let shown = check(
+            "certificate for clients",
+            validity.certificate,
+            Effect::NotServing,
+        );
+        let findings = shown.into_iter().chain(authority).collect();
+        node.replica().set_findings("certificates", findings);
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Reports the alarms, and a keyspace that is about to raise one. Ends with the replica.
+pub(super) async fn follow_alarms(node: Arc<Node>) {
+    while let Ok(answer) = node.read_local(Query::Alarms).await {
+        let alarms = answer!(answer, Alarms);
+        let findings = match alarms.is_empty() {
+            true => low_space(&node).into_iter().collect(),
+            false => alarms.iter().map(of_alarm).collect(),
+        };
+        node.replica().set_findings("alarms", findings);
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn of_alarm(alarm: &Alarm) -> Finding {
+    // As in etcd, 0 stands for all members.
+    let member = (alarm.member != MemberId(0)).then_some(NodeId(alarm.member.0));
+    let detail = format!("has the alarm {}", alarm_name(alarm.kind));
+    Finding::new(member, Cause::Alarm, Effect::WritesStop, detail)
+}
+
+fn low_space(node: &Node) -> Option<Finding> {
+    let percent = (u128::from(node.shared().bytes()) * 100).checked_div(node.quota_bytes().into())?;
+    (percent >= ALMOST_FULL_PERCENT).then(|| {
+        let detail = format!("has keys and history that take {percent} % of its storage limit");
+        Finding::new(node.replica().node(), Cause::SpaceLow, Effect::Warning, detail)
+    })
+}
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const ALMOST_FULL_PERCENT: u128 = 80;

@@ -1,0 +1,374 @@
+//! What clients can make a member hold.
+
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use futures::StreamExt;
+use http_body_util::{BodyExt, Full};
+use prost::Message;
+use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_etcd_api::etcdserverpb::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt;
+
+use crate::harness::{Client, Cluster, PATIENCE, put, range};
+use crate::http::{fetch, send};
+
+const KEYS: usize = 80;
+const VALUE_BYTES: usize = 250_000;
+
+/// A member with the smallest budget, which has 8 MiB for responses.
+async fn small_member() -> Cluster {
+    Cluster::start_with(1, |config| config.limits.memory_bytes = Some(128 << 20)).await
+}
+
+/// The same member with 20 MB of values, and a client that takes all of them in one response.
+async fn filled_member() -> (Cluster, Client) {
+    let cluster = small_member().await;
+    let mut client = cluster.client(0);
+    client.kv = client.kv.max_decoding_message_size(usize::MAX);
+    for number in 0..KEYS {
+        client.put(&key(number), &value(number)).await;
+    }
+    (cluster, client)
+}
+
+fn key(number: usize) -> String {
+    format!("k{number:03}")
+}
+
+fn value(number: usize) -> String {
+    format!("{number:05}").repeat(VALUE_BYTES / 5)
+}
+
+#[track_caller]
+fn check_all(kvs: &[quorate_etcd_api::mvccpb::KeyValue]) {
+    assert_eq!(kvs.len(), KEYS);
+    for (number, kv) in kvs.iter().enumerate() {
+        assert!(kv.key == key(number) && kv.value == value(number), "{number}");
+    }
+}
+
+/// A new connection whose client takes only what it is asked to read.
+async fn narrow_channel(cluster: &Cluster) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.server(0).client_addr())).unwrap();
+    endpoint
+        .initial_stream_window_size(1 << 16)
+        .connect()
+        .await
+        .unwrap()
+}
+
+fn raw_range(content_type: &str) -> http::Request<Body> {
+    let message = range("k", "l").encode_to_vec();
+    let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()][..], &message].concat();
+    let request = http::Request::post("/etcdserverpb.KV/Range").header("content-type", content_type);
+    request.body(Body::new(Full::new(Bytes::from(framed)))).unwrap()
+}
+
+async fn metric(cluster: &Cluster, name: &str) -> usize {
+    let page = fetch(cluster, 0, "GET", "/metrics", "").await.body;
+    let line = page.lines().find_map(|line| line.strip_prefix(name));
+    line.unwrap_or_else(|| panic!("{name} is missing"))
+        .trim()
+        .parse()
+        .unwrap()
+}
+
+async fn held(cluster: &Cluster, share: &str) -> usize {
+    metric(
+        cluster,
+        &format!("quorate_client_memory_bytes{{use=\"{share}\"}}"),
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form() {
+    let (cluster, mut client) = filled_member().await;
+    let all = client.range(range("k", "l")).await;
+    check_all(&all.kvs);
+    assert_eq!((all.count, all.more), (80, false));
+
+    let mut descending = range("k", "l");
+    descending.set_sort_order(range_request::SortOrder::Descend);
+    descending.set_sort_target(range_request::SortTarget::Value);
+    descending.limit = 79;
+    let sorted = client.range(descending).await;
+    assert!(sorted.more && sorted.kvs.iter().eq(all.kvs[1..].iter().rev()));
+
+    let sent = "etcd_network_client_grpc_sent_bytes_total";
+    let before = metric(&cluster, sent).await;
+    let mut gzip = client
+        .kv
+        .clone()
+        .send_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Gzip);
+    check_all(
+        &gzip
+            .range(range("k", "k010"))
+            .await
+            .unwrap()
+            .into_inner()
+            .kvs
+            .into_iter()
+            .chain(all.kvs[10..].to_vec())
+            .collect::<Vec<_>>(),
+    );
+    assert!(
+        metric(&cluster, sent).await - before < VALUE_BYTES,
+        "it is not compressed"
+    );
+
+    let json = cluster_json(&cluster, r#"{"key":"aw==","range_end":"azAxMA=="}"#).await;
+    assert_eq!(json["count"], "10");
+    assert!((0..10).all(|number| json["kvs"][number]["value"] == BASE64_STANDARD.encode(value(number))));
+
+    check_transaction(client).await;
+}
+
+/// Reads all keys, and deletes them in a nested transaction that returns them.
+async fn check_transaction(mut client: Client) {
+    let operation = |request| RequestOp {
+        request: Some(request),
+    };
+    let delete = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+    };
+    let nested = TxnRequest {
+        success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
+        ..Default::default()
+    };
+    let success = [
+        request_op::Request::RequestRange(range("k", "l")),
+        request_op::Request::RequestTxn(nested),
+    ];
+    let txn = TxnRequest {
+        success: success.map(operation).into(),
+        ..Default::default()
+    };
+    let mut responses = client
+        .kv
+        .txn(txn)
+        .await
+        .unwrap()
+        .into_inner()
+        .responses
+        .into_iter()
+        .map(|one| one.response);
+    let (
+        Some(Some(response_op::Response::ResponseRange(read))),
+        Some(Some(response_op::Response::ResponseTxn(mut nested))),
+    ) = (responses.next(), responses.next())
+    else {
+        panic!("the responses are of other kinds");
+    };
+    let Some(response_op::Response::ResponseDeleteRange(deleted)) = nested.responses.remove(0).response
+    else {
+        panic!("the nested response is of another kind");
+    };
+    check_all(&read.kvs);
+    check_all(&deleted.prev_kvs);
+}
+
+/// A range through the gateway. HTTP/1.0 makes the response end with the connection.
+async fn cluster_json(cluster: &Cluster, request: &str) -> serde_json::Value {
+    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+    let head = format!(
+        "POST /v3/kv/range HTTP/1.0\r\ncontent-length: {}\r\n\r\n",
+        request.len()
+    );
+    stream.write_all((head + request).as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
+    let (cluster, mut client) = filled_member().await;
+    let paused = narrow_channel(&cluster)
+        .await
+        .oneshot(raw_range("application/grpc"))
+        .await
+        .unwrap();
+    let everything = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: false,
+    };
+    client.kv.delete_range(everything).await.unwrap();
+    let revision = client.put("other", "").await;
+    client.compact(revision).await;
+    assert!(held(&cluster, "responses").await < 4 * VALUE_BYTES);
+    let body = paused.into_body().collect().await.unwrap().to_bytes();
+    check_all(&RangeResponse::decode(&body[5..]).unwrap().kvs);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
+    let (cluster, mut client) = filled_member().await;
+    let mut stalled = tokio::task::JoinSet::new();
+    for number in 0..30 {
+        let channel = narrow_channel(&cluster).await;
+        stalled.spawn(async move {
+            let create = WatchCreateRequest {
+                key: "k".into(),
+                range_end: "l".into(),
+                start_revision: 2 + 2 * number,
+                ..Default::default()
+            };
+            let request = WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            };
+            let _watch = Client::new(channel.clone())
+                .watch
+                .watch(futures::stream::iter([request]))
+                .await;
+            let _list = channel.oneshot(raw_range("application/grpc")).await;
+            std::future::pending::<()>().await;
+        });
+    }
+    let closed = "quorate_client_connections_closed_total{reason=\"stalled\"}";
+    let deadline = Instant::now() + PATIENCE;
+    while metric(&cluster, closed).await == 0 {
+        assert!(held(&cluster, "responses").await <= 8 << 20 && Instant::now() < deadline);
+        client.put("other", "").await;
+    }
+    check_all(&client.range(range("k", "l")).await.kvs);
+    stalled.shutdown().await;
+    for share in ["calls", "requests", "responses", "fast_responses", "events"] {
+        while held(&cluster, share).await > 0 {
+            assert!(Instant::now() < deadline, "{share} are still held");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_large_requests_than_fit_wait_for_each_other() {
+    let cluster = small_member().await;
+    let (client, value) = (cluster.client(0), "x".repeat(1_000_000));
+    let puts = (0..20).map(|_| async { client.clone().kv.put(put("a", &value)).await.unwrap() });
+    futures::future::join_all(puts).await;
+    // The range in each of these needs memory of the same share as the request.
+    let requests = [
+        request_op::Request::RequestPut(put("a", &value)),
+        request_op::Request::RequestRange(range("b", "c")),
+    ];
+    let success = requests
+        .map(|request| RequestOp {
+            request: Some(request),
+        })
+        .into();
+    let txn = TxnRequest {
+        success,
+        ..Default::default()
+    };
+    let txns = (0..10).map(|_| async { client.clone().kv.txn(txn.clone()).await.unwrap() });
+    futures::future::join_all(txns).await;
+    assert_eq!(client.clone().get("a").await.unwrap().version, 30);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_beyond_the_memory_are_refused_and_another_client_still_gets_one() {
+    let cluster = small_member().await;
+    let watch = async |mut client: Client, key: String| {
+        let create = WatchCreateRequest {
+            key: key.into(),
+            ..Default::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let mut responses = client
+            .watch
+            .watch(futures::stream::iter([request]))
+            .await?
+            .into_inner();
+        Ok::<_, tonic::Status>((responses.next().await.unwrap()?.cancel_reason, responses))
+    };
+    let (greedy, mut open) = (cluster.client(0), Vec::new());
+    let refusal = loop {
+        match watch(greedy.clone(), "x".repeat(500_000)).await {
+            Ok((reason, responses)) if reason.is_empty() => open.push(responses),
+            Ok((reason, _)) => break reason,
+            Err(status) => break status.message().to_owned(),
+        }
+        assert!(open.len() < 100, "50 MB of watchers were accepted");
+    };
+    assert!(refusal.contains("no memory for more streams"), "{refusal}");
+    assert_eq!(watch(cluster.client(0), "a".to_owned()).await.unwrap().0, "");
+    greedy.clone().put("a", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaked_connections_give_way_to_new_ones() {
+    let cluster = Cluster::start_with(1, |config| config.limits.memory_bytes = Some(1 << 20)).await;
+    let limit = metric(&cluster, "quorate_client_connections{count=\"limit\"}").await;
+    let mut leaked = Vec::new();
+    for _ in 0..limit + 20 {
+        leaked.push(TcpStream::connect(cluster.server(0).client_addr()).await.unwrap());
+    }
+    let deadline = Instant::now() + PATIENCE;
+    // The leaked connections are too young to be replaced at first.
+    while let Err(status) = cluster.client(0).kv.put(put("a", "1")).await {
+        assert!(Instant::now() < deadline, "{status}");
+    }
+    assert!(metric(&cluster, "quorate_client_connections{count=\"open\"}").await <= limit + 16);
+    assert!(
+        metric(
+            &cluster,
+            "quorate_client_connections_closed_total{reason=\"replaced\"}"
+        )
+        .await
+            > 0
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_connection_of_http_1_stays_open() {
+    let patience = Duration::from_millis(300);
+    let cluster = Cluster::start_with(1, |config| config.client_patience = patience).await;
+    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+    stream
+        .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .unwrap();
+    tokio::time::sleep(3 * patience).await;
+    stream
+        .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+        .await
+        .unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.unwrap();
+    assert_eq!(responses.matches("200 OK").count(), 2, "{responses}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grpc_path_takes_no_other_content_type() {
+    let cluster = small_member().await;
+    let response = narrow_channel(&cluster)
+        .await
+        .oneshot(raw_range("text/plain"))
+        .await
+        .unwrap();
+    assert_eq!(response.status(), http::StatusCode::UNSUPPORTED_MEDIA_TYPE);
+    assert_eq!(
+        tonic::Status::from_header_map(response.headers()).unwrap().code(),
+        Code::InvalidArgument
+    );
+    assert_eq!(
+        send(&cluster, 0, "POST", "/v3/kv/range", "", r#"{"key":"YQ=="}"#)
+            .await
+            .status,
+        200
+    );
+}

@@ -1,0 +1,73 @@
+//! The rules of service, by name.
+
+use std::fmt;
+
+use crate::invariant::{Invariant, Violation};
+
+/// A promise of service within a stated time. A run that breaks one fails with [`Invariant::Progress`], and
+/// [`Failure::rule`](crate::Failure::rule) names the promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ServiceRule {
+    /// L4: a member that is connected with a healthy majority serves writes and reads within five seconds.
+    WritesGoOn,
+    /// L5: once faults end, every member serves writes and reads within five seconds.
+    ServesAgain,
+    /// L6: a healthy leader that is connected with a healthy majority stays, however narrow the links are.
+    StableLeader,
+    /// V1: a member's verdict is "well", or says that it serves, only while writes through it go on.
+    WellMeansWrites,
+    /// V2: a hung disk, a silent member and a cut link are named within five seconds.
+    TroubleNamed,
+    /// V3: ten seconds after the last trouble, every verdict is "well".
+    WellAgain,
+    /// S3: after everything is deleted and compacted, half of each disk is free within twenty seconds.
+    SpaceComesBack,
+    /// S4: no member has to be replaced because of a damaged record while the others are sound.
+    DamageHeals,
+}
+
+impl ServiceRule {
+    /// Fails with `detail` unless `holds`.
+    pub(crate) fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<(), Violation> {
+        crate::invariant::require(holds, Invariant::Progress, || format!("{self}: {}", detail()))
+    }
+
+    /// The rule that the details of a failure begin with, and the rest of them.
+    pub(crate) fn split(detail: &str) -> Option<(Self, &str)> {
+        let split = |(rule, name): (Self, &str)| Some((rule, detail.strip_prefix(name)?.strip_prefix(": ")?));
+        NAMES.into_iter().find_map(split)
+    }
+}
+
+impl fmt::Display for ServiceRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(NAMES[*self as usize].1)
+    }
+}
+
+/// In the order of the declaration.
+const NAMES: [(ServiceRule, &str); 8] = [
+    (ServiceRule::WritesGoOn, "L4 writes go on"),
+    (ServiceRule::ServesAgain, "L5 every member serves again"),
+    (ServiceRule::StableLeader, "L6 a healthy leader stays"),
+    (ServiceRule::WellMeansWrites, "V1 well only while writes go on"),
+    (ServiceRule::TroubleNamed, "V2 troubles are named"),
+    (ServiceRule::WellAgain, "V3 all is well again"),
+    (ServiceRule::SpaceComesBack, "S3 space comes back"),
+    (ServiceRule::DamageHeals, "S4 damage costs no member"),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rule_is_read_back_from_its_violation() {
+        for (rule, _) in NAMES {
+            let violation = rule.require(false, || "n1: why".to_owned()).unwrap_err();
+            assert_eq!(ServiceRule::split(&violation.detail), Some((rule, "n1: why")));
+        }
+        assert_eq!(ServiceRule::split("nobody leads"), None);
+    }
+}

@@ -1,0 +1,81 @@
+//! Small disks that large values fill, and the operator who then deletes and compacts everything (S3).
+//!
+//! The server's alarm NOSPACE does not run here. In its place, clients stop writing while any disk is nearly full.
+
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+use quorate_wal::Disk;
+
+use super::World;
+use crate::invariant::Violation;
+use crate::liveness::ServiceRule;
+use crate::rng::Rng;
+use crate::schedule::Time;
+use crate::server::Server;
+
+/// The stage of a run of [`crate::Scenario::Filling`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Filling {
+    /// Clients write.
+    Writing,
+    /// The operator deletes and compacts, and waits for room.
+    Emptying { since: Time },
+    /// The faults are over, and the room has come back.
+    Over,
+}
+
+impl World {
+    /// Lets the clients or the operator of a node take a step.
+    pub(super) fn fill_or_empty(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {
+        let free = |server: &Server| (server.disk.free().unwrap_or(0), server.id);
+        let (least, fullest) = self.servers.values().map(free).min().expect("there is a node");
+        let nearly_full = NEARLY_FULL * self.profile.node.segment_bytes;
+        match self.filling {
+            Some(Filling::Writing) if least < nearly_full || self.are_faults_over() => {
+                self.note(|| format!("an operator deletes everything: {fullest} has {least} bytes free"));
+                self.filling = Some(Filling::Emptying { since: self.now() });
+            }
+            Some(Filling::Writing) => return self.fill(node, rng),
+            Some(Filling::Emptying { since }) => {
+                let step = self.keyspace.as_ref().and_then(|run| run.model.step_to_empty());
+                if step.is_none() && least >= CAPACITY / 2 {
+                    self.note(|| format!("there is room again: {fullest} has {least} bytes free"));
+                    self.filling = Some(if self.are_faults_over() {
+                        Filling::Over
+                    } else {
+                        Filling::Writing
+                    });
+                    return Ok(());
+                }
+                let waited = self.now().since(since.max(self.faults_end));
+                ServiceRule::SpaceComesBack.require(waited < LIMIT, || {
+                    let files = self.servers[&fullest].files();
+                    format!("{fullest} has {least} of {CAPACITY} bytes free, and keeps {files:?}; still to do: {step:?}")
+                })?;
+                if let Some(proposal) = step.filter(|_| rng.below(8) == 0) {
+                    return self.propose(node, &proposal);
+                }
+            }
+            Some(Filling::Over) | None => {}
+        }
+        Ok(())
+    }
+
+    fn fill(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {
+        match (rng.below(8), &mut self.keyspace) {
+            (0, _) => self.propose_commands(node, 1),
+            (1..=3, Some(run)) => {
+                let proposal = run.workload.large_put();
+                self.propose(node, &proposal)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The size of each disk: that of 24 files of the log.
+pub(super) const CAPACITY: u64 = 768 << 10;
+/// The files of the log for which a disk must have room, or clients stop.
+const NEARLY_FULL: u64 = 4;
+const LIMIT: Duration = Duration::from_secs(20);

@@ -1,0 +1,110 @@
+//! The health of the members: production's monitor in each process, and its reports on the simulated network.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_node::health::{DiskWaits, Monitor, Operation, Sample, Started, TICK};
+use quorate_raft::NodeId;
+
+use super::links::Cargo;
+use super::{ScheduledEvent, World};
+use crate::digest::Digest;
+use crate::invariant::Violation;
+use crate::schedule::Time;
+use crate::server::Life;
+
+/// The monitor of one process, and the calls to the disk that it times.
+#[derive(Debug)]
+pub(crate) struct Health {
+    monitor: Monitor,
+    disk: DiskWaits,
+    calls: BTreeMap<DiskCall, Started>,
+}
+
+/// A call to the disk. A process has at most one of each kind under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DiskCall {
+    LogSync,
+    Probe,
+}
+
+impl World {
+    /// Gives a process that has started its monitor, if the run checks verdicts.
+    pub(super) fn start_monitor(&mut self, node: NodeId, life: Life) {
+        let timeout = self.profile.node.tick * self.profile.node.election_ticks;
+        let (now, has_probes) = (self.now().since(Time::START), self.probes.is_some());
+        if let Some(process) = self.process(node, life).filter(|_| has_probes) {
+            process.health = Some(Health {
+                monitor: Monitor::new(timeout, now),
+                disk: DiskWaits::default(),
+                calls: BTreeMap::new(),
+            });
+            self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
+        }
+    }
+
+    /// Makes and checks a verdict, and sends the report.
+    pub(super) fn make_verdict(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+        let (time, server) = (self.now(), self.server(node));
+        let now = time.since(Time::START);
+        let (time_of_day, is_disk_full) = (server.clock.reading(time).real, server.is_full);
+        let Some(process) = server.process_of(life) else {
+            return Ok(());
+        };
+        let status = process.driver.status();
+        let Some(health) = &mut process.health else {
+            return Ok(());
+        };
+        let mut sample = Sample::new(&status, time_of_day);
+        (sample.disk, sample.is_disk_full) = (health.disk.figures(now), is_disk_full);
+        let verdict = health.monitor.tick(now, &sample);
+        let report = health.monitor.report().encode();
+        if health.disk.next_probe() <= now && !health.calls.contains_key(&DiskCall::Probe) {
+            self.begin_call(node, DiskCall::Probe);
+            let after = self.disk_time(node);
+            self.schedule.after(after, ScheduledEvent::DiskProbed(node, life));
+        }
+        let digest = Digest::EMPTY.number(node.0).bytes(&report);
+        self.trace.add(time, digest, || format!("{node} is {verdict}"));
+        for peer in self.everyone().into_iter().filter(|peer| *peer != node) {
+            self.transmit(node, peer, Cargo::Report(report.clone()));
+        }
+        self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
+        let seen = self.observation();
+        let Some(probes) = &mut self.probes else {
+            return Ok(());
+        };
+        probes.liveness.look(&seen)?;
+        probes.liveness.check_verdict(time, &verdict)
+    }
+
+    pub(super) fn report_arrives(&mut self, from: NodeId, (to, life): (NodeId, Life), report: &[u8]) {
+        let is_current = self.servers[&to].life == life;
+        if let Some((health, now)) = self.health_of(to).filter(|_| is_current) {
+            health.monitor.receive(from, report, now);
+        }
+    }
+
+    pub(super) fn begin_call(&mut self, node: NodeId, call: DiskCall) {
+        if let Some((health, now)) = self.health_of(node) {
+            health
+                .calls
+                .insert(call, health.disk.begin(Operation::LogSync, now));
+        }
+    }
+
+    pub(super) fn end_call(&mut self, node: NodeId, life: Life, call: DiskCall) {
+        let is_current = self.servers[&node].life == life;
+        if let Some((health, now)) = self.health_of(node).filter(|_| is_current)
+            && let Some(started) = health.calls.remove(&call)
+        {
+            health.disk.end(started, now);
+        }
+    }
+
+    /// The monitor of a node, and the time.
+    fn health_of(&mut self, node: NodeId) -> Option<(&mut Health, Duration)> {
+        let now = self.now().since(Time::START);
+        Some((self.server(node).process.as_mut()?.health.as_mut()?, now))
+    }
+}

@@ -1,0 +1,224 @@
+//! The preview of an undo: its changes, their numbers, and the warnings that they call for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use tonic::Status;
+
+use crate::changes::{Change, Changes, Verb};
+use crate::kubernetes::Object;
+use crate::store::Store;
+use crate::transaction::Batch;
+use crate::{Undo, target};
+
+/// The outcome of a preview.
+#[derive(Default)]
+pub struct Plan {
+    /// The numbers of all changes.
+    pub counts: Counts,
+    /// The numbers of changes of Kubernetes' objects, by kind.
+    pub kinds: BTreeMap<String, usize>,
+    /// The number of keys whose lease has ended.
+    pub lease_ended: usize,
+    /// The number of transactions that the ordinary keys need.
+    pub transactions: usize,
+    /// The last of those transactions.
+    pub(crate) last: Vec<Change>,
+    pub(crate) objects: Vec<Change>,
+    /// The namespaces that Kubernetes is deleting now.
+    terminating: Vec<String>,
+}
+
+/// The numbers of keys by their change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    restored: usize,
+    reverted: usize,
+    deleted: usize,
+}
+
+/// Something that the user should know before the changes are written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warning {
+    /// The subject, in a word or two.
+    pub topic: &'static str,
+    /// Whole sentences. They can have names that users have stored.
+    pub text: String,
+}
+
+impl Undo {
+    /// Finds the changes, and passes each to `show`, in key order. It writes nothing.
+    ///
+    /// # Errors
+    /// If the keys cannot be read, or `show` fails.
+    pub async fn preview(
+        &self,
+        store: &impl Store,
+        mut show: impl FnMut(&Change) -> Result<(), Status>,
+    ) -> Result<Plan, Status> {
+        let explain = |status| target::explain(status, self);
+        let mut changes = Changes::open(store, self).await.map_err(explain)?;
+        let (mut plan, mut batch) = (Plan::default(), Batch::new(self.limits));
+        while let Some(mut change) = changes.next().await.map_err(explain)? {
+            show(&change)?;
+            plan.count(&change);
+            change.drop_present_value();
+            match change.object {
+                Some(_) => plan.objects.push(change),
+                None => plan.transactions += usize::from(batch.push(change).is_some()),
+            }
+        }
+        plan.last = batch.finish();
+        plan.transactions += usize::from(!plan.last.is_empty());
+        plan.lease_ended = changes.lease_ended;
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    /// The number of changes of Kubernetes' objects.
+    pub fn objects(&self) -> usize {
+        self.objects.len()
+    }
+
+    /// The warnings about Kubernetes' objects. Ordinary keys need none.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let warnings = [
+            ("Other changes", self.about_breadth()),
+            ("Deletion", self.about_deletion()),
+            ("Rights", self.about_rights()),
+            ("Volumes", self.about_volumes()),
+            (
+                "Compaction",
+                Some(format!("{} Write this undo soon.", target::KUBERNETES_COMPACTS)),
+            ),
+        ];
+        let warnings = warnings.into_iter().filter(|_| !self.objects.is_empty());
+        warnings
+            .filter_map(|(topic, text)| Some(Warning { topic, text: text? }))
+            .collect()
+    }
+
+    fn count(&mut self, change: &Change) {
+        *match change.verb() {
+            Verb::Restore => &mut self.counts.restored,
+            Verb::Revert => &mut self.counts.reverted,
+            Verb::Delete => &mut self.counts.deleted,
+        } += 1;
+        if let Some(object) = &change.object {
+            *self.kinds.entry(object.kind.clone()).or_default() += 1;
+            if object.is_namespace() && change.stops_deletion() {
+                self.terminating.push(object.name.clone());
+            }
+        }
+    }
+
+    fn each_object(&self) -> impl Iterator<Item = (Verb, &Object)> {
+        self.objects
+            .iter()
+            .filter_map(|change| Some((change.verb(), change.object.as_ref()?)))
+    }
+
+    fn about_breadth(&self) -> Option<String> {
+        let places: BTreeSet<_> = self
+            .each_object()
+            .map(|(_, object)| namespace_of(object))
+            .collect();
+        (places.len() > 1).then(|| {
+            "This takes back changes in more than one namespace, or to the whole cluster, whoever made them. If you \
+             have lost one namespace, choose only that."
+                .to_owned()
+        })
+    }
+
+    fn about_deletion(&self) -> Option<String> {
+        let is_doomed = |(verb, object): &(Verb, &Object)| *verb != Verb::Delete && object.is_being_deleted();
+        let doomed = self
+            .each_object()
+            .filter(is_doomed)
+            .map(|(_, object)| label(object));
+        if let Some(doomed) = list(doomed) {
+            return Some(format!(
+                "Kubernetes was already deleting {doomed} at that revision, and will go on. To prevent that, go back \
+                 further."
+            ));
+        }
+        let names = list(self.terminating.iter().cloned())?;
+        Some(format!(
+            "Kubernetes is still deleting the namespace {names}, and may delete more while this is written. Wait until \
+             it is gone, or undo once more afterwards."
+        ))
+    }
+
+    fn about_rights(&self) -> Option<String> {
+        let general = "Objects are written past the API server, so Kubernetes checks no permission and no admission \
+                       rule, and its audit log has no entry.";
+        let mut rights: Vec<_> = self
+            .each_object()
+            .filter(|(_, object)| object.is_about_rights())
+            .collect();
+        // Those of the whole cluster matter most.
+        rights.sort_by_key(|(_, object)| object.name.contains('/'));
+        let rights = rights
+            .iter()
+            .map(|(verb, object)| format!("{} {}", verb.name(), label(object)));
+        Some(match list(rights) {
+            None => general.to_owned(),
+            Some(rights) => format!(
+                "This changes permissions or credentials, and can bring back what was revoked on purpose: {rights}. {general}"
+            ),
+        })
+    }
+
+    fn about_volumes(&self) -> Option<String> {
+        let mut objects = self.each_object();
+        objects.any(|(verb, object)| verb == Verb::Restore && object.is_volume_claim()).then(|| {
+            "A claim comes back, but not the data of a volume that was deleted with it (reclaim policy Delete).".to_owned()
+        })
+    }
+}
+
+/// The namespace that an object is or is in. `None` for an object of the whole cluster.
+fn namespace_of(object: &Object) -> Option<&str> {
+    match object.is_namespace() {
+        true => Some(&object.name),
+        false => object.name.split_once('/').map(|(namespace, _)| namespace),
+    }
+}
+
+fn label(object: &Object) -> String {
+    format!("{} {}", object.kind, object.name)
+}
+
+/// The first few items, and the number of the others. `None` without any.
+fn list(mut items: impl Iterator<Item = String>) -> Option<String> {
+    let first: Vec<_> = items.by_ref().take(LISTED).collect();
+    match items.count() {
+        _ if first.is_empty() => None,
+        0 => Some(first.join(", ")),
+        more => Some(format!("{} and {more} more", first.join(", "))),
+    }
+}
+
+impl Counts {
+    /// The number of all changes.
+    pub fn total(self) -> usize {
+        self.restored + self.reverted + self.deleted
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Counts {
+            restored,
+            reverted,
+            deleted,
+        } = self;
+        write!(
+            f,
+            "{restored} to restore, {reverted} to revert, {deleted} to delete"
+        )
+    }
+}
+
+const LISTED: usize = 6;

@@ -1,0 +1,194 @@
+//! Writes the changes of a plan.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use quorate_etcd_api::EtcdError;
+use quorate_etcd_api::etcdserverpb::response_op::Response;
+use quorate_etcd_api::etcdserverpb::{TxnRequest, TxnResponse};
+use tonic::Status;
+
+use crate::changes::{Change, Changes, is_same};
+use crate::plan::Plan;
+use crate::store::{Store, reword};
+use crate::transaction::{self, Batch};
+use crate::{Undo, kubernetes};
+
+/// The treatment of keys of the preview that others have written since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflicts {
+    /// Their writes are kept. An ordinary key stops its transaction, and an object of Kubernetes is left out.
+    Keep,
+    /// They are overwritten.
+    Overwrite,
+}
+
+/// The writes of an undo so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// The number of keys that were brought back.
+    pub written: usize,
+    /// The revision before the first write, and that of the last. `None` if there was none.
+    pub revisions: Option<(i64, i64)>,
+    /// The objects that were left out, because others have written them or their lease has ended since the preview.
+    pub left: Vec<Bytes>,
+}
+
+impl Outcome {
+    fn note(&mut self, changes: usize, response: &TxnResponse) {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let (before, last) = self.revisions.unwrap_or((revision - 1, revision));
+        self.revisions = Some((before.min(revision - 1), last.max(revision)));
+        self.written += changes;
+    }
+}
+
+impl Undo {
+    /// Writes the changes of a preview: first the ordinary keys, then the objects. `progress` gets the number of
+    /// written keys from time to time.
+    ///
+    /// # Errors
+    /// If a write fails. The message says how much was written before, and how to go on.
+    pub async fn write(
+        &self,
+        store: &impl Store,
+        plan: Plan,
+        conflicts: Conflicts,
+        progress: impl FnMut(usize),
+    ) -> Result<Outcome, Status> {
+        let (total, outcome) = (plan.counts.total(), Outcome::default());
+        let mut writer = Writer {
+            undo: self,
+            store,
+            conflicts,
+            progress,
+            outcome,
+        };
+        let Err(status) = writer.write(plan).await else {
+            return Ok(writer.outcome);
+        };
+        let Some((before, _)) = writer.outcome.revisions else {
+            return Err(status);
+        };
+        let (reason, written, target) = (status.message(), writer.outcome.written, self.revisions.target);
+        Err(reword(
+            &status,
+            format!(
+                "{reason}. Before that, {written} of {total} changes were written: an undo to revision {target} continues, \
+             and one to revision {before} takes them back"
+            ),
+        ))
+    }
+}
+
+struct Writer<'a, S, P> {
+    undo: &'a Undo,
+    store: &'a S,
+    conflicts: Conflicts,
+    progress: P,
+    outcome: Outcome,
+}
+
+impl<S: Store, P: FnMut(usize)> Writer<'_, S, P> {
+    async fn write(&mut self, plan: Plan) -> Result<(), Status> {
+        match plan.transactions {
+            0 => {}
+            1 => self.write_keys(&plan.last).await?,
+            _ => self.write_in_parts().await?,
+        }
+        for stage in kubernetes::stages(plan.objects) {
+            for objects in stage.chunks(AT_ONCE) {
+                self.write_objects(objects).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the same two revisions again, since the plan holds only the last part.
+    async fn write_in_parts(&mut self) -> Result<(), Status> {
+        let mut changes = Changes::open(self.store, self.undo).await?;
+        let mut batch = Batch::new(self.undo.limits);
+        while let Some(mut change) = changes.next().await? {
+            change.drop_present_value();
+            if change.object.is_none()
+                && let Some(full) = batch.push(change)
+            {
+                self.write_keys(&full).await?;
+            }
+        }
+        self.write_keys(&batch.finish()).await
+    }
+
+    async fn write_keys(&mut self, changes: &[Change]) -> Result<(), Status> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let response = self.store.txn(self.transaction(changes)).await;
+        let response = response.map_err(|status| with_advice(&status))?;
+        if !response.succeeded {
+            return Err(Status::aborted(
+                "keys have changed since the preview, so nothing was written in this transaction: look at a new preview",
+            ));
+        }
+        self.outcome.note(changes.len(), &response);
+        (self.progress)(self.outcome.written);
+        Ok(())
+    }
+
+    /// Writes each object in a transaction of its own. All are waited for, so that the outcome is known.
+    async fn write_objects(&mut self, objects: &[Change]) -> Result<(), Status> {
+        let mut sent = Vec::new();
+        for object in objects {
+            let mut request = self.transaction(std::slice::from_ref(object));
+            request.failure.push(transaction::read(&object.key));
+            sent.push(self.store.txn(request));
+        }
+        let mut failure = None;
+        for (object, response) in objects.iter().zip(join_all(sent).await) {
+            match response {
+                Ok(response) if response.succeeded => self.outcome.note(1, &response),
+                // For example, the garbage collector has deleted it after its owner.
+                Ok(response) if is_as_planned(object, &response) => self.outcome.written += 1,
+                Err(status) if status.message() != EtcdError::LeaseNotFound.message() => {
+                    failure = Some(status)
+                }
+                Ok(_) | Err(_) => self.outcome.left.push(object.key.clone()),
+            }
+        }
+        (self.progress)(self.outcome.written);
+        failure.map_or(Ok(()), |status| Err(with_advice(&status)))
+    }
+
+    fn transaction(&self, changes: &[Change]) -> TxnRequest {
+        let mut request = transaction::build(changes, self.undo.revisions.current, self.undo.limits);
+        if self.conflicts == Conflicts::Overwrite {
+            request.compare.clear();
+        }
+        request
+    }
+}
+
+/// True if the key that a failed transaction has read is what it was to become.
+fn is_as_planned(change: &Change, response: &TxnResponse) -> bool {
+    let read = response.responses.first().and_then(|read| read.response.as_ref());
+    matches!(read, Some(Response::ResponseRange(range)) if is_same(range.kvs.first(), change.then.as_ref()))
+}
+
+fn with_advice(status: &Status) -> Status {
+    let reason = status.message();
+    let is = |error: EtcdError| reason == error.message();
+    let advice = if is(EtcdError::TooManyOps) {
+        "give the server's --max-txn-ops"
+    } else if is(EtcdError::RequestTooLarge) {
+        "give the server's --max-request-bytes"
+    } else if is(EtcdError::LeaseNotFound) {
+        "a lease has ended since the preview; look at a new one"
+    } else if is(EtcdError::PermissionDenied) {
+        "an undo needs the right to write its keys"
+    } else {
+        "the transaction may have been written; a new preview shows the changes that are left"
+    };
+    reword(status, format!("{reason}: {advice}"))
+}
+
+/// The number of objects whose writes are under way together.
+const AT_ONCE: usize = 16;

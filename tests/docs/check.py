@@ -1,0 +1,108 @@
+#!/usr/bin/env python3
+"""Checks the links of all Markdown files, and that the README's figures are those of docs/performance.md.
+
+With --update, it first copies the figures of the README's table from that page.
+"""
+
+import argparse
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+README = ROOT / "README.md"
+PERFORMANCE = ROOT / "docs/performance.md"
+FENCED_CODE = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
+CODE = re.compile(r"`[^`]*`")
+LINK = re.compile(r'\]\(([^)\s]+)\)|(?:href|src)="([^"]+)"')
+HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
+FIGURE = re.compile(r"(?<![\w.,])\d[\d.,]* (?:[mµ]?s|seconds|bytes|[KMG]i?B|times|%)(?!\w)")
+HEADLINE_TABLE = re.compile(r"^\| measure \|.*\n(?:\|.*\n)+", re.MULTILINE)
+
+
+def prose(page: Path) -> str:
+    return FENCED_CODE.sub("", page.read_text(encoding="utf-8"))
+
+
+def sections(page: Path) -> dict[str, str]:
+    """The text below each heading, by the anchor that GitHub gives the heading."""
+    parts = HEADING.split(prose(page))[1:]
+    found: dict[str, str] = {}
+    for heading, text in zip(parts[::2], parts[1::2], strict=True):
+        anchor = first = re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+        repeats = 0
+        while anchor in found:
+            repeats += 1
+            anchor = f"{first}-{repeats}"
+        found[anchor] = text
+    return found
+
+
+def broken_links(page: Path) -> Iterator[str]:
+    for inline, html in LINK.findall(CODE.sub("", prose(page))):
+        link = inline or html
+        if re.match(r"[a-z]+:", link):
+            continue
+        path, _, anchor = link.partition("#")
+        target = page.parent / path if path else page
+        if not target.exists():
+            yield f"{link}: there is no such file"
+        elif anchor and target.suffix == ".md" and anchor not in sections(target):
+            yield f"{link}: there is no such heading"
+
+
+def figures(text: str) -> set[str]:
+    return set(FIGURE.findall(" ".join(text.replace("*", "").split())))
+
+
+def unsupported_figures() -> Iterator[str]:
+    """A paragraph or list item that has a figure must link to a section of the page that has the same figure."""
+    measured = sections(PERFORMANCE)
+    for block in re.split(r"\n\n|\n- ", HEADLINE_TABLE.sub("", prose(README))):
+        linked = " ".join(measured.get(anchor, "") for anchor in re.findall(r"performance\.md#([\w-]+)", block))
+        for figure in sorted(figures(CODE.sub("", block)) - figures(linked)):
+            yield f"{figure!r} is not in a section of docs/performance.md that its paragraph links to"
+
+
+def headline_rows(page: Path) -> dict[str, str]:
+    """The rows of the page's first table of measures by their first cells, without the spreads in brackets."""
+    table = HEADLINE_TABLE.search(prose(page))
+    if not table:
+        sys.exit(f"{page} has no table that begins with '| measure |'")
+    return {row.split("|")[1]: re.sub(r" \([\d.,]+ to [\d.,]+\)", "", row) for row in table[0].splitlines()}
+
+
+def differing_rows() -> Iterator[str]:
+    measured = headline_rows(PERFORMANCE)
+    for name, row in headline_rows(README).items():
+        if row != measured.get(name):
+            yield f"{row!r} is {measured.get(name, 'missing')!r} in docs/performance.md (--update copies it)"
+
+
+def update_headline() -> None:
+    measured = headline_rows(PERFORMANCE)
+    table = "".join(f"{measured.get(name, row)}\n" for name, row in headline_rows(README).items())
+    README.write_text(HEADLINE_TABLE.sub(table, README.read_text(encoding="utf-8"), count=1), encoding="utf-8")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--update", action="store_true", help="copy the README's table from docs/performance.md")
+    if parser.parse_args().update:
+        update_headline()
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
+    names = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
+    problems = {name: list(broken_links(ROOT / name)) for name in names if (ROOT / name).exists()}
+    problems["README.md"] += [*differing_rows(), *unsupported_figures()]
+    for name, found in problems.items():
+        for problem in found:
+            print(f"{name}: {problem}")
+    failed = sum(map(bool, problems.values()))
+    print(f"{len(problems) - failed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,167 @@
+#!/usr/bin/env bash
+# Follows docs/migrating.md with a real etcd: three members and a client that writes all the time move to Quorate and
+# back. Then the same for an etcd that was killed. It uses the etcd, etcdctl and etcdutl on the path.
+#
+#   tests/e2e/migration.sh target/release/quorate
+#
+# A machine is a folder and a loopback address. systemctl, scp and the owners of files are stood in for.
+# Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
+set -uo pipefail
+
+[ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
+program=$(realpath "$1")
+cd "$(dirname "$0")/../.." || exit
+# shellcheck source=tests/e2e/lib.sh
+. tests/e2e/lib.sh
+# shellcheck source=tests/e2e/page.sh
+. tests/e2e/page.sh
+unset "${!ETCD@}"
+export ETCDCTL_API=3
+net=${NET:-127.83.$((1 + $$ % 250)).}
+names=("" a b c)
+all=${net}1:2379,${net}2:2379,${net}3:2379
+mkdir "$scratch/bin"
+ln -s "$program" "$scratch/bin/quorate"
+command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etcdutl"
+PATH=$scratch/bin:$PATH
+
+# my_service: writes one key after the other, and notes those that were acknowledged.
+my_service() {
+    local key
+    unset ETCDCTL_ENDPOINTS
+    while [ -e "$scratch/go" ]; do
+        key=written/$(date +%s%N)
+        etcdctl --endpoints "$all" put "$key" yes >/dev/null && echo "$key" >>"$scratch/acknowledged"
+    done
+}
+
+# unit NAME: runs as the packages' units do on the machine $machine.
+unit() {
+    local command=(etcd) data=etcd/default
+    [ "$1" = etcd ] || command=(quorate start) data=quorate
+    # shellcheck disable=SC2046  # one word a variable
+    exec env -i PATH="$PATH" ETCD_DATA_DIR="$scratch/$machine/var/lib/$data" $(cat "$scratch/$machine/etc/default/$1") "${command[@]}"
+}
+
+systemctl() {
+    case "$1 ${*: -1}" in
+    "start my-service") touch "$scratch/go" && launch my-service my_service ;;
+    "stop my-service") rm "$scratch/go" && { finish my-service || true; } ;;
+    enable*) launch "${*: -1}$machine" unit "${*: -1}" ;;
+    disable*) finish "${*: -1}$machine" TERM || true ;;
+    *) return 1 ;;
+    esac
+}
+scp() { cp "$1" "$scratch/$(tr -d : <<<"${2##*.}")/"; }
+install() { mkdir -p "${*: -1}"; }
+chown() { [ -d "${*: -1}" ]; }
+# The page waits for as long as it takes, and a test must not.
+sleep() { [ "$SECONDS" -lt 240 ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }
+
+# on MACHINE FILE: runs a block of the page in the shell of a machine. Every command in it must succeed.
+on() {
+    local machine=$1 text errors=0
+    text=$(sed "s/^NAME=a HOST=10.0.0.1/NAME=${names[$machine]} HOST=10.0.0.$machine/; s/10\.0\.0\./$net/g
+        s#/var/lib/\|/etc/default/#$scratch/$machine&#g" "$scratch/shell/1" "$2")
+    cd "$scratch/$machine" || exit
+    trap 'errors=$((errors + 1))' ERR
+    eval "$text" >"$scratch/step.log" 2>&1
+    trap - ERR
+    cd - >/dev/null || exit
+    unset ETCDCTL_ENDPOINTS
+    check "on ${names[$machine]}: $(cat "$2")" 0 "$errors"
+    [ "$errors" -eq 0 ] || tail "$scratch/step.log" >&2
+}
+
+follow() {
+    local step machine
+    blocks docs/migrating.md "$1" sh "$scratch/$1"
+    for step in "$scratch/$1"/?; do
+        case $(head -1 "$step") in
+        "# On every member"*) for machine in 1 2 3; do on "$machine" "$step"; done ;;
+        *) on 1 "$step" ;;
+        esac
+    done
+}
+
+# serves NAME VERSION: the client goes on writing, and every member is of that program and has all that was acknowledged.
+serves() {
+    local before machine
+    before=$(wc -l <"$scratch/acknowledged")
+    until [ "$(wc -l <"$scratch/acknowledged")" -gt $((before + 5)) ]; do sleep 1; done
+    sort "$scratch/acknowledged" >"$scratch/expected"
+    for machine in 1 2 3; do
+        set -- "$1" "$2" --endpoints "$net$machine:2379"
+        check_like "$1 answers" "\"Version\" : \"$2\"" "$(etcdctl "${@:3}" endpoint status -w fields)"
+        check "$1 has every acknowledged write" "" \
+            "$(etcdctl "${@:3}" get --prefix written/ --keys-only | sort | comm -13 - "$scratch/expected")"
+    done
+    check "$1 has the history" $'kept\nold' "$(etcdctl "${@:3}" get kept --rev 2)"
+    check_like "$1 has the lease" "keys\(\[kept\]\)" "$(etcdctl "${@:3}" lease timetolive --keys "$lease")"
+}
+
+version_of() { "$@" --version | sed -n 's/^etcd Version: //p'; }
+
+there_and_back() {
+    local machine url
+    blocks docs/migrating.md "Before you begin" sh "$scratch/shell"
+    for machine in 1 2 3; do
+        url=http://$net$machine
+        mkdir -p "$scratch/$machine"/{etc/default,var/lib/etcd}
+        printf 'ETCD_%s\n' "NAME=${names[$machine]}" "DATA_DIR=$scratch/$machine/var/lib/etcd/default" \
+            {LISTEN,ADVERTISE}"_CLIENT_URLS=$url:2379" {LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=$url:2380" \
+            "INITIAL_CLUSTER=a=http://${net}1:2380,b=http://${net}2:2380,c=http://${net}3:2380" >"$scratch/$machine/etc/default/etcd"
+        systemctl enable etcd
+    done
+    until etcdctl --endpoints "$all" endpoint health >/dev/null 2>&1; do sleep 1; done
+    lease=$(etcdctl --endpoints "$all" lease grant 3000 | cut -d' ' -f2)
+    etcdctl --endpoints "$all" put kept old >/dev/null
+    etcdctl --endpoints "$all" put kept new --lease "$lease" >/dev/null
+    touch "$scratch/acknowledged"
+    systemctl start my-service
+    serves "etcd, at first" "$(version_of etcd)"
+    follow "From etcd to Quorate"
+    serves Quorate "$(version_of quorate start)"
+    follow "From Quorate to etcd"
+    serves "etcd, at last" "$(version_of etcd)"
+    systemctl stop my-service
+    for machine in 1 2 3; do finish "etcd$machine" KILL; done
+}
+
+# lone_etcd FLAG...: starts an etcd of one member, and waits for it.
+lone_etcd() {
+    launch lone etcd --data-dir "$scratch/lone.etcd" --{listen,advertise}-client-urls="http://${net}4:2379" \
+        --{listen,initial-advertise}-peer-urls="http://${net}4:2380" --initial-cluster "default=http://${net}4:2380" "$@"
+    until etcdctl endpoint health >/dev/null 2>&1; do sleep 1; done
+}
+
+restore() { quorate snapshot restore "$1" --data-dir "$scratch/$2" --skip-hash-check 2>&1; }
+
+after_a_crash() {
+    local n db=$scratch/lone.etcd/member/snap/db
+    export ETCDCTL_ENDPOINTS=${net}4:2379
+    # So the file is behind for certain, not by luck.
+    lone_etcd --backend-batch-interval 1h
+    for n in 1 2 3; do etcdctl put "k$n" v >/dev/null; done
+    check_like "the file of a running etcd is refused" "in use by a running etcd" "$(restore "$db" none)"
+    finish lone KILL
+    check_like "the file of a killed etcd is refused" "may lack the last 3 writes.*etcdctl snapshot save" "$(restore "$db" none)"
+    check_like "its status says so too" "may lack the last 3 writes" "$(quorate snapshot status "$db" 2>&1)"
+    check_like "its directory is no backup" "is a directory.*etcdctl snapshot save" "$(restore "$scratch/lone.etcd" none)"
+    check_like "no node starts in it" "etcd's data.*etcdctl snapshot save" \
+        "$(quorate start --data-dir "$scratch/lone.etcd" --listen-{client,peer}-urls="http://${net}5:0" 2>&1)"
+    check "nothing was made" "" "$(ls -d "$scratch"/none* 2>/dev/null)"
+    cp "$db" "$scratch/copy.db"
+    check_like "a copy is restored with a warning" "lacks the last acknowledged writes.*0 keys" "$(restore "$scratch/copy.db" of-copy)"
+    lone_etcd
+    etcdctl snapshot save "$scratch/lone.db" >/dev/null 2>&1
+    check_like "the advice brings all writes" "^[^ ]* is member.*3 keys at revision 4" "$(restore "$scratch/lone.db" of-backup)"
+    etcdctl put k4 v >/dev/null
+    etcdctl lease grant 3000 >/dev/null
+    finish lone TERM
+    check_like "after an orderly stop the file has all" "has all writes.*4 keys at revision 5" "$(restore "$db" of-file)"
+}
+
+there_and_back
+after_a_crash
+summary

@@ -1,0 +1,122 @@
+#!/usr/bin/env bash
+# Follows docs/kubernetes.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
+# Quorate and back. Then a new control plane begins on Quorate.
+#
+#   tests/kubernetes/kubeadm.sh target/release/quorate
+#
+# It needs etcd and etcdutl of 3.5 or later on the path, cc, and what `machine` needs.
+# Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
+set -uo pipefail
+
+[ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
+program=$(realpath "$1")
+cd "$(dirname "$0")/../.." || exit
+[ -n "${IN_MACHINE:-}" ] || exec tests/kubernetes/machine tests/kubernetes/kubeadm.sh "$program"
+# shellcheck source=tests/kubernetes/lib.sh
+. tests/kubernetes/lib.sh
+# shellcheck source=tests/e2e/page.sh
+. tests/e2e/page.sh
+page=docs/kubernetes.md
+etcds_version=$(etcd --version | sed -n 's/^etcd Version: //p')
+our_version=$("$program" start --version | sed -n 's/^etcd Version: //p')
+mkdir "$scratch/bin"
+ln -s "$program" "$scratch/bin/quorate"
+PATH=$scratch/bin:$PATH
+
+load() { tests/kubernetes/image.py "$@" | ctr -n k8s.io images import - >/dev/null; }
+
+start_node() {
+    cat >"$LOGS/containerd.toml" <<TOML
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+  sandbox_image = "localhost/pause:test"
+  restrict_oom_score_adj = true
+  disable_apparmor = true
+  cni = {bin_dir = "$TOOLS/debian/usr/lib/cni"}
+TOML
+    daemon containerd containerd --config "$LOGS/containerd.toml"
+    must "containerd starts" ctr version
+    printf '#include <unistd.h>\nint main(void) { for (;;) pause(); }\n' | cc -static -x c -o "$scratch/pause" -
+    load localhost/pause:test "$scratch/pause" pause
+    load "localhost/etcd:$etcds_version" "$(command -v etcd)" etcd
+    load "localhost/kube-apiserver:$(kubeadm version -o short | cut -d+ -f1)" "$(command -v kube-apiserver)" kube-apiserver
+    tests/kubernetes/image.py "$(grep -om1 'localhost/quorate/etcd:[0-9a-z.-]*' $page)" "$program" quorate etcd \
+        >"$scratch/$(grep -om1 'quorate_.*_image.tar' $page)"
+    cat >"$LOGS/kubelet.yaml" <<YAML
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+staticPodPath: /etc/kubernetes/manifests
+containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+volumePluginDir: $LOGS/plugins
+authentication: {webhook: {enabled: false}}
+authorization: {mode: AlwaysAllow}
+enableServer: false
+cgroupDriver: cgroupfs
+failSwapOn: false
+failCgroupV1: false
+resolvConf: ""
+makeIPTablesUtilChains: false
+oomScoreAdj: 0
+imageGCHighThresholdPercent: 100
+evictionHard: {nodefs.available: 1%}
+YAML
+    mkdir -p /etc/kubernetes/manifests
+    daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip=10.0.0.1
+}
+
+# in_shell COMMANDS: runs them in the shell that the page sets up, for a cluster of one node. Each must succeed.
+in_shell() {
+    (cd "$scratch" && timeout 300 bash -ec "$(sed 's/,b=.*//' "$scratch/there/1")"$'\n'"$1")
+}
+
+follow() {
+    local step
+    for step in "$@"; do
+        in_shell "$(cat "$scratch/$step")" >"$LOGS/step.log" 2>&1
+        check "$(cat "$scratch/$step")" 0 $?
+        [ "$failed" -eq 0 ] || { tail "$LOGS/step.log" >&2; summary; exit; }
+    done
+}
+
+objects() { kubectl get secrets,namespaces -o 'jsonpath={range .items[*]}{.metadata.uid} {.metadata.resourceVersion} {.data}{"\n"}{end}'; }
+
+# serves NAME VERSION: the store is that program, has the objects that were noted, and takes another.
+serves() {
+    check_like "$1 is the store" "\"Version\" : \"$2\"" "$(in_shell "quorate ctl endpoint status -w fields")"
+    [ ! -e "$scratch/objects" ] || check "$1 has all objects, at their revisions" "$(cat "$scratch/objects")" "$(objects)"
+    must "$1 takes a write" kubectl create secret generic "$1" --from-literal "written-to=$1"
+    objects >"$scratch/objects"
+}
+
+blocks $page "The image" sh "$scratch/image"
+blocks $page "A new control plane" yaml "$scratch/new"
+blocks $page "Flags, probes and memory" yaml "$scratch/memory"
+blocks $page "Moving a control plane" sh "$scratch/there"
+blocks $page "Moving it back" sh "$scratch/back"
+make_credentials
+start_node
+echo "etcd: {local: {imageTag: $etcds_version}}" >>"$LOGS/cluster.yaml"
+kubeadm_phase etcd local
+kubeadm_phase control-plane apiserver
+must "the control plane starts with etcd" kubectl get --raw /readyz
+serves etcd "$etcds_version"
+
+follow image/1 there/{2,3,4,5,6}
+serves quorate "$our_version"
+follow there/{2,3} back/1 there/6
+serves etcd-again "$etcds_version"
+
+follow there/2
+rm /etc/kubernetes/manifests/etcd.yaml
+must "etcd ends" bash -c '! pgrep -x etcd'
+rm -r /var/lib/etcd "$scratch/objects"
+cp "$scratch/new/1" "$LOGS/cluster.yaml"
+cp "$scratch/memory/1" "$LOGS/patches/etcd.yaml"
+kubeadm_phase etcd local
+follow there/6
+serves new-quorate "$our_version"
+for probe in livez readyz; do must "kubeadm's probe /$probe" curl -fs "http://127.0.0.1:2381/$probe"; done
+group=$(sed -n 's/^[0-9]*:memory://p' "/proc/$(pgrep -x etcd)/cgroup")
+check "the memory limit holds" $((1 << 30)) "$(cat "/sys/fs/cgroup/memory$group/memory.limit_in_bytes")"
+summary

@@ -1,0 +1,120 @@
+#!/usr/bin/env -S python3 -B
+"""Checks that a binary opens the data of earlier releases, finds everything in it, and has nothing to repair.
+
+Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
+"""
+
+import argparse
+import json
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+from nodes import (
+    ALL_KEYS,
+    Client,
+    Cluster,
+    Failure,
+    Json,
+    encode,
+    peer_url,
+    start_command,
+    temporary_cluster,
+)
+
+results: Counter[str] = Counter()
+
+
+def check(what: str, expected: object, found: object) -> None:
+    results["passed" if found == expected else "failed"] += 1
+    if found != expected:
+        texts = [json.dumps(value, sort_keys=True) for value in (expected, found)]
+        start = max(0, len(os.path.commonprefix(texts)) - 100)
+        print(f"FAILED: {what}\n  expected {texts[0][start:][:300]}\n  found    {texts[1][start:][:300]}")
+
+
+def check_refusal(client: Client, reason: str, method: str, request: Json) -> None:
+    status, answer = client.ask(method, request)
+    check(f"{client.name} refuses {method}", reason, reason if status != 200 and reason in str(answer) else answer)
+
+
+def check_node(cluster: Cluster, name: str, expected: Json) -> None:
+    root = Client(cluster, name, "root")
+    for part, found in root.contents(expected).items():
+        if part in expected:  # 0.1.0 has no digest of its history.
+            check(f"{name}: {part}", expected[part], found)
+    check(f"{name}: serializable read", expected["kvs"], root.keys(0, serializable=True))
+    check_refusal(root, "compacted", "kv/range", {**ALL_KEYS, "revision": expected["compacted"] - 1})
+
+    key = {"key": encode("app/002")}
+    nobody, alice, bob = (Client(cluster, name, user) for user in (None, "alice", "bob"))
+    check(f"{name}: alice and bob read app/", [200, 200], [user.ask("kv/range", key)[0] for user in (alice, bob)])
+    check_refusal(alice, "permission denied", "kv/range", {"key": encode("last/0")})
+    check_refusal(alice, "permission denied", "kv/put", key)
+    check_refusal(nobody, "user name is empty", "kv/range", key)
+    check_refusal(nobody, "authentication failed", "auth/authenticate", {"name": "bob", "password": "alice-password"})
+
+    # A member repairs what it cannot read, which would hide that it no longer understands a format.
+    with root.request("/metrics") as response:
+        counters = r"^quorate_segments_(?:damaged|repaired)_records [1-9].*"
+        check(f"{name}: no record is damaged", [], re.findall(counters, response.read().decode(), re.MULTILINE))
+    repairs = r".*(?:damaged|snapshot was replaced|flipped bit|was rebuilt).*"
+    check(f"{name}: the log names no repair", [], re.findall(repairs, cluster.log(name)))
+
+
+def check_cluster(cluster: Cluster, expected: Json) -> None:
+    """Starts the nodes and checks them. Then writes a key, which the next start must find too, and stops them."""
+    for name, command in expected["start"].items():
+        cluster.start(name, command)
+    for name in cluster.nodes:
+        check_node(cluster, name, expected)
+    roots = [Client(cluster, name, "root") for name in cluster.nodes]
+    hashes = [root.call("maintenance/hashkv", {"revision": expected["revision"]})["hash"] for root in roots]
+    check("all nodes have the same hash", [hashes[0]] * len(hashes), hashes)
+
+    roots[-1].put(b"\xff new", "written by this binary")
+    expected["kvs"] = roots[-1].keys(0)
+    for name in list(cluster.nodes):
+        cluster.stop(name)
+
+
+def check_backup(cluster: Cluster, expected: Json) -> None:
+    url = peer_url("restored")
+    cluster.run(
+        "quorate snapshot restore backup.db --name restored --data-dir restored"
+        f" --initial-cluster restored={url} --initial-advertise-peer-urls {url}"
+    )
+    cluster.start("restored", start_command("restored", ["restored"]))
+    found = Client(cluster, "restored", "root").keys(0)
+    check("the keys of the backup", expected["old"][str(expected["backup_revision"])], found)
+
+
+def check_release(binary: Path, archive: Path) -> None:
+    with temporary_cluster(binary) as cluster:
+        subprocess.run(["tar", "-xJf", archive.resolve()], cwd=cluster.folder, check=True)
+        expected = json.loads((cluster.folder / "expected.json").read_text())
+        for step, what in ((check_cluster, "first start"), (check_cluster, "second start"), (check_backup, "backup")):
+            print(f"{archive.name}: {what}", flush=True)
+            step(cluster, expected)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("archives", type=Path, nargs="*", help="default: all archives beside this script")
+    arguments = parser.parse_args()
+    for archive in arguments.archives or sorted(Path(__file__).parent.glob("*.tar.xz")):
+        try:
+            check_release(arguments.binary, archive)
+        except (Failure, OSError, subprocess.SubprocessError) as error:
+            results["failed"] += 1
+            print(f"FAILED: {error}")
+    print(f"{results['passed']} passed, {results['failed']} failed")
+    sys.exit(0 if results["passed"] and not results["failed"] else 1)
+
+
+if __name__ == "__main__":
+    main()

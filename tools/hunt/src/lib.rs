@@ -1,0 +1,122 @@
+//! Looks for a seed of the simulator that finds a deliberate bug (crate `quorate-mutants`).
+//!
+//! - The bugs are in a copy of the workspace only: `cargo run -p xtask -- mutants` makes it and runs this crate there.
+//! - A seed finds a bug if its run fails with the bug switched on and not without.
+//! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
+//!   so that no bug is easier to find than another. Bugs of the keyspace are looked for in the one kind that runs it,
+//!   and those of limping and of space in their scenarios.
+
+#![forbid(unsafe_code)]
+
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_mutants::{Area, Mutant, Switch};
+use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from};
+use quorate_sim::{Failure, Kind, Options, Report, Scenario, Time};
+
+/// The result of the search for a bug.
+#[derive(Debug)]
+pub struct Hunt {
+    /// The bug.
+    pub mutant: Mutant,
+    /// The number of seeds tried.
+    pub seeds: u64,
+    /// The total virtual time of the runs, without those that are in [`Hunt::unsound`].
+    pub time: Duration,
+    /// The failure by which a seed found the bug; none if no seed has.
+    pub caught: Option<Box<Failure>>,
+    /// The failures without any bug switched on: the code or the simulator is wrong.
+    pub unsound: Vec<Box<Failure>>,
+}
+
+/// The result of one seed for a bug.
+#[derive(Debug)]
+pub enum Verdict {
+    /// It found the bug.
+    Caught(Box<Failure>),
+    /// It saw nothing wrong.
+    Missed(Box<Report>),
+    /// It fails without any bug switched on.
+    Unsound(Box<Failure>),
+}
+
+/// Tries `seeds` until one finds `mutant`.
+#[must_use]
+pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Hunt {
+    let mut hunt = Hunt {
+        mutant,
+        seeds: 0,
+        time: Duration::ZERO,
+        caught: None,
+        unsound: Vec::new(),
+    };
+    for seed in seeds {
+        hunt.seeds += 1;
+        match try_seed(mutant, seed, &options(mutant, seed)) {
+            Verdict::Missed(report) => hunt.time += report.time.since(Time::START),
+            Verdict::Unsound(failure) => hunt.unsound.push(failure),
+            Verdict::Caught(failure) => {
+                hunt.time += failure.time.since(Time::START);
+                hunt.caught = Some(failure);
+                break;
+            }
+        }
+    }
+    hunt
+}
+
+/// Looks for one of the two bugs that need a leader to come back while a log is fetched, which random runs seldom
+/// reach. The exhaustive model starts there. Returns `None` for all other bugs.
+#[must_use]
+pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
+    let starts = [
+        (Mutant::M83, Start::AnswerWaits),
+        (Mutant::M84, Start::LogToFetch),
+    ];
+    let (_, start) = starts.into_iter().find(|(known, _)| *known == mutant)?;
+    let _switch = Switch::on(mutant);
+    Bounds::of_fetched_logs()
+        .iter()
+        .find_map(|bounds| explore_from(start, bounds, Flaw::None).counterexample)
+}
+
+/// Runs `seed` with `mutant` switched on; if that fails, also without.
+#[must_use]
+pub fn try_seed(mutant: Mutant, seed: u64, options: &Options) -> Verdict {
+    let scenario = scenario(mutant.area());
+    let run = |seed, options| scenario.run(seed, options);
+    let with_bug = {
+        let _switch = Switch::on(mutant);
+        run(seed, options)
+    };
+    match with_bug {
+        Ok(report) => Verdict::Missed(Box::new(report)),
+        Err(failure) => match run(seed, options) {
+            Ok(_) => Verdict::Caught(failure),
+            Err(unsound) => Verdict::Unsound(unsound),
+        },
+    }
+}
+
+fn scenario(area: Area) -> Scenario {
+    match area {
+        Area::Limping => Scenario::Limping,
+        Area::Space => Scenario::Filling,
+        Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client | Area::Keyspace => {
+            Scenario::Ordinary
+        }
+    }
+}
+
+/// The options with which `quorate sim run` runs `seed`.
+fn options(mutant: Mutant, seed: u64) -> Options {
+    Options {
+        kind: if mutant.area() == Area::Keyspace {
+            Kind::Keyspace
+        } else {
+            Kind::of_seed(seed)
+        },
+        ..Options::default()
+    }
+}

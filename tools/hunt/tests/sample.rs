@@ -1,0 +1,86 @@
+//! A sample of the deliberate bugs that the simulator must find: some of each area, each known to be found by one
+//! of the first seeds. `cargo run -p xtask -- mutants` looks for all of them.
+//!
+//! A panic of the code under test is a finding here, so its output is expected.
+
+use quorate_hunt::{hunt, hunt_in_model};
+use quorate_mutants::{Area, Mutant};
+
+fn check_caught(mutant: Mutant) {
+    // A limping run has few faults, so it takes more of them to meet a certain one.
+    let seeds = MOST_SEEDS * if mutant.area() == Area::Limping { 3 } else { 1 };
+    let hunt = hunt(mutant, 1..seeds + 1);
+    assert!(hunt.unsound.is_empty(), "without any bug: {:?}", hunt.unsound);
+    assert!(
+        hunt.caught.is_some(),
+        "{seeds} seeds missed {mutant}: {}",
+        mutant.what()
+    );
+}
+
+macro_rules! sample {
+    ($($name:ident $mutant:ident;)*) => {
+        $(#[test] fn $name() { check_caught(Mutant::$mutant); })*
+    };
+}
+
+sample! {
+    votes_before_they_are_durable_are_found M2;
+    votes_without_a_look_at_the_log_are_found M4;
+    pre_votes_that_change_the_term_are_found M6;
+    impatient_followers_are_found M13;
+    acknowledgments_before_they_are_durable_are_found M15;
+    leaders_that_count_their_own_memory_are_found M16;
+    truncation_below_the_commit_index_is_found M20;
+    acknowledgments_taken_for_more_are_found M21;
+    half_a_cluster_for_a_quorum_is_found M24;
+    heartbeats_that_commit_too_much_are_found M26;
+    acknowledgments_after_a_hole_are_found M28;
+    snapshots_without_a_sync_are_found M32;
+    clocks_in_apply_are_found M35;
+    members_in_effect_too_late_are_found M37;
+    two_changes_at_once_are_found M38;
+    newcomers_that_vote_too_early_are_found M40;
+    commands_applied_twice_are_found M62;
+    sessions_left_out_of_snapshots_are_found M31;
+    commands_forgotten_with_a_snapshot_are_found M63;
+    sessions_that_end_by_a_clock_are_found M64;
+    joint_members_that_count_by_half_are_found M71;
+    campaigns_on_a_mere_report_are_found M73;
+    commands_taken_for_their_equals_are_found M81;
+    skipped_commands_are_found M85;
+    rights_lost_with_a_snapshot_are_found M87;
+    listed_segments_that_are_removed_are_found M88;
+    early_reports_of_progress_are_found M89;
+    repeated_events_are_found M91;
+    deletions_lost_in_a_compaction_are_found M94;
+    events_before_the_start_of_a_watch_are_found M97;
+    segments_without_a_sync_are_found M99;
+    split_revisions_are_found M103;
+    watchers_canceled_without_reason_are_found M104;
+    segments_that_stay_for_ever_are_found M105;
+    wrong_epochs_of_leases_are_found M106;
+    heartbeats_behind_entries_are_found M107;
+    members_that_wait_for_a_hung_disk_are_found M108;
+    waits_for_an_earlier_life_are_found M109;
+    logs_that_keep_a_disk_full_are_found M110;
+    members_that_end_for_one_damaged_value_are_found M111;
+    verdicts_that_ignore_waits_are_found M113;
+}
+
+fn check_found_in_model(mutant: Mutant) {
+    let counterexample = hunt_in_model(mutant).unwrap_or_else(|| panic!("missed: {}", mutant.what()));
+    println!("{counterexample}");
+}
+
+#[test]
+fn leaders_that_count_on_replaced_entries_are_found() {
+    check_found_in_model(Mutant::M84);
+}
+
+#[test]
+fn answers_about_a_replaced_log_are_found() {
+    check_found_in_model(Mutant::M83);
+}
+
+const MOST_SEEDS: u64 = 40;

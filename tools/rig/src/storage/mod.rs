@@ -1,0 +1,182 @@
+//! Data larger than memory: three members with 1 GiB each are filled, killed, compacted and joined by a fourth.
+//!
+//! It prints a table. It fails if a member ends or an object is wrong. The full size needs 40 GB in
+//! the directory for temporary files (`TMPDIR`).
+
+#![allow(
+    clippy::cast_possible_truncation,
+    reason = "counts and microseconds of one run"
+)]
+
+mod compaction;
+mod load;
+mod members;
+mod objects;
+
+use crate::program::Program;
+use crate::row;
+use clap::ValueEnum;
+use load::Data;
+use members::Members;
+use objects::Objects;
+use quorate_harness::client::Consistency;
+use std::time::Instant;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The workloads to run
+    #[arg(value_enum, default_values = ["pods", "small", "many"])]
+    workloads: Vec<Workload>,
+    /// Divide all amounts of data by this number
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    divide: u32,
+    /// Save a backup of the pods to this file
+    #[arg(long, value_name = "FILE")]
+    backup: Option<String>,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Workload {
+    /// 15 GB of pods, and 15 GB of their history
+    Pods,
+    /// 1,000,000 puts of 256 bytes
+    Small,
+    /// 15,000,000 keys of 1 KB
+    Many,
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
+    let (program, divide) = (options.program.find()?, u64::from(options.divide));
+    for workload in &options.workloads {
+        let mut members = Members::start(&program)?;
+        let measured = match workload {
+            Workload::Pods => pods(&mut members, options).await,
+            Workload::Small => keys(&mut members, 1_000_000 / divide, 256, (200, 1)).await,
+            Workload::Many => keys(&mut members, 15_000_000 / divide, 1000, (8, 100)).await,
+        };
+        // A member that has ended explains more than the request that failed because of it.
+        members.cluster.check_running().and(measured)?;
+        println!();
+    }
+    Ok(())
+}
+
+async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
+    let (objects, live) = (Objects::pods(), 15_000_000_000 / u64::from(options.divide));
+    let data = Data {
+        count: live / objects.mean_bytes(),
+        objects,
+    };
+    row(
+        "pods",
+        format!("{} in two versions, {} in all", data.count, megabytes(2 * live)),
+    );
+    let leader = members.leader().await?;
+    data.fill(&leader, 1, (64, 1)).await?;
+    let first = leader.revision(Consistency::Linearizable).await?;
+    row(
+        "written",
+        format!("{:.0}/s", data.fill(&leader, 2, (64, 1)).await?),
+    );
+    row("disk", share(members.disk_bytes()?, 2 * live));
+    row(
+        "random reads of history, one client",
+        data.check(&leader, first, 1).await?,
+    );
+    memory(members)?;
+    row(
+        "a killed follower answers after",
+        format!("{:.2?}", members.restart_follower().await?),
+    );
+    compaction::measure(members, &data, (40 / options.divide).max(4)).await?;
+    row("disk after the compaction", share(members.disk_bytes()?, live));
+    if let Some(file) = &options.backup {
+        let begun = Instant::now();
+        members.call(&["snapshot", "save", file]).await?;
+        row(
+            "backup",
+            format!(
+                "{} in {:.0?}",
+                megabytes(std::fs::metadata(file)?.len()),
+                begun.elapsed()
+            ),
+        );
+    }
+    let (leader, begun) = (members.leader().await?, Instant::now());
+    let load = data.under_load(&leader, 2, members.add()).await?;
+    row("a new member votes after", format!("{:.1?}", begun.elapsed()));
+    row("puts meanwhile", load);
+    for client in members.cluster.clients() {
+        data.check(&client, 0, 2).await?;
+    }
+    memory(members)
+}
+
+async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize, u64)) -> anyhow::Result<()> {
+    let data = Data {
+        objects: Objects::of_size(bytes),
+        count,
+    };
+    row("keys", format!("{count} with {bytes} bytes each"));
+    let leader = members.leader().await?;
+    row(
+        "written",
+        format!(
+            "{:.0}/s, {} in a request",
+            data.fill(&leader, 1, requests).await?,
+            requests.1
+        ),
+    );
+    memory(members)?;
+    row("disk", share(members.disk_bytes()?, count * bytes as u64));
+    let (all, log) = members.written()?;
+    row(
+        "bytes that a member has written",
+        format!(
+            "{}, of which the log {}: {:.2} times the log's",
+            megabytes(all),
+            megabytes(log),
+            all as f64 / log.max(1) as f64
+        ),
+    );
+    row(
+        "a killed follower answers after",
+        format!("{:.2?}", members.restart_follower().await?),
+    );
+    row(
+        "three killed members take a put after",
+        format!("{:.2?}", members.restart_all().await?),
+    );
+    row(
+        "random reads, one client",
+        data.check(&members.leader().await?, 0, 1).await?,
+    );
+    Ok(())
+}
+
+fn memory(members: &Members) -> anyhow::Result<()> {
+    let (now, peak) = (
+        members.most("status", "VmRSS:")?,
+        members.most("status", "VmHWM:")?,
+    );
+    row(
+        "resident in the largest member",
+        format!("{}, at most {}", megabytes(now << 10), megabytes(peak << 10)),
+    );
+    Ok(())
+}
+
+fn share(bytes: u64, of: u64) -> String {
+    format!(
+        "{}, {:.1} % of the values",
+        megabytes(bytes),
+        100.0 * bytes as f64 / of as f64
+    )
+}
+
+fn megabytes(bytes: u64) -> String {
+    format!("{} MB", bytes / 1_000_000)
+}
