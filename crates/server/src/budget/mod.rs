@@ -121,7 +121,7 @@ impl Budget {
             .set_limit(by_memory, resources.files / 8 * 5);
         // The charges are estimates, and the allocator needs more than it hands out. So the real size has a say.
         // A process above its memory is not held to it, as when it runs other things too.
-        let is_short = (memory / 4 * 3..=memory).contains(&resources.resident);
+        let is_short = (resources.memory / 4 * 3..=resources.memory).contains(&resources.resident);
         let (part, spare) = if is_short { (part / 2, 0) } else { (part, spare) };
         for share in Share::ALL {
             self.pool(share).set_limit(match share {

@@ -15,6 +15,8 @@ use super::{Account, Charge, Share};
 #[derive(Default)]
 pub(super) struct Pool {
     limit: AtomicUsize,
+    /// The limit for small holders. It is above `limit` while large ones still hold what an earlier limit allowed.
+    small_limit: AtomicUsize,
     used: AtomicUsize,
     /// By [`SizeClass`].
     queues: Mutex<[VecDeque<Waiter>; 2]>,
@@ -54,6 +56,9 @@ impl Pool {
 
     pub(super) fn set_limit(&self, bytes: usize) {
         self.limit.store(bytes, Relaxed);
+        // Small holders keep their quarter when the limit falls. This only falls too, so they get no more than that.
+        let small_limit = self.small_limit.load(Relaxed).min(self.used() + bytes / 4);
+        self.small_limit.store(small_limit.max(bytes), Relaxed);
         self.grant();
     }
 
@@ -119,7 +124,7 @@ impl Pool {
     fn take(&self, bytes: usize, class: SizeClass) -> bool {
         let quarter = self.limit() / 4;
         let ceiling = match class {
-            SizeClass::Small => 4 * quarter,
+            SizeClass::Small => self.small_limit.load(Relaxed),
             SizeClass::Large => 3 * quarter,
         };
         // An amount that exceeds the share is granted once the share is nearly empty.

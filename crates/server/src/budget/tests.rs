@@ -170,6 +170,27 @@ fn a_process_that_is_nearly_out_of_memory_gives_its_clients_half() {
 }
 
 #[test]
+fn small_holders_keep_their_quarter_when_the_limit_falls() {
+    let budget = Budget::for_tests(1024);
+    let greedy = connect(&budget, 1);
+    let held = [6, 6].map(|mib| greedy.account().try_reserve(Share::Streams, mib * MIB).unwrap());
+    let newcomers = || {
+        let mut admitted = Vec::new();
+        loop {
+            budget.resize(resources(128 * MIB, 1024));
+            let newcomer = connect(&budget, 2);
+            match newcomer.account().try_reserve(Share::Streams, 32 << 10) {
+                Some(charge) => admitted.push(charge),
+                None => return admitted,
+            }
+        }
+    };
+    assert_eq!(newcomers().len() * (32 << 10), 2 * MIB);
+    drop(held);
+    assert_eq!(newcomers().len() * (32 << 10), 8 * MIB);
+}
+
+#[test]
 fn less_memory_closes_the_connection_with_the_most_watchers() {
     let budget = Budget::for_tests(1024);
     budget.resize(resources(4096 * MIB, 1024));

@@ -24,8 +24,10 @@ const KEYS: usize = 80;
 const VALUE_BYTES: usize = 250_000;
 
 /// A member with the smallest budget, which has 8 MiB for responses.
+///
+/// Its memory is less than this process ever has. Otherwise its limits would change with what other tests allocate.
 async fn small_member() -> Cluster {
-    Cluster::start_with(1, |config| config.limits.memory_bytes = Some(128 << 20)).await
+    Cluster::start_with(1, |config| config.limits.memory_bytes = Some(8 << 20)).await
 }
 
 /// The same member with 20 MB of values, and a client that takes all of them in one response.
