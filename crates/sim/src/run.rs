@@ -154,14 +154,10 @@ fn check_history(world: &World) -> Result<(), Violation> {
         // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
         // reported it, or if no member could notice it.
         return match linearizable::check(history) {
-            Err(error)
-                if !(world.is_loss_reported() || world.is_replaced() || world.has_ambiguous_entries()) =>
-            {
-                Err(Violation {
-                    invariant: Invariant::SilentLoss,
-                    detail: error.to_string(),
-                })
-            }
+            Err(error) if !(world.is_loss_reported() || world.is_loss_undetectable()) => Err(Violation {
+                invariant: Invariant::SilentLoss,
+                detail: error.to_string(),
+            }),
             Err(_) | Ok(()) => Ok(()),
         };
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_raft::{Event, NodeId, RoleKind, Term};
+use quorate_raft::{Event, Index, NodeId, RoleKind, Term};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
 use super::{ScheduledEvent, World};
@@ -39,6 +39,10 @@ pub(super) struct AmnesiaState {
     leaders: BTreeMap<Term, (NodeId, Life)>,
     /// True if a term got a second leader. Entries of the two have equal ids and differ only in their contents.
     alike: bool,
+    /// The highest commit index that each node has known. The node that has forgotten something begins anew.
+    commit_indexes: BTreeMap<NodeId, Index>,
+    /// True if a committed entry was cut off that only the node that has forgotten it knew to be committed.
+    commit_forgotten: bool,
     /// The pairs of nodes that have met, each in one of its lives.
     met: BTreeSet<((NodeId, Life), (NodeId, Life))>,
 }
@@ -102,6 +106,7 @@ impl World {
         let may = !is_pending && !self.forgetting.unnoticed && self.can_lose(node);
         if may {
             self.forgetting.changed.insert(node);
+            self.forgetting.commit_indexes.remove(&node);
         }
         may
     }
@@ -123,31 +128,35 @@ impl World {
         self.forgetting.named || running.any(|process| refuses(process.driver.status()))
     }
 
-    /// True if a snapshot has replaced a log, and no node can compare their histories (ADR 0022).
-    pub(crate) fn is_replaced(&self) -> bool {
-        self.forgetting.replaced
+    /// True if one of the losses has happened that no member can notice (ADR 0022).
+    pub(crate) fn is_loss_undetectable(&self) -> bool {
+        self.forgetting.replaced || self.forgetting.alike || self.forgetting.commit_forgotten
     }
 
-    /// True if two leaders of one term have written entries with equal ids, which no member can notice (ADR 0022).
-    pub(crate) fn has_ambiguous_entries(&self) -> bool {
+    /// True if two leaders of one term have written entries with equal ids.
+    pub(super) fn has_ambiguous_entries(&self) -> bool {
         self.forgetting.alike
     }
 
-    /// Records the leader of a term.
-    pub(super) fn note_leader(&mut self, node: NodeId, term: Term) {
-        let leader = (node, self.servers[&node].life);
-        let first = *self.forgetting.leaders.entry(term).or_insert(leader);
-        self.forgetting.alike |= self.have_guarantees_ended() && first != leader;
-    }
-
-    /// Records that a snapshot replaces a log.
-    pub(super) fn note_replaced(&mut self) {
-        self.forgetting.replaced |= self.have_guarantees_ended();
-    }
-
-    /// Records that a member has reported something that Raft rules out.
-    pub(super) fn note_named(&mut self) {
-        self.forgetting.named = true;
+    /// Records what an event of a node means for a loss: it reports it, or it hides it.
+    pub(super) fn note_for_losses(&mut self, node: NodeId, event: &Event) {
+        let state = &mut self.forgetting;
+        state.named |= matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_));
+        state.replaced |= state.unnoticed && matches!(event, Event::SnapshotInstalled { .. });
+        if let Event::BecameLeader { term } = event {
+            let leader = (node, self.servers[&node].life);
+            let first = *state.leaders.entry(*term).or_insert(leader);
+            state.alike |= state.unnoticed && first != leader;
+        }
+        // Later commits may be of other entries than those that were forgotten.
+        if let (Event::Committed { index }, false) = (event, state.unnoticed) {
+            let known = state.commit_indexes.entry(node).or_default();
+            *known = (*known).max(*index);
+        }
+        if let Event::LogTruncated { from } = event {
+            let is_known = state.commit_indexes.values().any(|known| known >= from);
+            state.commit_forgotten |= state.unnoticed && !is_known && *from <= self.safety.commit_index();
+        }
     }
 
     /// Makes a check that relies on Raft's promises, unless these have ended.

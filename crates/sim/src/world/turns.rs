@@ -178,15 +178,7 @@ impl World {
                 .servers
                 .get_mut(&node)
                 .and_then(|server| server.campaigns(event));
-            if matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_)) {
-                self.note_named();
-            }
-            if let Event::BecameLeader { term } = event {
-                self.note_leader(node, *term);
-            }
-            if matches!(event, Event::SnapshotInstalled { .. }) {
-                self.note_replaced();
-            }
+            self.note_for_losses(node, event);
             for mark in Mark::of_event(event).into_iter().chain(campaign) {
                 self.marks.reach(mark);
             }
