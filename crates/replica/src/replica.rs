@@ -371,12 +371,7 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// If leadership was not transferred, or the outcome is unknown.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
-        let (sender, receiver) = oneshot::channel();
-        let operator = Operator(sender);
-        self.shared.inbox.submit(DriverInput::TransferLeadership {
-            to: Transferee::Node(to),
-            operator,
-        });
+        let receiver = self.shared.inbox.transfer_leadership(Transferee::Node(to));
         let failure = match tokio::time::timeout(self.shared.request_timeout, receiver).await {
             Err(_elapsed) => Failure::Unknown,
             Ok(Ok(Ok(()))) => return Ok(()),
@@ -422,11 +417,7 @@ impl<M: Machine> Replica<M> {
         if status.role != RoleKind::Leader || is_alone {
             return;
         }
-        let (sender, receiver) = oneshot::channel();
-        let operator = Operator(sender);
-        let to = Transferee::Best;
-        let transfer = DriverInput::TransferLeadership { to, operator };
-        self.shared.inbox.submit(transfer);
+        let receiver = self.shared.inbox.transfer_leadership(Transferee::Best);
         // An election without a transfer would take no longer.
         let patience = self.shared.election_timeout;
         match tokio::time::timeout(patience, receiver).await {

@@ -170,6 +170,17 @@ fn who_answers_a_client_remembers_what_is_committed() {
     }
 }
 
+/// A leader answered a write and went back to an old copy before any other node knew of the commit (ADR 0022).
+#[test]
+fn a_commit_that_only_the_forgetting_node_knew_of_is_excused() {
+    let options = Options {
+        kind: Kind::Forgetting,
+        duration: Duration::from_secs(1),
+        ..Options::default()
+    };
+    check(45_539, &options);
+}
+
 /// A segment that a recovery had shortened was taken for a reserve.
 #[test]
 fn a_full_disk_after_a_crash_stops_no_log() {
@@ -198,6 +209,12 @@ fn check_scenario(scenario: Scenario, seeds: &[u64]) {
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn members_that_limp_serve_whenever_they_can() {
     check_scenario(Scenario::Limping, &[1, 2, 3, 4, 5, 6, 7, 8]);
+}
+
+/// A member whose disk hung kept a leader in office that reached too few others to commit.
+#[test]
+fn a_leader_that_cannot_commit_hands_over_to_a_member_that_can() {
+    check_scenario(Scenario::Limping, &[38_290]);
 }
 
 #[test]

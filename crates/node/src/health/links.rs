@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_raft::{NodeId, Status};
+use quorate_raft::{MemberKind, NodeId, Status};
 
 use super::finding::{Cause, Effect, Finding, Span};
 use super::report::{Hearing, Report};
@@ -117,6 +117,32 @@ impl Reports<'_> {
             voters.len()
         );
         Some(Finding::new(None, Cause::NoMajority, Effect::WritesStop, detail))
+    }
+
+    /// A voter that hears a majority of members with working disks. A leader that has lost its majority hands over to it.
+    ///
+    /// Heartbeats cannot show this case: a member whose disk hangs answers them, and so keeps its leader in office.
+    pub(super) fn voter_with_majority(&self) -> Option<NodeId> {
+        let members = &self.status.configuration;
+        // Nothing is known of the disk of a member that only the voter hears.
+        let stores = |node: NodeId| {
+            let mut findings = self
+                .all
+                .get(&node)
+                .into_iter()
+                .flat_map(|report| &report.findings);
+            !findings.any(|finding| finding.member == Some(node) && finding.effect == Effect::NotStoring)
+        };
+        let is_linked = |voter: NodeId, node: NodeId| {
+            voter == node || self.hearing(voter, node) == Some(Hearing::Steady) && !self.misses(node, voter)
+        };
+        members.voters().iter().copied().find(|voter| {
+            *voter != self.status.id
+                && members.kind(*voter) == MemberKind::Full
+                && stores(*voter)
+                && is_linked(*voter, self.status.id)
+                && members.has_quorum(|node| stores(node) && is_linked(*voter, node))
+        })
     }
 
     fn is_heard(&self, node: NodeId) -> bool {

@@ -9,7 +9,7 @@
 //!   longer [`State::Well`].
 //! - A member that was paused itself blames nobody for the time that it missed.
 //! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.
-//! - A report decides nothing in consensus. A wrong one can only make a verdict wrong.
+//! - No rule of safety depends on a report. A wrong one can only make a verdict wrong, or move the leadership.
 //!
 //! # The contract
 //!
@@ -17,6 +17,7 @@
 //!    sync a few bytes, so that a disk that hangs is found while nobody writes.
 //! 2. Give each report that arrives to [`Monitor::receive`].
 //! 3. Every [`TICK`], call [`Monitor::tick`] and send [`Monitor::report`] to all members.
+//! 4. If there is a [`Monitor::successor`] then, transfer the leadership to it.
 //!
 //! All times are durations since any one moment, by a clock that nobody sets.
 

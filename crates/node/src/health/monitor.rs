@@ -25,6 +25,7 @@ pub struct Monitor {
     timers: Timers,
     peers: BTreeMap<NodeId, Peer>,
     report: Report,
+    successor: Option<NodeId>,
 }
 
 /// The measurements of a member at one moment.
@@ -109,6 +110,7 @@ impl Monitor {
             timers: Timers::default(),
             peers: BTreeMap::new(),
             report: Report::default(),
+            successor: None,
         }
     }
 
@@ -154,6 +156,12 @@ impl Monitor {
         &self.report
     }
 
+    /// The member to which this leader should hand over, as of the last tick, because only that one can commit.
+    #[must_use]
+    pub fn successor(&self) -> Option<NodeId> {
+        self.successor
+    }
+
     /// Makes the verdict, and the next report.
     pub fn tick(&mut self, now: Duration, sample: &Sample<'_>) -> Verdict {
         if now.saturating_sub(self.last_tick) >= self.patience / 2 {
@@ -163,14 +171,12 @@ impl Monitor {
         self.follow_members(sample.status, now);
         self.report = self.own_report(sample, now);
         let verdict = self.judge(sample, now);
+        let is_leader = sample.status.leader == Some(verdict.node);
+        let mut findings = verdict.findings.iter();
+        let lost = findings.find(|finding| is_leader && finding.cause == Cause::NoMajority);
+        self.successor = lost.and_then(|_| self.reports(sample.status, now).voter_with_majority());
         // A follower may not hear the members whose troubles the leader has counted.
-        if sample.status.leader == Some(verdict.node) {
-            let lost = verdict
-                .findings
-                .iter()
-                .find(|finding| finding.cause == Cause::NoMajority);
-            self.report.findings.splice(..0, lost.cloned());
-        }
+        self.report.findings.splice(..0, lost.cloned());
         verdict
     }
 
@@ -246,15 +252,19 @@ impl Monitor {
         (now.saturating_sub(*at) < self.patience).then_some(report)
     }
 
-    fn judge(&self, sample: &Sample<'_>, now: Duration) -> Verdict {
-        let status = sample.status;
+    fn reports<'a>(&'a self, status: &'a Status, now: Duration) -> Reports<'a> {
         let of_peers = self.peers.keys();
         let of_peers = of_peers.filter_map(|node| Some((*node, self.recent_report(*node, now)?)));
-        let reports = Reports {
+        Reports {
             status,
             all: of_peers.chain([(status.id, &self.report)]).collect(),
             is_settled: now.saturating_sub(self.awake_since) >= self.patience,
-        };
+        }
+    }
+
+    fn judge(&self, sample: &Sample<'_>, now: Duration) -> Verdict {
+        let status = sample.status;
+        let reports = self.reports(status, now);
         let mut members = BTreeMap::from([(status.id, MemberHealth::of(Some(&self.report), Some(0)))]);
         for (node, peer) in &self.peers {
             // A report that was read just after a pause of this member may have waited for as long as the pause.

@@ -292,6 +292,27 @@ fn a_follower_learns_of_a_lost_majority_that_it_cannot_see() {
 }
 
 #[test]
+fn a_leader_without_a_majority_hands_over_only_to_a_voter_that_has_one() {
+    let successor = |cut: &[(u64, u64)], hung: &[usize]| {
+        let mut cluster = Cluster::of(5);
+        cluster
+            .cut
+            .extend(cut.iter().flat_map(|&(a, b)| [(a, b), (b, a)]));
+        let _hung: Vec<_> = hung.iter().map(|id| cluster.hang_disk(*id)).collect();
+        cluster.pass(4);
+        assert!((2..=5).all(|id| cluster.at(id).monitor.successor().is_none()));
+        cluster.at(1).monitor.successor()
+    };
+    let bridged = [(1, 3), (1, 4), (2, 3), (2, 4)];
+    assert_eq!(successor(&bridged, &[2]), Some(NodeId(5)));
+    assert_eq!(successor(&bridged, &[]), None, "the leader commits");
+    assert_eq!(successor(&bridged, &[5]), None, "the bridge cannot lead");
+    let apart = [&bridged[..], &[(5, 3), (5, 4)]].concat();
+    assert_eq!(successor(&apart, &[2]), None, "nobody could be elected");
+    assert_eq!(successor(&[], &[2, 3, 4]), None, "nobody could commit");
+}
+
+#[test]
 fn members_of_an_older_release_are_unknown_and_fail_nobody() {
     let mut cluster = Cluster::of(3);
     cluster.at(1).is_old = true;

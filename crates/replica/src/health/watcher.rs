@@ -46,6 +46,8 @@ pub(crate) struct Sources<W> {
     /// Grows with each tick of the main loop.
     pub(crate) ticks: Arc<AtomicU64>,
     pub(crate) supervision: Option<Arc<Supervision>>,
+    /// Asks the main loop to transfer the leadership, and does not wait for it.
+    pub(crate) hand_over: Box<dyn Fn(NodeId) + Send>,
 }
 
 /// Follows the health of the cluster for one node.
@@ -93,6 +95,9 @@ impl<W> Watcher<W> {
             if let Some(supervision) = &self.sources.supervision {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
                 supervision.correct_clock(&verdict);
+            }
+            if let Some(successor) = self.monitor.successor() {
+                (self.sources.hand_over)(successor);
             }
             self.board.post(Arc::clone(&verdict));
             self.log(&verdict, &status);

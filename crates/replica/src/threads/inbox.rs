@@ -4,11 +4,11 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_raft::{Envelope, Rejection, Status};
+use quorate_raft::{Envelope, Rejection, Status, Transferee};
 use tokio::sync::oneshot;
 
 use super::mailbox::{Amount, Mailbox};
-use super::requests::{NoResponse, Proposer, Request, refuse};
+use super::requests::{NoResponse, Operator, Proposer, Request, refuse};
 use crate::driver::{DriverInput, Failure};
 use crate::machine::Machine;
 use crate::transport;
@@ -34,6 +34,14 @@ impl<M: Machine> Inbox<M> {
         Self {
             mailbox: Mutex::new(Some(Mailbox::new(bound))),
         }
+    }
+
+    /// Asks the loop to transfer the leadership. The receiver gets the outcome.
+    pub(crate) fn transfer_leadership(&self, to: Transferee) -> oneshot::Receiver<Result<(), Failure>> {
+        let (sender, receiver) = oneshot::channel();
+        let operator = Operator(sender);
+        self.submit(DriverInput::TransferLeadership { to, operator });
+        receiver
     }
 
     /// Gives a client's request to the loop. If too many are waiting, the request is answered with a refusal.

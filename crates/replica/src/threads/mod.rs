@@ -9,7 +9,7 @@
 //! | snapshots | the [`Saver`](quorate_node::saver::Saver) | its steps | `SnapshotSaved` |
 //! | segments | the [`Maintenance`](quorate_node::maintenance::Maintenance), if the machine has segments | appended records | requests for snapshots |
 //! | repair | nothing | damaged records | requests for their copies |
-//! | health | the monitor | measurements, reports of peers | the verdict, its own report |
+//! | health | the monitor | measurements, reports of peers | the verdict, its own report, transfers of leadership |
 //! | care | nothing | the status, the verdict | gauges, the end of a removed node |
 //! | probe | a file without a name | nothing | a sync each second while the log is idle |
 //!
@@ -46,7 +46,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_node::tuning::FREEING;
-use quorate_raft::{Configuration, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored};
+use quorate_raft::{
+    Configuration, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored, Transferee,
+};
 use quorate_wal::{DirLock, Disk, OsDisk};
 use tokio::sync::watch;
 
@@ -142,7 +144,9 @@ impl<M: Machine> Running<M> {
         disk: Arc<DiskActivity>,
         main: &MainLoop<M>,
     ) -> Sources<ApplyWork<M>> {
+        let inbox = Arc::clone(&self.inbox);
         Sources {
+            hand_over: Box::new(move |to| drop(inbox.transfer_leadership(Transferee::Node(to)))),
             status: self.status.clone(),
             peers,
             certificates,

@@ -321,6 +321,10 @@ impl World {
         } else {
             to
         };
+        self.transfer_leadership(node, to)
+    }
+
+    pub(super) fn transfer_leadership(&mut self, node: NodeId, to: Transferee) -> Result<(), Violation> {
         let life = self.servers[&node].life;
         let Some(process) = self.process(node, life) else {
             return Ok(());

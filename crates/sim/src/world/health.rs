@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_node::health::{DiskWaits, Monitor, Operation, Sample, Started, TICK};
-use quorate_raft::NodeId;
+use quorate_raft::{NodeId, Transferee};
 
 use super::links::Cargo;
 use super::{ScheduledEvent, World};
@@ -58,7 +58,7 @@ impl World {
         let mut sample = Sample::new(&status, time_of_day);
         (sample.disk, sample.is_disk_full) = (health.disk.figures(now), is_disk_full);
         let verdict = health.monitor.tick(now, &sample);
-        let report = health.monitor.report().encode();
+        let (report, successor) = (health.monitor.report().encode(), health.monitor.successor());
         if health.disk.next_probe() <= now && !health.calls.contains_key(&DiskCall::Probe) {
             self.begin_call(node, DiskCall::Probe);
             let after = self.disk_time(node);
@@ -70,6 +70,9 @@ impl World {
             self.transmit(node, peer, Cargo::Report(report.clone()));
         }
         self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
+        if let Some(successor) = successor {
+            self.transfer_leadership(node, Transferee::Node(successor))?;
+        }
         let seen = self.observation();
         let Some(probes) = &mut self.probes else {
             return Ok(());
