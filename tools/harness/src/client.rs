@@ -1,5 +1,6 @@
 //! A client of one node: the generated gRPC client with deadlines.
 
+use crate::eventually;
 use anyhow::Context;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
@@ -15,15 +16,18 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-/// The time that a client waits for an answer. After that the outcome is unknown: the request may still be
-/// carried out.
-const DEADLINE: Duration = Duration::from_secs(3);
+/// The time that a client waits for an answer. A member gives up sooner, so a busy machine alone ends no call.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// The deadline where packets are dropped: there, silence is the only sign of a fault.
+const SHORT_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A client of one node. It reconnects by itself.
 #[derive(Clone)]
 pub struct Client {
     address: SocketAddr,
     channel: Channel,
+    /// After this time the outcome of a call is unknown: it may still be carried out.
+    deadline: Duration,
 }
 
 /// The guarantee of a read.
@@ -42,14 +46,24 @@ impl Client {
     ///
     /// If the address cannot be used.
     pub fn new(address: SocketAddr) -> anyhow::Result<Self> {
+        Self::with_deadline(address, DEADLINE)
+    }
+
+    /// Like [`Client::new`], for a network that drops packets: it soon gives up a silent connection.
+    pub(crate) fn on_lossy_network(address: SocketAddr) -> anyhow::Result<Self> {
+        Self::with_deadline(address, SHORT_DEADLINE)
+    }
+
+    fn with_deadline(address: SocketAddr, deadline: Duration) -> anyhow::Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-            .connect_timeout(Duration::from_secs(1))
+            .connect_timeout(deadline / 3)
             .http2_keep_alive_interval(Duration::from_secs(2))
-            .keep_alive_timeout(Duration::from_secs(2))
+            .keep_alive_timeout(deadline * 2 / 3)
             .tcp_nodelay(true);
         Ok(Self {
             address,
             channel: endpoint.connect_lazy(),
+            deadline,
         })
     }
 
@@ -74,8 +88,26 @@ impl Client {
             value: value.to_string().into(),
             ..PutRequest::default()
         };
-        let response = timeout(DEADLINE, self.kv().put(request)).await??.into_inner();
+        let response = timeout(self.deadline, self.kv().put(request))
+            .await??
+            .into_inner();
         revision(response.header.as_ref())
+    }
+
+    /// Like [`Client::put`], but repeats a write that has timed out at the member, as one can during an election.
+    /// So it may be carried out more than once.
+    ///
+    /// # Errors
+    ///
+    /// If the write is refused, the member cannot be reached, or the timeouts do not end.
+    pub async fn put_until_answered(&self, key: &str, value: &str) -> anyhow::Result<i64> {
+        eventually("a put that is answered", || async {
+            match self.put(key, value).await {
+                Err(error) if error.to_string().contains("etcdserver: request timed out") => Err(error),
+                answer => Ok(answer),
+            }
+        })
+        .await?
     }
 
     /// Writes `value` under `key` if there is no such key. Doing it twice changes nothing.
@@ -123,7 +155,9 @@ impl Client {
             success,
             failure: Vec::new(),
         };
-        let response = timeout(DEADLINE, self.kv().txn(request)).await??.into_inner();
+        let response = timeout(self.deadline, self.kv().txn(request))
+            .await??
+            .into_inner();
         Ok((response.succeeded, revision(response.header.as_ref())?))
     }
 
@@ -193,7 +227,7 @@ impl Client {
     /// If the node does not answer.
     pub async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut client = MaintenanceClient::new(self.channel.clone());
-        Ok(timeout(DEADLINE, client.status(StatusRequest {}))
+        Ok(timeout(self.deadline, client.status(StatusRequest {}))
             .await??
             .into_inner())
     }
@@ -206,14 +240,16 @@ impl Client {
     pub async fn hash(&self, revision: i64) -> anyhow::Result<u32> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         let request = HashKvRequest { revision };
-        Ok(timeout(DEADLINE, client.hash_kv(request))
+        Ok(timeout(self.deadline, client.hash_kv(request))
             .await??
             .into_inner()
             .hash)
     }
 
     async fn range(&self, request: RangeRequest) -> anyhow::Result<RangeResponse> {
-        Ok(timeout(DEADLINE, self.kv().range(request)).await??.into_inner())
+        Ok(timeout(self.deadline, self.kv().range(request))
+            .await??
+            .into_inner())
     }
 
     fn kv(&self) -> KvClient<Channel> {

@@ -95,12 +95,17 @@ impl Cluster {
                 .inspect_err(|error| eprintln!("{name} is only told its limit of memory: {error:#}"))
                 .ok()
         });
+        let endpoint = SocketAddr::new(address.into(), CLIENT_PORT);
+        let client = match self.place {
+            Place::Loopback | Place::LoopbackAt(_) => Client::new(endpoint)?,
+            Place::Namespaces => Client::on_lossy_network(endpoint)?,
+        };
         self.nodes.push(Node {
             name,
             address,
             process: None,
             group,
-            client: Client::new(SocketAddr::new(address.into(), CLIENT_PORT))?,
+            client,
         });
         Ok(place)
     }
@@ -279,6 +284,20 @@ impl Cluster {
     pub fn log(&self, node: usize) -> anyhow::Result<String> {
         let log = self.dir.path().join(format!("{}.log", self.nodes[node].name));
         Ok(std::fs::read_to_string(log)?)
+    }
+
+    /// Waits until the log of a node has `words`. A line is written some time after what it tells of.
+    ///
+    /// # Errors
+    ///
+    /// If they do not come.
+    pub async fn until_logged(&self, node: usize, words: &str) -> anyhow::Result<()> {
+        eventually(words, || async {
+            let log = self.log(node)?;
+            ensure!(log.contains(words), "the log of {}:\n{log}", self.name(node));
+            Ok(())
+        })
+        .await
     }
 
     /// The exit status of a node that has ended by itself.
