@@ -105,7 +105,7 @@ fn a_configuration_that_makes_no_sense() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let start = |extra: &[&str]| {
-        let mut flags = node_flags(&data, Ipv4Addr::LOCALHOST);
+        let mut flags = node_flags(&data, Ipv4Addr::from_bits(loopback_network()));
         flags.extend(extra.iter().map(ToString::to_string));
         let text = start_fails(&flags);
         assert!(!data.exists(), "the data directory was made");
@@ -157,7 +157,7 @@ fn the_largest_numbers_are_no_bad_input() {
     block_on(async {
         let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &flags.collect::<Vec<_>>())?;
         cluster.leader().await?;
-        cluster.client(0).put("a", "b").await?;
+        cluster.client(0).put_until_answered("a", "b").await?;
         cluster.terminate(0)
     });
 }
@@ -270,7 +270,7 @@ fn stopped_node() -> StoppedNode {
         for count in 0..200 {
             cluster
                 .client(0)
-                .put(&format!("key{count}"), &"value".repeat(10))
+                .put_until_answered(&format!("key{count}"), &"value".repeat(10))
                 .await?;
         }
         let kept = cluster.data_dir(0);

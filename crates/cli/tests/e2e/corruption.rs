@@ -2,6 +2,7 @@
 
 use crate::binary;
 use crate::faults::{TIMING, TURN};
+use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually};
 use crate::storage::segments;
@@ -27,12 +28,16 @@ async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
     let leader = cluster.leader().await?;
     let wrong = cluster.others(leader)[0];
     let client = cluster.client(leader);
-    client.put("key", std::str::from_utf8(RIGHT)?).await?;
+    client
+        .put_until_answered("key", std::str::from_utf8(RIGHT)?)
+        .await?;
     for number in 0..100 {
-        client.put("other", &number.to_string()).await?;
+        client.put_until_answered("other", &number.to_string()).await?;
     }
 
     eventually("a snapshot with the value", async || {
+        // A follower that was behind may have received a snapshot instead, and saves one only after more writes.
+        client.put("other", "more").await?;
         ensure!(
             cluster.log(wrong)?.contains("a snapshot was saved"),
             "there is none"
@@ -63,8 +68,7 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
         let (wrong, member) = (divergent.wrong, divergent.member);
         let cluster = &mut divergent.cluster;
         let other = cluster.client(cluster.others(wrong)[0]);
-        let errors = other.status().await?.errors;
-        ensure!(errors.is_empty(), "before it is there: {errors:?}");
+        has_no_alarm(&other).await.context("before it is there")?;
         cluster.restart(wrong)?;
         let expected = format!("memberID:{member} alarm:CORRUPT ");
         eventually("the alarm", async || {
@@ -73,17 +77,17 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
             Ok(())
         })
         .await?;
-        let refused = other.put("key", "more").await.err().context("writes go on")?;
+        let refused = other
+            .put_until_answered("key", "more")
+            .await
+            .err()
+            .context("writes go on")?;
         ensure!(format!("{refused:#}").contains("corrupt cluster"), "{refused:#}");
-        let log = cluster.log(wrong)?;
+        // The leader may have raised the alarm before the member itself knows.
         let name = cluster.name(wrong);
         let told = format!("the data of {name} ({member:016x}) differ from those of the majority");
-        ensure!(log.contains(&told), "it does not say so itself:\n{log}");
-        ensure!(
-            log.contains("quorate member replace"),
-            "it does not say what to do:\n{log}"
-        );
-        Ok(())
+        cluster.until_logged(wrong, &told).await?;
+        cluster.until_logged(wrong, "quorate member replace").await
     });
 }
 
@@ -99,17 +103,28 @@ fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
         ensure!(words.contains("does not serve"), "{words}");
         let others = cluster.others(wrong);
         let other = cluster.client(others[0]);
-        other.put("key", "more").await?;
-        ensure!(
-            other.status().await?.errors.is_empty(),
-            "there is an alarm for nothing"
-        );
+        other.put_until_answered("key", "more").await?;
+        has_no_alarm(&other).await?;
         // Those whose data are right serve after a start too.
         cluster.terminate(others[1])?;
         cluster.restart(others[1])?;
         cluster.leader_among(&others).await?;
-        cluster.client(others[1]).put("key", "still more").await.map(drop)
+        cluster
+            .client(others[1])
+            .put_until_answered("key", "still more")
+            .await
+            .map(drop)
     });
+}
+
+/// The status has an error during an election too, which is no alarm.
+async fn has_no_alarm(client: &Client) -> anyhow::Result<()> {
+    let errors = client.status().await?.errors;
+    ensure!(
+        errors.iter().all(|error| error == "etcdserver: no leader"),
+        "{errors:?}"
+    );
+    Ok(())
 }
 
 fn position(bytes: &[u8], text: &[u8]) -> Option<usize> {

@@ -17,6 +17,9 @@ use std::time::Duration;
 /// Short, so that elections do not make the tests long.
 pub(crate) const TIMING: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
 
+/// For tests that need no election, and that a member which is held up for a second or two would disturb.
+pub(crate) const STEADY: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "4000"];
+
 /// One test at a time: three of them would starve each other's elections on a small machine.
 pub(crate) static TURN: Mutex<()> = Mutex::new(());
 

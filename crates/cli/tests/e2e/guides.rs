@@ -1,17 +1,17 @@
 //! A node starts with the settings that well-known installers, charts and guides give to etcd. Only the
 //! program behind the name `etcd` is another.
 
-use crate::binary;
 use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, run};
+use crate::{binary, patient_command};
 use anyhow::ensure;
 use quorate_tls::testing::{Authority, Leaf};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
+use tokio::net::TcpSocket;
 
 /// The way in which a guide starts etcd. `$ip` is its address and `$port` a free port; certificates are in
 /// the directory `pki`.
@@ -43,9 +43,11 @@ fn a_node_starts_as_an_etcd_does() {
 fn start(guide: &Guide) -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let address = Ipv4Addr::from_bits(loopback_network());
-    let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?
-        .local_addr()?
-        .port();
+    // While a socket is bound to the port, the system gives it to nobody. The node can use it, as nothing listens there.
+    let reserved = TcpSocket::new_v4()?;
+    reserved.set_reuseaddr(true)?;
+    reserved.bind((Ipv4Addr::UNSPECIFIED, 0).into())?;
+    let port = reserved.local_addr()?.port();
     let filled = |text: &str| {
         let text = text.replace("$ip", &address.to_string());
         text.replace("$port", &port.to_string())
@@ -89,7 +91,7 @@ fn start(guide: &Guide) -> anyhow::Result<()> {
 
 /// Runs a command of etcdctl's.
 fn ask(directory: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
-    let mut command = Command::new(binary());
+    let mut command = patient_command();
     command
         .current_dir(directory)
         .args(["ctl", "--endpoints", endpoint]);

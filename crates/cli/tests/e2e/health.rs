@@ -45,13 +45,20 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         let frozen = |place: usize| format!("{} is frozen", cluster.name(others[place]));
 
         signal(&cluster, others[0], Signal::STOP)?;
+        let before = cluster.log(others[0])?.len();
         let warning = format!("Warning: {}", frozen(0));
         until_told(&cluster, leader, true, |told| told.contains(&warning)).await?;
         signal(&cluster, others[1], Signal::STOP)?;
         let names_both = |told: &str| told.contains(&frozen(0)) && told.contains(&frozen(1));
         until_told(&cluster, leader, false, names_both).await?;
+        cluster.until_logged(leader, &frozen(0)).await?;
         let log = cluster.log(leader)?;
-        ensure!(log.matches(&frozen(0)).count() == 1, "{log}");
+        // A member that was held up itself withdraws what it has said of others.
+        let warnings = log.lines().filter(|line| !line.contains("resolved: "));
+        ensure!(
+            warnings.filter(|line| line.contains(&frozen(0))).count() == 1,
+            "{log}"
+        );
 
         for node in &others {
             signal(&cluster, *node, Signal::CONT)?;
@@ -60,7 +67,7 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         let log = cluster.log(others[0])?;
         let blame = format!("{} is frozen", cluster.name(leader));
         ensure!(
-            !log.contains(&blame),
+            !log[before..].contains(&blame),
             "a member that was frozen blames another: {log}"
         );
         Ok(())

@@ -1,16 +1,16 @@
 //! Our own commands where authentication is on.
 
-use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, run};
+use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use std::process::Command;
 use std::sync::PoisonError;
 
 /// A command of the program, for the first node.
 fn quorate(cluster: &Cluster, words: &[&str]) -> Command {
-    let mut command = Command::new(binary());
+    let mut command = patient_command();
     command
         .args(words)
         .env("ETCDCTL_ENDPOINTS", cluster.endpoint(0).to_string());

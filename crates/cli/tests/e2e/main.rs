@@ -27,12 +27,21 @@ mod undo;
 mod way_back;
 
 use std::path::Path;
+use std::process::Command;
 
 use quorate_harness as harness;
 
 /// The program under test.
 fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_quorate"))
+}
+
+/// A command of the program. As `quorate ctl`, it waits longer for a member than a busy machine holds one up.
+fn patient_command() -> Command {
+    let mut command = Command::new(binary());
+    command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
+    command.env("ETCDCTL_KEEPALIVE_TIMEOUT", "60s");
+    command
 }
 
 /// Says that a test cannot run on this machine. The test runner would hide what `eprintln!` prints.

@@ -25,8 +25,16 @@ fn member(cluster: &Cluster, nodes: &[usize], words: &[&str]) -> Command {
     command
 }
 
-fn json(command: &mut Command) -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(&run(command)?)?)
+/// Runs a command. It is repeated while it has changed nothing because a member was slow to answer.
+async fn json(command: &mut Command) -> anyhow::Result<Value> {
+    let is_too_early = |text: &str| text.contains("does not serve yet") || text.contains("unhealthy cluster");
+    let printed = eventually("members that answer", || {
+        ready(match run(command) {
+            Err(error) if is_too_early(&error.to_string()) => Err(error),
+            answer => Ok(answer),
+        })
+    });
+    Ok(serde_json::from_str(&printed.await??)?)
 }
 
 fn names(listed: &Value) -> Vec<&str> {
@@ -86,7 +94,7 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
         let replacing = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let mut replacing = Running(replacing);
         eventually("the new node is expected", async || {
-            let listed = json(&mut member(&cluster, &[0], &["list"]))?;
+            let listed = json(&mut member(&cluster, &[0], &["list"])).await?;
             let members = listed["members"].as_array().context("no members")?;
             ensure!(members.iter().any(|member| member["peerURLs"][0] == url.as_str()));
             Ok(())
@@ -94,8 +102,13 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
         .await?;
         cluster.restart(new)?;
         eventually("the command ends", || ready(ended(&mut replacing.0))).await?;
-        let listed = json(&mut member(&cluster, &[0], &["list"]))?;
-        ensure!(names(&listed) == ["n1", "n2", "n4"], "{listed}");
+        // The new member may vote before it has published its name.
+        eventually("the name of the new member", async || {
+            let listed = json(&mut member(&cluster, &[0], &["list"])).await?;
+            ensure!(names(&listed) == ["n1", "n2", "n4"], "{listed}");
+            Ok(())
+        })
+        .await?;
         cluster.caught_up_with(new, &[0, 1]).await?;
 
         // One more of the old members goes: the new one is needed, and has everything.
@@ -132,15 +145,16 @@ fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
             &cluster,
             &[0],
             &["add", "--name", "n4", "--peer-url", &url],
-        ))?;
-        let refused = run(&mut member(&cluster, &[0, 1, 2], &["remove", "n3"])).map(drop);
+        ))
+        .await?;
+        let refused = json(&mut member(&cluster, &[0, 1, 2], &["remove", "n3"])).await;
         let refused = refused.err().context("n3 left")?.to_string();
         let id = between(&refused, "n4 (", ", not started)")?;
         ensure!(
             refused.contains(&format!("`quorate member remove {id}`")),
             "{refused}"
         );
-        let listed = json(&mut member(&cluster, &[0], &["remove", "n4"]))?;
+        let listed = json(&mut member(&cluster, &[0], &["remove", "n4"])).await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
         Ok(())
     });
@@ -152,10 +166,10 @@ fn a_removed_node_ends_and_says_why() {
     block_on(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
-        cluster.client(leader).put("a", "1").await?;
+        cluster.client(leader).put_until_answered("a", "1").await?;
         let name = cluster.name(leader).to_string();
         let others = cluster.others(leader);
-        let listed = json(&mut member(&cluster, &others, &["remove", &name]))?;
+        let listed = json(&mut member(&cluster, &others, &["remove", &name])).await?;
         ensure!(
             listed["members"]
                 .as_array()
@@ -170,8 +184,8 @@ fn a_removed_node_ends_and_says_why() {
             "whoever starts what failed would start it again: {status}"
         );
         cluster.leader_among(&others).await?;
-        cluster.client(others[0]).put("a", "2").await?;
-        let gone = run(&mut member(&cluster, &others, &["remove", &name]));
+        cluster.client(others[0]).put_until_answered("a", "2").await?;
+        let gone = json(&mut member(&cluster, &others, &["remove", &name])).await;
         ensure!(gone.is_err_and(|error| error.to_string().contains("there is no member")));
         Ok(())
     });
@@ -183,13 +197,13 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
     block_on(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
-        cluster.client(leader).put("a", "1").await?;
+        cluster.client(leader).put_until_answered("a", "1").await?;
         let others = cluster.others(leader);
         cluster.kill(leader)?;
         cluster.leader_among(&others).await?;
         // The first endpoint is dead: another answers.
         let all: Vec<usize> = [leader].into_iter().chain(others.clone()).collect();
-        json(&mut member(&cluster, &all, &["remove", cluster.name(leader)]))?;
+        json(&mut member(&cluster, &all, &["remove", cluster.name(leader)])).await?;
         cluster.restart(leader)?;
         let status = eventually("the removed node ends", || ready(cluster.exit_status(leader))).await?;
         let words = cluster.last_words_of_ended(leader)?;
@@ -203,7 +217,7 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
         );
         // Without a majority, the error names each endpoint that was asked.
         cluster.kill(others[0])?;
-        let told = run(&mut member(&cluster, &others, &["list"])).map(drop);
+        let told = json(&mut member(&cluster, &others, &["list"])).await;
         let told = told.err().context("the members were listed")?.to_string();
         let named = |node: usize| told.contains(&cluster.endpoint(node).to_string());
         ensure!(
@@ -222,20 +236,20 @@ fn a_witness_keeps_two_going_and_says_what_it_is() {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
         let leader = cluster.leader().await?;
         ensure!(leader != 2, "a witness leads");
-        cluster.client(leader).put("a", "1").await?;
+        cluster.client(leader).put_until_answered("a", "1").await?;
         let refused = cluster
             .client(2)
-            .put("a", "2")
+            .put_until_answered("a", "2")
             .await
             .err()
             .context("a witness took a write")?;
         ensure!(format!("{refused:#}").contains("witness"), "{refused:#}");
-        let listed = json(&mut member(&cluster, &[2], &["list"]))?;
+        let listed = json(&mut member(&cluster, &[2], &["list"])).await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
         cluster.kill(leader)?;
         let other = 1 - leader;
         cluster.leader_among(&[other, 2]).await?;
-        cluster.client(other).put("a", "3").await?;
+        cluster.client(other).put_until_answered("a", "3").await?;
         Ok(())
     });
 }

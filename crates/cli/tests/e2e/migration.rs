@@ -18,7 +18,8 @@ use std::thread;
 async fn filled_member() -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
     let (client, value) = (cluster.client(0), "v".repeat(500_000));
-    eventually("a first write", || client.put("k", &value)).await?;
+    // A put that is repeated would raise the revision again.
+    eventually("a first write", || client.put_if_missing("k", &value)).await?;
     Ok(cluster)
 }
 
@@ -78,7 +79,7 @@ fn an_interrupted_save_leaves_no_file() {
             ("snapshot save", Signal::INT),
             ("snapshot save", Signal::HUP),
             (
-                "ctl snapshot save --command-timeout=90s --keepalive-timeout=90s",
+                "ctl snapshot save --dial-timeout=90s --command-timeout=90s --keepalive-timeout=90s",
                 Signal::TERM,
             ),
         ] {

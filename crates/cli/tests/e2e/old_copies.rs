@@ -60,8 +60,13 @@ async fn has_all(cluster: &Cluster, node: usize, names: &str, count: usize) -> a
     let client = cluster.client(node);
     for number in 0..count {
         let key = format!("{names}{number}");
-        let found = eventually("a read", || client.get(&key, Consistency::Serializable)).await?;
-        ensure!(found.is_some(), "{key} was acknowledged, and node {node} lost it");
+        // A follower may apply a write after it was acknowledged.
+        eventually("a key that was written", async || {
+            let found = client.get(&key, Consistency::Serializable).await?;
+            ensure!(found.is_some(), "{key} was acknowledged, and node {node} lost it");
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }

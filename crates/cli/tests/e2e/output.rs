@@ -1,6 +1,7 @@
 //! Processes whose output is a closed pipe or a file.
 
 use crate::binary;
+use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
@@ -53,7 +54,7 @@ fn a_node_introduces_itself_without_colours_and_outlives_its_logs_reader() {
     let data = dir.path().join("data");
     let (peers, clients) = (format!("http://{address}:2380"), format!("http://{address}:2379"));
     let mut node = Command::new("timeout")
-        .args(["--signal", "TERM", "--preserve-status", "4"])
+        .args(["--foreground", "90"])
         .arg(binary())
         .args([
             "start",
@@ -82,6 +83,8 @@ fn a_node_introduces_itself_without_colours_and_outlives_its_logs_reader() {
     assert!(who.contains("cluster_id="), "{who}");
     // Everything it logs from here on, to its end, meets a pipe that is closed.
     drop(lines);
+    // `timeout` passes the signal on, and ends as the node does.
+    kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
     let status = node.wait().unwrap();
     assert!(status.success(), "it ended with {status}");
 }

@@ -1,9 +1,9 @@
 //! No piece of a key, a password or a token is in any output, whatever is damaged, misplaced or refused.
 
-use crate::binary;
 use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, block_on, eventually};
+use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
@@ -425,7 +425,7 @@ impl Node<'_> {
 
     /// Runs a command of `quorate ctl`. True if it succeeds.
     fn ctl(&self, words: &[&str]) -> bool {
-        let mut command = Command::new(binary());
+        let mut command = patient_command();
         command.arg("ctl").args(words);
         command.env("ETCDCTL_ENDPOINTS", format!("{}:2379", self.address));
         let output = command.output().unwrap();

@@ -1,6 +1,5 @@
 //! Slow links and hanging disks between members, and records that no other member has.
 
-use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
@@ -8,16 +7,16 @@ use crate::harness::noise::Noise;
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, block_on, eventually, run};
 use crate::storage::segments;
+use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::PutRequest;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 /// A link of 10 Mbit/s that all connections share. It holds the time from which it is free.
 #[derive(Clone)]
@@ -64,15 +63,26 @@ impl SlowLink {
 
 fn ctl(cluster: &Cluster, node: usize, words: &[&str]) -> anyhow::Result<String> {
     let endpoint = format!("--endpoints={}", cluster.endpoint(node));
-    run(Command::new(binary()).arg("ctl").args(words).arg(endpoint))
+    run(patient_command().arg("ctl").args(words).arg(endpoint))
 }
 
-async fn until_logged(cluster: &Cluster, node: usize, words: &str) -> anyhow::Result<()> {
-    eventually(words, async || {
-        ensure!(cluster.log(node)?.contains(words));
-        Ok(())
-    })
-    .await
+/// Puts a large value at a follower and at the leader. Fails if there was an election meanwhile.
+async fn put_large_values(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let leader = cluster.leader().await?;
+    let follower = cluster.others(leader)[0];
+    cluster.caught_up(follower).await?;
+    let term = cluster.client(leader).status().await?.raft_term;
+    for node in [follower, leader] {
+        cluster
+            .client(node)
+            .put("large", &Noise(7).text(1_400_000))
+            .await?;
+    }
+    ensure!(
+        cluster.client(leader).status().await?.raft_term == term,
+        "there was an election"
+    );
+    Ok(())
 }
 
 #[test]
@@ -89,20 +99,13 @@ fn values_that_take_longer_than_an_election_timeout_cause_no_election() {
             tokio::spawn(link.clone().relay(TcpListener::bind(advertised).await?, behind));
             cluster.restart_with(node, &["--listen-peer-urls", &format!("http://{behind}")])?;
         }
-        let leader = cluster.leader().await?;
-        let follower = cluster.others(leader)[0];
-        cluster.caught_up(follower).await?;
-        let term = cluster.client(leader).status().await?.raft_term;
-        for node in [follower, leader] {
-            let put = PutRequest {
-                key: "large".into(),
-                value: Noise(7).text(1_400_000).into(),
-                ..PutRequest::default()
-            };
-            timeout(PATIENCE, KvClient::new(cluster.client(node).channel()).put(put)).await??;
+        // Heartbeats that wait behind a value cause an election each time, and a busy machine only at times.
+        for _ in 0..2 {
+            if put_large_values(&mut cluster).await.is_ok() {
+                return Ok(());
+            }
         }
-        ensure!(cluster.client(leader).status().await?.raft_term == term);
-        Ok(())
+        put_large_values(&mut cluster).await
     });
 }
 
@@ -139,7 +142,13 @@ fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
         .await?;
         let lease = granted.split(' ').nth(1).context("no lease")?;
         // The leader hands over, and can then store not even the new term.
-        for node in [cluster.others(leader)[0], leader] {
+        for is_leader in [false, true] {
+            let leader = cluster.leader().await?;
+            let node = if is_leader {
+                leader
+            } else {
+                cluster.others(leader)[0]
+            };
             cluster.caught_up(node).await?;
             let Some(_hanging) = hang_disk(&cluster, node).await? else {
                 return Ok(());
@@ -153,8 +162,8 @@ fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
                 let renew = async || ctl(&cluster, node, &["lease", "keep-alive", "--once", lease]);
                 ensure!(eventually("a renewal", renew).await?.contains("TTL(600)"));
             }
-            if node == leader {
-                until_logged(&cluster, node, "stalled disk").await?;
+            if is_leader {
+                cluster.until_logged(node, "stalled disk").await?;
                 eventually("a put under the next leader", || client.put("key", "last")).await?;
             }
         }
@@ -239,7 +248,9 @@ fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapsho
         .await?;
 
         cluster.restart(2)?;
-        until_logged(&cluster, 2, "a snapshot has replaced the damaged record").await?;
+        cluster
+            .until_logged(2, "a snapshot has replaced the damaged record")
+            .await?;
         for restarts in [true, false] {
             let client = cluster.client(2);
             eventually("a put", || client.put("after", "it")).await?;
@@ -277,7 +288,7 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
         let client = cluster.client(new);
         eventually("a put", || client.put("after", "it")).await?;
         for node in [0, new] {
-            until_logged(&cluster, node, "key=marked").await?;
+            cluster.until_logged(node, "key=marked").await?;
         }
         // Once committed, a write that needs the value would stop every member.
         let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]).err();

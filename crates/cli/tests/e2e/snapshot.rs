@@ -85,6 +85,7 @@ fn three_nodes_come_back_from_one_file_after_all_was_lost() {
         ];
         run(&mut quorate(&bench))?;
         let file = dir.path().join("backup.db");
+        cluster.caught_up(1).await?;
         let before = everything(&cluster, 1).await?;
         let saved = save(&cluster, 1, &file)?;
         for node in 0..3 {

@@ -4,12 +4,12 @@
 //! namespace of its own, which takes them away when it ends.
 
 use crate::bad_bits::start_as_told;
-use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
 use crate::harness::{block_on, eventually, run};
+use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use std::fs::File;
 use std::io::Write;
@@ -113,7 +113,7 @@ fn empty(cluster: &Cluster) -> anyhow::Result<()> {
         .map(|node| cluster.endpoint(node).to_string())
         .collect();
     let ctl = |words: &[&str]| {
-        let mut command = Command::new(binary());
+        let mut command = patient_command();
         run(command
             .arg("ctl")
             .args(words)
@@ -164,7 +164,7 @@ fn a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full() {
         async {
             let mut cluster = cluster_on_small_disks(3, &[0], 200).await?;
             let leader = cluster.leader().await?;
-            cluster.client(leader).put("before", "1").await?;
+            cluster.client(leader).put_until_answered("before", "1").await?;
             let others_file = cluster.data_dir(0).join("wal").join("not-of-the-log");
             fill_up(&others_file)?;
             let client = cluster.client(1);
@@ -214,7 +214,7 @@ fn a_mount_point_without_a_size_takes_writes_and_its_printed_repairs() {
         "a_mount_point_without_a_size_takes_writes_and_its_printed_repairs",
         async {
             let mut cluster = cluster_on_small_disks(1, &[], 0).await?;
-            cluster.client(0).put("a", "1").await?;
+            cluster.client(0).put_until_answered("a", "1").await?;
             cluster.terminate(0)?;
             put_on_disk(&cluster, 0, "ramfs", 0)?;
             for _ in 0..2 {
@@ -229,7 +229,7 @@ fn a_mount_point_without_a_size_takes_writes_and_its_printed_repairs() {
                 );
                 // The member looks at its room once a second, and says so only if it is short.
                 tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
-                cluster.client(0).put("b", "1").await?;
+                cluster.client(0).put_until_answered("b", "1").await?;
                 cluster.terminate(0)?;
             }
             Ok(())
@@ -258,7 +258,7 @@ fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() {
         run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
         let value = Noise(0).text(5000);
         for number in 0..300 {
-            client.put(&format!("key{number}"), &value).await?;
+            client.put_until_answered(&format!("key{number}"), &value).await?;
         }
         eventually("several snapshots", async || {
             client.put("more", &value).await?;

@@ -1,17 +1,16 @@
 //! Real processes whose values are in files: more data than memory, damaged files, and members that were away.
 
-use crate::binary;
 use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
 use crate::harness::{PATIENCE, block_on, eventually, run};
+use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::PoisonError;
 
 const KEYS: u64 = 200;
@@ -58,7 +57,7 @@ async fn holds(cluster: &Cluster, node: usize, version: u64) -> anyhow::Result<(
 }
 
 fn ctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
-    run(Command::new(binary())
+    run(patient_command()
         .arg("ctl")
         .args(words)
         .arg(format!("--endpoints={}", cluster.endpoint(0))))
@@ -80,6 +79,8 @@ pub(crate) fn segments(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
 /// Stops the last member once its data is in a snapshot.
 async fn stop_after_snapshot(cluster: &mut Cluster) -> anyhow::Result<()> {
     eventually("a snapshot", async || {
+        // A follower that was behind may have received a snapshot instead, and saves one only after more writes.
+        cluster.client(0).put("other", "").await?;
         ensure!(cluster.log(2)?.contains("a snapshot was saved"));
         Ok(())
     })
@@ -98,11 +99,7 @@ fn a_damaged_value_is_fetched_from_another_member() {
         }
         cluster.restart(2)?;
         holds(cluster, 2, 1).await?;
-        eventually("a line that names the file", async || {
-            ensure!(cluster.log(2)?.contains(".segment"));
-            Ok(())
-        })
-        .await
+        cluster.until_logged(2, ".segment").await
     });
 }
 
@@ -132,7 +129,11 @@ fn the_disk_is_given_back_without_any_further_write() {
                 .map(|file| file.len())
                 .sum()
         };
-        ensure!(bytes() > 1_000_000);
+        eventually("the values are in files", async || {
+            ensure!(bytes() > 1_000_000, "{} bytes are written", bytes());
+            Ok(())
+        })
+        .await?;
         ctl(cluster, &["del", "--prefix", "key"])?;
         compact(cluster).await?;
         eventually("smaller files", async || {

@@ -179,7 +179,7 @@ fn a_log_that_nobody_reads_holds_nothing_up() {
         let client = Client::new(SocketAddr::new(address.into(), 2379))?;
         eventually("a first write", || client.put("a", "1")).await?;
         for n in 0..100 {
-            client.put("a", &n.to_string()).await?;
+            client.put_until_answered("a", &n.to_string()).await?;
         }
         ensure!(client.get("a", Consistency::Linearizable).await?.as_deref() == Some("99"));
         terminate(node)
@@ -196,7 +196,7 @@ fn what_a_log_did_not_take_is_counted_in_it() {
         eventually("a first write", || client.put("a", "1")).await?;
         let value = "x".repeat(1 << 10);
         for _ in 0..3000 {
-            client.put("a", &value).await?;
+            client.put_until_answered("a", &value).await?;
         }
         let log = BufReader::new(node.stderr.take().context("it has a pipe")?);
         let (found, is_found) = std::sync::mpsc::channel();

@@ -1,13 +1,13 @@
 //! `quorate ctl undo` against a real member.
 
-use crate::binary;
 use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
 use crate::harness::{block_on, eventually};
+use crate::{binary, patient_command};
 use anyhow::{Context, Result, ensure};
 use std::io::{BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 struct Member {
     endpoint: String,
@@ -17,9 +17,9 @@ impl Member {
     /// Runs a command, calls `meanwhile` when it asks a question, and then answers with `input`. Returns its
     /// success and all that it printed.
     fn run(&self, words: &str, input: &str, meanwhile: Option<&str>) -> Result<(bool, String)> {
-        let mut command = Command::new(binary());
+        let mut command = patient_command();
         command
-            .args(["ctl", "--command-timeout=60s", "--endpoints", &self.endpoint])
+            .args(["ctl", "--endpoints", &self.endpoint])
             .args(words.split(' '));
         let mut child = command
             .stdin(Stdio::piped())

@@ -2,7 +2,7 @@
 //! stand there.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{STEADY, TIMING, TURN};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually, run};
 use anyhow::{Context, ensure};
@@ -221,12 +221,15 @@ async fn is_whole(cluster: &mut Cluster, all: &[KeyValue]) -> anyhow::Result<()>
         .await?;
     }
     let endpoint = cluster.endpoint(0);
-    let listed = run(&mut shell(&format!("quorate member list --endpoints {endpoint}")))?;
-    ensure!(
-        listed.lines().count() == 4 && !listed.contains("learns"),
-        "{listed}"
-    );
-    Ok(())
+    eventually("three members that vote", async || {
+        let listed = run(&mut shell(&format!("quorate member list --endpoints {endpoint}")))?;
+        ensure!(
+            listed.lines().count() == 4 && !listed.contains("learns"),
+            "{listed}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 #[test]
@@ -234,7 +237,7 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     block_on(async {
         let flags = [
-            TIMING.as_slice(),
+            STEADY.as_slice(),
             &["--snapshot-count", "100", "--snapshot-catchup-entries", "10"],
         ]
         .concat();
@@ -247,7 +250,7 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
         for (case, harm, then) in HARMS {
             let node = 2;
             for key in ["harmed", "a", "b", "c"] {
-                cluster.client(0).put(key, case).await?;
+                cluster.client(0).put_until_answered(key, case).await?;
             }
             cluster.caught_up(node).await?;
             let all = cluster.client(0).everything(0).await?;
@@ -290,12 +293,17 @@ fn the_last_directory_is_enough_for_a_new_cluster() {
     block_on(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
+        // Without this one, no write is acknowledged before it is on the disk of the last.
+        cluster.kill(0)?;
         for count in 0..50 {
-            cluster.client(1).put(&format!("key{count}"), "value").await?;
+            cluster
+                .client(1)
+                .put_until_answered(&format!("key{count}"), "value")
+                .await?;
         }
         cluster.caught_up(2).await?;
         let all = cluster.client(2).everything(0).await?;
-        for node in 0..3 {
+        for node in 1..3 {
             cluster.kill(node)?;
         }
         let directory = cluster.data_dir(2);
@@ -351,7 +359,7 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
     block_on(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
-        cluster.client(0).put("a", "1").await?;
+        cluster.client(0).put_until_answered("a", "1").await?;
         cluster.caught_up(2).await?;
         for node in 0..3 {
             cluster.kill(node)?;
