@@ -70,6 +70,15 @@ pub(crate) struct Again {
     dir: Scratch,
 }
 
+impl Again {
+    /// Stops the members and waits until their ports are free, which dropping them does not.
+    pub(crate) async fn shutdown(self) {
+        for server in self.servers {
+            server.shutdown().await;
+        }
+    }
+}
+
 /// Restores the members of a stopped cluster from one file, and starts those named.
 pub(crate) async fn again(
     old: &Cluster,
@@ -484,6 +493,7 @@ async fn files_of_every_release_are_summed_up_and_restored() {
         };
         let error = client.kv.range(with_token(past, &token)).await.unwrap_err();
         assert!(error.message().contains("compacted"), "{name}: {error}");
+        again.shutdown().await;
     }
 }
 

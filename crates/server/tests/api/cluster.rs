@@ -8,7 +8,7 @@ use quorate_server::{ClusterState, LearnerPromotion, Server, ServerConfig};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Client, Cluster, check_error, put, range, text};
+use crate::harness::{Client, Cluster, PATIENCE, check_error, own_url, put, range, text};
 
 #[tokio::test]
 async fn members_are_listed_with_their_urls() {
@@ -99,8 +99,16 @@ async fn a_learner_that_lags_is_not_promoted_until_it_is_asked_again() {
     let listed = client.cluster.member_list(request).await.unwrap().into_inner();
     let is_learner = |member: &Member| member.id == id && member.is_learner;
     assert!(listed.members.iter().any(is_learner), "{:?}", listed.members);
-    let promoted = client.cluster.member_promote(MemberPromoteRequest { id }).await;
-    let members = promoted.unwrap().into_inner().members;
+    // The learner is not needed for a write, so it may still lag.
+    let deadline = std::time::Instant::now() + PATIENCE;
+    let members = loop {
+        match client.cluster.member_promote(MemberPromoteRequest { id }).await {
+            Ok(promoted) => break promoted.into_inner().members,
+            refused => check_error(refused, EtcdError::LearnerNotReady),
+        }
+        assert!(std::time::Instant::now() < deadline, "it does not catch up");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
     assert!(!members.iter().any(is_learner), "{members:?}");
 }
 
@@ -125,7 +133,7 @@ async fn what_cannot_become_of_the_members_is_refused_as_etcd_does() {
     }
     let update = MemberUpdateRequest {
         id: 1,
-        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        peer_ur_ls: vec![own_url().to_string()],
     };
     for status in [
         client
@@ -170,7 +178,7 @@ async fn a_member_that_works_is_not_removed_while_another_is_dead() {
         for is_learner in [false, true] {
             let request = MemberAddRequest {
                 is_learner,
-                ..add(&["http://127.0.0.1:9"])
+                ..add(&[&own_url().to_string()])
             };
             check_error(client.cluster.member_add(request).await, EtcdError::Unhealthy);
         }
@@ -204,7 +212,7 @@ async fn a_member_takes_part_if_it_answers_at_any_of_its_addresses() {
         peer_ur_ls: vec![silent_url, real_url],
     };
     client.member_update(request).await.unwrap();
-    let added = client.member_add(add(&["http://127.0.0.1:9"])).await.unwrap();
+    let added = client.member_add(add(&[&own_url().to_string()])).await.unwrap();
     assert_eq!(added.into_inner().members.len(), 4);
 }
 
@@ -214,7 +222,7 @@ async fn without_the_check_a_member_comes_while_another_is_dead() {
     let leader = cluster.leader().await;
     cluster.stop((leader + 1) % 3).await;
     let mut client = cluster.client((leader + 2) % 3).cluster;
-    let added = client.member_add(add(&["http://127.0.0.1:9"])).await.unwrap();
+    let added = client.member_add(add(&[&own_url().to_string()])).await.unwrap();
     assert_eq!(added.into_inner().members.len(), 4);
 }
 
@@ -228,18 +236,18 @@ async fn there_are_no_more_learners_than_the_limit_says() {
             })
             .await;
             let mut client = cluster.client(0).cluster;
-            let mut learner = async |n: usize| {
-                let url = format!("http://127.0.0.1:{}", n + 1);
+            let mut learner = async || {
+                let url = own_url().to_string();
                 let request = MemberAddRequest {
                     is_learner: true,
                     ..add(&[&url])
                 };
                 client.member_add(request).await
             };
-            for n in 0..max_learners {
-                learner(n).await.unwrap();
+            for _ in 0..max_learners {
+                learner().await.unwrap();
             }
-            check_error(learner(max_learners).await, EtcdError::TooManyLearners);
+            check_error(learner().await, EtcdError::TooManyLearners);
         }
     }
 }
@@ -284,11 +292,8 @@ async fn no_voter_leaves_before_a_new_one_was_started_and_that_is_said_at_once()
     let removing = client.member_remove(MemberRemoveRequest {
         id: cluster.server(2).identity().member_id,
     });
-    let removed = tokio::time::timeout(Duration::from_secs(4), removing).await;
-    check_error(
-        removed.expect("an answer at once"),
-        EtcdError::MemberNotEnoughStarted,
-    );
+    // A removal that waited would end with a timeout.
+    check_error(removing.await, EtcdError::MemberNotEnoughStarted);
     let listed = client.member_list(MemberListRequest { linearizable: true }).await;
     let listed = listed.unwrap();
     let name = listed.metadata().get("quorate-unstarted").unwrap();
@@ -337,7 +342,7 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
     let place = cluster.join(joining).await;
     cluster.server(place).ready().await;
     assert_eq!(cluster.server(place).identity().member_id, member.id);
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    let deadline = std::time::Instant::now() + PATIENCE;
     loop {
         let request = MemberListRequest { linearizable: true };
         let listed = client.cluster.member_list(request).await.unwrap().into_inner();
@@ -374,11 +379,12 @@ async fn the_peer_urls_of_a_member_can_be_changed() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0).cluster;
     let id = cluster.server(0).identity().member_id;
-    let peer_ur_ls = vec!["http://127.0.0.9:9".to_owned()];
+    let url = own_url();
+    let peer_ur_ls = vec![url.to_string()];
     let request = MemberUpdateRequest {
         id,
         // etcd ignores the space as well.
-        peer_ur_ls: vec![" http://127.0.0.9:9 ".to_owned()],
+        peer_ur_ls: vec![format!(" {url} ")],
     };
     let updated = client.member_update(request).await.unwrap().into_inner();
     assert_eq!(updated.members[0].peer_ur_ls, peer_ur_ls);
@@ -417,7 +423,7 @@ async fn leadership_is_handed_over_on_request() {
         .move_leader(MoveLeaderRequest { target_id })
         .await
         .unwrap();
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    let deadline = std::time::Instant::now() + PATIENCE;
     while !cluster.server((leader + 1) % 3).is_leader() {
         assert!(std::time::Instant::now() < deadline, "leadership has not moved");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -524,7 +530,7 @@ async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
         .unwrap();
     let place = cluster.join(joining).await;
     cluster.server(place).ready().await;
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    let deadline = std::time::Instant::now() + PATIENCE;
     let mut joined = cluster.client(place).maintenance;
     while joined
         .status(StatusRequest {})

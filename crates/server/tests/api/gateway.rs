@@ -143,10 +143,17 @@ async fn keys_and_transactions_are_served_as_json() {
         header["cluster_id"].is_string() && header["member_id"].is_string(),
         "{put}"
     );
-    assert_eq!(
-        (&header["revision"], &header["raft_term"]),
-        (&json!("2"), &json!("1"))
-    );
+    assert_eq!(header["revision"], "2");
+    // The first election may have had no winner.
+    let term: u64 = header["raft_term"].as_str().unwrap().parse().unwrap();
+    let now = cluster
+        .client(0)
+        .range(range("a", ""))
+        .await
+        .header
+        .unwrap()
+        .raft_term;
+    assert!((1..=now).contains(&term), "{put}");
     assert_eq!(put.as_object().unwrap().len(), 1, "{put}");
 
     let mut found = ok(

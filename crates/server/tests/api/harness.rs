@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -89,13 +90,12 @@ impl Cluster {
     /// The configuration for one more member, which has not been added yet.
     pub(crate) fn room(&self, name: &str) -> ServerConfig {
         let mut config = self.configs[0].clone();
-        let host = own_host();
-        let port = free_ports(&host, 1)[0];
+        let url = own_url();
         config.name = name.to_owned();
         config.data_dir = self.dir.path().join(name);
-        config.listen_peer_urls = vec![Url::new(&host, port)];
+        config.listen_peer_urls = vec![url.clone()];
         config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
-        config.initial_cluster.insert(name, Url::new(&host, port));
+        config.initial_cluster.insert(name, url);
         config.initial_cluster_state = ClusterState::Existing;
         config
     }
@@ -115,6 +115,15 @@ impl Cluster {
             .unwrap()
             .connect_lazy();
         Client::new(channel)
+    }
+
+    /// The log index of the newest snapshot that a member has finished.
+    pub(crate) fn snapshot_index(&self, member: usize) -> u64 {
+        let files = fs::read_dir(self.configs[member].data_dir.join("snapshots")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        let finished = names.filter(|name| !name.ends_with(".tmp"));
+        let indexes = finished.filter_map(|name| name.split_once('-')?.0.parse().ok());
+        indexes.max().unwrap_or(0)
     }
 
     /// Waits for a leader and returns its index.
@@ -139,7 +148,8 @@ pub(crate) struct Scratch(tempfile::TempDir);
 
 impl Scratch {
     pub(crate) fn new() -> Scratch {
-        Scratch(tempfile::tempdir().unwrap())
+        static ROOT: LazyLock<PathBuf> = LazyLock::new(scratch_root);
+        Scratch(tempfile::tempdir_in(&*ROOT).unwrap())
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -151,6 +161,24 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let moved = self.path().with_extension("removed");
         let _ = fs::rename(self.path(), &moved).and_then(|()| fs::remove_dir_all(moved));
+    }
+}
+
+/// The file system in memory if it is large enough, and otherwise the usual temporary directory. A sync of a busy disk
+/// can take seconds, which rightly moves leaders, fails probes and times requests out.
+fn scratch_root() -> PathBuf {
+    const IN_MEMORY: &str = "/dev/shm";
+    const KIB_FOR_A_TEST: usize = 2 << 20;
+    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
+    let mount = mounts
+        .lines()
+        .rfind(|mount| mount.split(' ').nth(1) == Some(IN_MEMORY));
+    let mut options = mount.unwrap_or_default().split([' ', ',']);
+    let kib = options.find_map(|option| option.strip_prefix("size=")?.strip_suffix('k')?.parse().ok());
+    let tests = std::thread::available_parallelism().map_or(1, usize::from);
+    match kib >= Some(tests * KIB_FOR_A_TEST) && tempfile::tempdir_in(IN_MEMORY).is_ok() {
+        true => IN_MEMORY.into(),
+        false => std::env::temp_dir(),
     }
 }
 
@@ -194,6 +222,12 @@ pub(crate) fn own_host() -> String {
         1 + CLUSTERS.fetch_add(1, Ordering::Relaxed) % 254,
     );
     format!("127.{}.{}.{cluster}", 1 + process / 256 % 254, process % 256)
+}
+
+/// A URL at which nothing listens, and nothing will but for the caller.
+pub(crate) fn own_url() -> Url {
+    let host = own_host();
+    Url::new(&host, free_ports(&host, 1)[0])
 }
 
 /// Free ports on `host`. All are held at the same time, so that they differ.

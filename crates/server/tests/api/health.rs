@@ -54,10 +54,19 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     .await;
     let plain = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(get(&cluster, 0, "/health").await, plain);
-    let metrics = Exposition::of(&cluster, 0).await;
-    assert_eq!(metrics.sum("quorate_health", &[("state", "degraded")]), 1.0);
+    // After a pause of its own, a member names no silent member for a while.
     let down = [("member", names[1].as_str()), ("cause", "down")];
-    assert_eq!(metrics.sum("quorate_health_trouble", &down), 1.0);
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let metrics = Exposition::of(&cluster, 0).await;
+        let degraded = metrics.sum("quorate_health", &[("state", "degraded")]);
+        let shown = (degraded, metrics.sum("quorate_health_trouble", &down));
+        if shown == (1.0, 1.0) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "degraded and down: {shown:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     cluster.client(0).kv.range(range("health", "")).await.unwrap();
 
     cluster.stop(1).await;

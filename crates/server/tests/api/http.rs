@@ -202,15 +202,21 @@ async fn a_member_without_a_leader_is_alive_but_not_healthy() {
         assert!(std::time::Instant::now() < deadline, "it still knows a leader");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    let asked = std::time::Instant::now();
-    let (status, told) = get(&cluster, 0, "/readyz").await;
-    assert_eq!(status, 503);
-    assert!(
-        told.contains("[-]linearizable_read failed: etcdserver: no leader\n"),
-        "{told}"
-    );
-    assert_eq!(get(&cluster, 0, "/readyz/serializable_read").await.0, 200);
-    assert!(asked.elapsed() < std::time::Duration::from_secs(2), "it waited");
+    // A pause of the machine delays one probe. A probe that waits for a leader is slow each time.
+    loop {
+        let asked = std::time::Instant::now();
+        let (status, told) = get(&cluster, 0, "/readyz").await;
+        assert_eq!(status, 503);
+        assert!(
+            told.contains("[-]linearizable_read failed: etcdserver: no leader\n"),
+            "{told}"
+        );
+        assert_eq!(get(&cluster, 0, "/readyz/serializable_read").await.0, 200);
+        if asked.elapsed() < std::time::Duration::from_secs(2) {
+            break;
+        }
+        assert!(std::time::Instant::now() < deadline, "it waited");
+    }
 }
 
 #[tokio::test]

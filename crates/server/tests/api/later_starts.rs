@@ -8,7 +8,7 @@ use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
 
 use tokio::net::TcpListener;
 
-use crate::harness::{Cluster, PATIENCE, Scratch, free_ports, own_host};
+use crate::harness::{Cluster, PATIENCE, Scratch, own_host, own_url};
 
 /// Stops a member, starts it with a changed configuration, and checks that it gets the writes made meanwhile.
 async fn restart_with(cluster: &mut Cluster, member: usize, change: impl FnOnce(&mut ServerConfig)) {
@@ -36,7 +36,8 @@ async fn what_is_said_of_the_cluster_counts_at_the_first_start_only() {
     })
     .await;
     restart_with(&mut cluster, 2, |config| {
-        config.initial_cluster = "x=http://127.0.0.1:1,y=https://127.0.0.1:2".parse().unwrap();
+        let (x, y) = (own_url(), own_url().with_scheme(quorate_server::Scheme::Https));
+        config.initial_cluster = format!("x={x},y={y}").parse().unwrap();
         config.initial_witnesses = ["z".to_owned()].into();
         config.name = "renamed".to_owned();
     })
@@ -138,8 +139,7 @@ async fn a_member_that_still_asks_the_others_refuses_their_connections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_moves_to_another_address() {
     let mut cluster = Cluster::start(3).await;
-    let host = own_host();
-    let url = Url::new(&host, free_ports(&host, 1)[0]);
+    let url = own_url();
     let request = MemberUpdateRequest {
         id: cluster.server(2).identity().member_id,
         peer_ur_ls: vec![url.to_string()],
@@ -159,9 +159,10 @@ async fn a_member_moves_to_another_address() {
 async fn the_data_of_another_program_is_refused() {
     let dir = Scratch::new();
     std::fs::create_dir_all(dir.path().join("member/wal")).unwrap();
-    let error = Server::start(ServerConfig::new("a", dir.path()))
-        .await
-        .map(|_| ())
-        .unwrap_err();
+    let mut config = ServerConfig::new("a", dir.path());
+    (config.listen_client_urls, config.listen_peer_urls) = (vec![own_url()], vec![own_url()]);
+    config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
+    config.initial_cluster = format!("a={}", config.listen_peer_urls[0]).parse().unwrap();
+    let error = Server::start(config).await.map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("etcd's data"), "{error}");
 }

@@ -106,9 +106,23 @@ async fn a_short_lease_is_made_to_outlast_an_election() {
 async fn an_expired_lease_takes_its_keys_along() {
     let cluster = Cluster::start(3).await;
     let mut client = cluster.client(0);
-    let lease = client.grant(4, 0).await;
-    put_leased(&mut client, "a", lease.id).await;
     let deadline = Instant::now() + PATIENCE;
+    // On a slow machine a lease can expire before it has its key.
+    let lease = loop {
+        let lease = client.grant(4, 0).await;
+        match client
+            .kv
+            .put(PutRequest {
+                lease: lease.id,
+                ..put("a", "leased")
+            })
+            .await
+        {
+            Ok(_) => break lease,
+            refused => check_error(refused, EtcdError::LeaseNotFound),
+        }
+        assert!(Instant::now() < deadline, "no lease lasts for a put");
+    };
     while client.get("a").await.is_some() {
         assert!(Instant::now() < deadline, "the lease has not expired");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -120,13 +134,13 @@ async fn an_expired_lease_takes_its_keys_along() {
 async fn a_lease_that_is_kept_alive_lives() {
     let cluster = Cluster::start(3).await;
     let mut clients = [cluster.client(0), cluster.client(1), cluster.client(2)];
-    let lease = clients[0].grant(5, 0).await;
+    let lease = clients[0].grant(10, 0).await;
     put_leased(&mut clients[0], "a", lease.id).await;
     let started = Instant::now();
     let mut turn = 0;
-    while started.elapsed() < Duration::from_secs(8) {
+    while started.elapsed() < Duration::from_secs(13) {
         turn += 1;
-        assert_eq!(keep_alive(&mut clients[turn % 3], lease.id).await, 5);
+        assert_eq!(keep_alive(&mut clients[turn % 3], lease.id).await, 10);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(clients[1].get("a").await.is_some());

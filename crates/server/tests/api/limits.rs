@@ -128,13 +128,17 @@ async fn an_address_has_so_many_connections() {
     let mut nothing = Vec::new();
     let closed = tokio::time::timeout(crate::harness::PATIENCE, fourth.read_to_end(&mut nothing)).await;
     assert!(closed.is_ok() && nothing.is_empty());
-    held.clear();
-    cluster.client(0).put_again_and_again("a", "1").await;
-    let metrics = get_page(addr, "/metrics").await;
+    let metrics = ask_on(held.remove(0), "GET /metrics HTTP/1.1\r\nhost: a\r\n").await;
     assert!(
-        metrics.contains("quorate_connections_refused_total 1"),
+        metrics.contains("quorate_connections_refused_total 1\n"),
         "{metrics}"
     );
+    held.clear();
+    // Connections are refused until the server has seen the end of the others.
+    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    while let Err(status) = cluster.client(0).kv.put(put("a", "1")).await {
+        assert!(std::time::Instant::now() < deadline, "{status}");
+    }
 }
 
 /// Requests a page over HTTP/1.1.
@@ -143,8 +147,11 @@ async fn get_page(addr: std::net::SocketAddr, path: &str) -> String {
 }
 
 async fn request_page(addr: std::net::SocketAddr, head: &str) -> String {
+    ask_on(tokio::net::TcpStream::connect(addr).await.unwrap(), head).await
+}
+
+async fn ask_on(mut stream: tokio::net::TcpStream, head: &str) -> String {
     use tokio::io::AsyncWriteExt;
-    let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     let request = format!("{head}connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();

@@ -144,8 +144,9 @@ async fn only_the_first_of_many_holds_a_lock() {
 async fn a_lock_whose_lease_ends_goes_to_the_next() {
     let cluster = Cluster::start(3).await;
     let mut client = cluster.client(0);
-    client.grant(1, 1).await;
     client.grant(100, 2).await;
+    // This lease must last until both are in the queue.
+    client.grant(10, 1).await;
     wait(&cluster, 0, 1).await.unwrap().unwrap();
     let waiter = wait(&cluster, 1, 2);
     queue(&mut client, &["l/1", "l/2"]).await;

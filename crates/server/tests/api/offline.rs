@@ -23,7 +23,7 @@ async fn filled() -> (Cluster, RangeResponse) {
     let snapshots = data_dir(&cluster).join("snapshots");
     crate::harness::eventually("two snapshots of the state", || {
         let names = names(&snapshots);
-        names.len() == 2 && !names[0].contains("00000000000000000000-")
+        names.len() == 2 && !names[0].contains("00000000000000000000-") && cluster.snapshot_index(0) > 310
     })
     .await;
     cluster.stop(0).await;
@@ -146,6 +146,7 @@ async fn a_directory_gives_its_state_whatever_keeps_its_member_from_starting() {
         let restored = again(&cluster, &bytes, &[0], |_| {}).await;
         let now = client(&restored.servers[0]).range(range("\0", "\0")).await;
         assert_eq!(now.kvs, all.kvs, "{case}");
+        restored.shutdown().await;
     }
 }
 

@@ -6,7 +6,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use crate::exposition::Exposition;
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, PATIENCE, own_url};
 
 /// Waits until a series of a member has the expected value, and returns it.
 async fn value(
@@ -89,8 +89,7 @@ async fn a_member_that_is_gone_is_missed_and_comes_back() {
 
     cluster.restart(gone).await;
     value(&cluster, leader, ACTIVE, &pair, |active| active == 1.0).await;
-    let page = Exposition::of(&cluster, leader).await;
-    assert_eq!(page.sum(ACTIVE, &[]), 2.0);
+    value(&cluster, leader, ACTIVE, &[], |active| active == 2.0).await;
 }
 
 #[tokio::test]
@@ -104,8 +103,20 @@ async fn a_snapshot_is_counted_at_either_end() {
     for n in 0..400 {
         client.put(&format!("k{n}"), "v").await;
     }
+    // Snapshots are written in the background, and the log stays until then. Either of the two may lead by now.
+    let others = [leader, 3 - leader - behind];
+    let deadline = Instant::now() + PATIENCE;
+    while others.iter().any(|member| cluster.snapshot_index(*member) < 200) {
+        assert!(Instant::now() < deadline, "no snapshot is made");
+        client.put("more", "v").await;
+    }
     cluster.restart(behind).await;
     cluster.server(behind).ready().await;
+    let received = "etcd_network_snapshot_receive_success";
+    value(&cluster, behind, received, &[], |count| count >= 1.0).await;
+    let page = Exposition::of(&cluster, behind).await;
+    let has_sent = |member: &usize| page.sum(received, &[("From", &ids[*member])]) >= 1.0;
+    let leader = others.into_iter().find(has_sent).unwrap();
     for (member, way, label, other) in [
         (leader, "send", "To", behind),
         (behind, "receive", "From", leader),
@@ -135,10 +146,14 @@ async fn connections_to_the_peer_port_are_bounded_as_configured() {
     .await;
     let url = &cluster.config(0).listen_peer_urls[0];
     let connect = async || TcpStream::connect((url.host(), url.port())).await.unwrap();
-    let first = connect().await;
+    let mut first = connect().await;
     let mut second = connect().await;
-    let ended = tokio::time::timeout(Duration::from_secs(3), second.read_u8()).await;
-    assert!(ended.expect("it is not closed").is_err());
+    // The first one is closed too, but only when its time for a handshake is over.
+    tokio::select! {
+        biased;
+        ended = second.read_u8() => assert!(ended.is_err()),
+        ended = first.read_u8() => panic!("the second one is not closed: {ended:?}"),
+    }
     let refused = "quorate_peer_connections_refused_total";
     value(&cluster, 0, refused, &[], |refused| refused == 1.0).await;
     drop(first);
@@ -147,12 +162,8 @@ async fn connections_to_the_peer_port_are_bounded_as_configured() {
 #[tokio::test]
 async fn peers_come_by_any_port_that_is_listened_at() {
     let cluster = Cluster::start_with(3, |config| {
-        let host = config.listen_peer_urls[0].host().to_owned();
-        let other = crate::harness::free_ports(&host, 1)[0];
         // The other members only know the second address.
-        config
-            .listen_peer_urls
-            .insert(0, quorate_server::Url::new(host, other));
+        config.listen_peer_urls.insert(0, own_url());
     })
     .await;
     for member in 0..3 {

@@ -192,14 +192,24 @@ async fn one_without_room() -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// The time after which a put succeeds.
+/// The time after which a put succeeds. It counts from the last election, because each leader begins to wait anew.
 async fn time_until_writes(client: &mut Client) -> Duration {
     let begun = Instant::now();
+    let (mut term, mut elected) = (0, begun);
     while let Err(status) = client.kv.put(put("b", "1")).await {
         assert!(begun.elapsed() < PATIENCE, "writes have not resumed: {status}");
+        let status = client
+            .maintenance
+            .status(StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner();
+        if status.raft_term != term {
+            (term, elected) = (status.raft_term, Instant::now());
+        }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    begun.elapsed()
+    elected.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,6 +218,8 @@ async fn health_says_on_all_members_who_has_no_room_and_why() {
     let id = cluster.server(2).identity().member_id;
     let cause = format!("m3 ({id:016x}): its keys take up its quota");
     for member in 0..3 {
+        // A probe tells the alarms that this member has applied.
+        alarms(&mut cluster.client(member)).await;
         let (status, health) = get(&cluster, member, "/health").await;
         let health: serde_json::Value = serde_json::from_str(&health).unwrap();
         assert_eq!(

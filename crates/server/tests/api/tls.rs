@@ -288,9 +288,12 @@ async fn a_member_that_joins_asks_by_tls() {
     cluster.server(place).ready().await;
     cluster.client(place).put_again_and_again("key", "1").await;
     // Before a third member is added, each voter is contacted over TLS.
-    let third = "https://127.0.0.1:9".parse().unwrap();
+    let third = own_url().with_scheme(Scheme::Https);
     for asked in [0, place] {
         let mut client = cluster.client(asked).cluster;
+        // The member judges the change by the members that it knows, so it must have heard of the last removal.
+        let current = quorate_etcd_api::etcdserverpb::MemberListRequest { linearizable: true };
+        client.member_list(current).await.unwrap();
         let added = client
             .member_add(add(std::slice::from_ref(&third)))
             .await
@@ -574,8 +577,7 @@ async fn one_port_serves_with_and_without_tls() {
     let socket = world.path().join("clients.sock");
     let cluster = Cluster::start_with(1, |config| {
         world.secure_clients(config);
-        let port = free_ports("127.0.0.1", 1)[0];
-        let plain = quorate_server::Url::new("127.0.0.1", port);
+        let plain = own_url();
         config.listen_client_urls = vec![
             plain.clone(),
             plain.with_scheme(Scheme::Https),

@@ -178,10 +178,7 @@ async fn a_token_runs_out_and_is_taken_back() {
     .await;
     let mut root = guard(&cluster).await;
     let mut alice = User::named(&cluster, 0, "alice").await;
-    for _ in 0..10 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        alice.put("a/1").await.expect("it is used, so it lives");
-    }
+    use_for_longer_than(&mut alice, cluster.config(0).auth.simple_ttl).await;
     tokio::time::sleep(Duration::from_millis(4500)).await;
     check(alice.put("a/1").await, EtcdError::InvalidAuthToken);
 
@@ -200,6 +197,31 @@ async fn a_token_runs_out_and_is_taken_back() {
     );
     alice.log_in("alice", "new").await.unwrap();
     alice.put("a/1").await.unwrap();
+}
+
+/// Uses alice's token for longer than its `ttl`. If the machine pauses for so long that it runs out, she begins again.
+async fn use_for_longer_than(alice: &mut User, ttl: Duration) {
+    let deadline = Instant::now() + PATIENCE;
+    let (mut used, mut uses) = (Instant::now(), 0);
+    while uses < 10 {
+        if uses == 0 {
+            used = Instant::now();
+            alice.log_in("alice", &password("alice")).await.unwrap();
+        }
+        tokio::time::sleep(ttl / 8).await;
+        let asked = Instant::now();
+        match alice.put("a/1").await {
+            Ok(()) => (used, uses) = (asked, uses + 1),
+            refused => {
+                check(refused, EtcdError::InvalidAuthToken);
+                assert!(
+                    used.elapsed() >= ttl && asked < deadline,
+                    "it is used, so it lives"
+                );
+                uses = 0;
+            }
+        }
+    }
 }
 
 /// Clients log in again when they see this form, and some give up for good when the stream ends instead.
