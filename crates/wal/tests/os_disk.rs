@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::common::*;
 use quorate_wal::{DirLock, Disk, LockError, OpenMode, Options, OsDisk, Record, Wal};
@@ -12,6 +12,13 @@ fn real_disk() -> (tempfile::TempDir, Arc<OsDisk>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(OsDisk::open(dir.path().join("data")).unwrap());
     (dir, disk)
+}
+
+/// Keeps the tests that start processes apart from one that frees a lock. Until a new process has loaded its
+/// program, it has the open files of this one, and holds their locks.
+fn one_at_a_time() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[test]
@@ -82,6 +89,7 @@ fn a_file_is_made_read_and_cut_as_the_trait_says() {
 
 #[test]
 fn a_directory_is_locked_once_and_free_again_when_dropped() {
+    let _turn = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let lock = DirLock::acquire(&data).unwrap();
@@ -114,6 +122,7 @@ fn child_that_holds_the_lock() {
 
 #[test]
 fn a_lock_is_free_again_when_its_process_is_killed() {
+    let _turn = one_at_a_time();
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "os_disk::child_that_holds_the_lock"])
@@ -152,6 +161,7 @@ fn child_that_allocates() {
 #[test]
 #[cfg(target_os = "linux")]
 fn an_allocation_that_a_signal_interrupts_goes_on() {
+    let _turn = one_at_a_time();
     // In a file system in memory, any signal interrupts an allocation.
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
