@@ -24,7 +24,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = std::env::args().nth(1).unwrap_or("quorate-counter".into());
     let peers = [1, 2, 3].map(|id| (id, format!("127.0.0.1:710{id}")));
     let start = |id| {
-        let config = Config::new(id).peers(peers.clone());
+        let mut config = Config::new(id).peers(peers.clone());
+        config.request_timeout = std::time::Duration::from_secs(60); // Three nodes share one disk.
         config.data_dir(format!("{dir}/{id}")).start::<Counter>()
     };
     let mut nodes = vec![start(1)?, start(2)?, start(3)?];

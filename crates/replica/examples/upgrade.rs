@@ -127,9 +127,9 @@ async fn main() -> Result<(), Failure> {
     let dir = std::env::temp_dir().join(format!("quorate-upgrade-{}", std::process::id()));
     let peers = [1, 2, 3].map(|id| (id, format!("127.0.0.1:740{id}")));
     let config = |id: u64| {
-        Config::new(id)
-            .peers(peers.clone())
-            .data_dir(dir.join(id.to_string()))
+        let mut config = Config::new(id).peers(peers.clone());
+        config.request_timeout = Duration::from_secs(60); // Three nodes share one disk.
+        config.data_dir(dir.join(id.to_string()))
     };
     let (mut old, mut new, mut paid) = (Vec::new(), Vec::new(), 0);
     for id in [1, 2, 3] {
