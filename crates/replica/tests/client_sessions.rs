@@ -189,10 +189,18 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
     let cluster = Cluster::start(3, limits);
     let node = &cluster.nodes[&cluster.follower().await];
     let ttl = TimeToLive::new(Duration::from_secs(2));
+    let session = eventually("the first session is opened", || async {
+        match node.open_session_for(ttl).await {
+            Ok(session) => Some(session),
+            // An attempt that timed out has opened one, which takes the only place until it expires.
+            Err(OpenError::Refused(Refusal::TooManySessions { max: 1 })) => None,
+            Err(error) => panic!("{error}"),
+        }
+    })
+    .await;
     // The leader's limits come to hold soon after it leads.
-    let session = node.open_session_for(ttl).await.unwrap();
     eventually("the limit holds", || async {
-        match node.open_session().await {
+        match node.open_session_for(ttl).await {
             Ok(_dropped) => None,
             Err(OpenError::Refused(Refusal::TooManySessions { max: 1 })) => Some(()),
             Err(error) => panic!("{error}"),

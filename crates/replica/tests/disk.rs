@@ -102,7 +102,7 @@ async fn a_failed_sync_stops_the_node_before_it_acknowledges() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_go_on_without_a_node_whose_disk_died() {
     let mut cluster = Cluster::start(3);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
     let fails = Arc::new(AtomicBool::new(false));

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, Node};
+use crate::common::{Cluster, Journal, Node, PATIENCE, eventually};
+use quorate::health::Cause;
 use quorate::{Replica, Typed};
 use quorate_wal::MemDisk;
 use tokio::time::timeout;
@@ -13,9 +14,17 @@ async fn propose_while_there_is_room(node: &Node, mut value: u64) -> (u64, tokio
     loop {
         let proposer = node.clone();
         let mut proposal = tokio::spawn(async move { proposer.propose(value).await.unwrap() });
-        match timeout(Duration::from_secs(2), &mut proposal).await {
-            Ok(done) => assert_eq!(done.unwrap() as u64, value + 1),
-            Err(_elapsed) => return (value, proposal),
+        let waits_for_room = eventually("the proposal ends or waits for room", || async {
+            let verdict = node.health();
+            let mut obstacles = verdict.obstacles();
+            obstacles
+                .any(|finding| finding.cause == Cause::DiskFull)
+                .then_some(())
+        });
+        tokio::select! {
+            biased;
+            done = &mut proposal => assert_eq!(done.unwrap() as u64, value + 1),
+            () = waits_for_room => return (value, proposal),
         }
         value += 1;
     }
@@ -59,7 +68,11 @@ async fn a_node_whose_disk_is_full_waits_and_goes_on_by_itself() {
         .await
         .unwrap();
 
-    // A start needs no room either.
+    // A start needs no room either, once the log has its reserve again.
+    eventually("the log has its reserve", || async {
+        node.disk_room().unwrap().has_log_reserve.then_some(())
+    })
+    .await;
     node.shutdown().await;
     disk.set_capacity(0);
     let node = start();
@@ -87,5 +100,5 @@ async fn a_snapshot_that_was_asked_for_is_written_once_there_is_room() {
     disk.clear_faults();
     let mut status = node.watch_status();
     let saved = status.wait_for(|status| status.snapshot.index >= id.index);
-    timeout(Duration::from_secs(10), saved).await.unwrap().unwrap();
+    timeout(PATIENCE, saved).await.unwrap().unwrap();
 }

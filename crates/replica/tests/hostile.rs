@@ -54,8 +54,11 @@ fn say(stream: &mut TcpStream, frame: &Frame) {
 fn hear(stream: &mut TcpStream) -> Option<Frame> {
     let mut bytes = BytesMut::new();
     loop {
-        if let Some(frame) = frame::decode(&mut bytes, MAX_BODY_BYTES).unwrap() {
-            return Some(frame);
+        match frame::decode(&mut bytes, MAX_BODY_BYTES).unwrap() {
+            // The node sends these when a frame is slow in arriving.
+            Some(Frame::Receipt { .. }) => continue,
+            Some(frame) => return Some(frame),
+            None => {}
         }
         let mut buffer = [0; 1024];
         match stream.read(&mut buffer) {
@@ -79,7 +82,8 @@ fn refusal_of(cluster: &Cluster, hello: Hello) -> String {
 /// A group of three that has committed a command. Any connection can claim to be one of its members.
 async fn cluster() -> Cluster {
     let cluster = Cluster::start(3);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
+    cluster.all_have_met().await;
     cluster
 }
 
@@ -150,12 +154,6 @@ async fn a_peer_that_lost_its_directory_is_refused_by_peers_that_restarted() {
     let mut cluster = cluster().await;
     cluster.all_hold(&[1]).await;
     let known = cluster.node(2).incarnation();
-    let peers = cluster.data_dir(1).join("PEERS");
-    eventually("n1 has met n2", || async {
-        let text = std::fs::read_to_string(&peers).unwrap_or_default();
-        text.contains(&known.to_string()).then_some(())
-    })
-    .await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
@@ -224,7 +222,7 @@ async fn bytes_that_are_no_frames_close_their_connection_and_nothing_else() {
     stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 421 "), "{answer}");
 
-    cluster.node(1).propose(2).await.unwrap();
+    cluster.write(1, 2).await;
     cluster.all_hold(&[1, 2]).await;
 }
 
@@ -273,7 +271,7 @@ async fn a_peer_that_breaks_the_protocol_is_cut_off_and_nothing_else() {
     say(&mut bulk, &Frame::SnapshotResume { next: 7 });
     assert_eq!(hear(&mut bulk), None);
 
-    cluster.node(1).propose(2).await.unwrap();
+    cluster.write(1, 2).await;
     cluster.all_hold(&[1, 2]).await;
     eventually("the term is still a small one", || async {
         (cluster.node(1).status().await.unwrap().term < Term(1_000_000)).then_some(())
@@ -345,13 +343,13 @@ async fn a_chunk_that_no_snapshot_may_hold_is_not_stored() {
         names.iter().all(|name| !name.to_string_lossy().ends_with(".tmp")),
         "{names:?}"
     );
-    cluster.node(1).propose(2).await.unwrap();
+    cluster.write(1, 2).await;
     cluster.all_hold(&[1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_sees_another_in_its_term_stops() {
-    let mut cluster = cluster().await;
+    let mut cluster = Cluster::start_led(3, |config| config).await;
     let follower = cluster.follower().await;
     let incarnation = cluster.node(follower).incarnation();
     cluster.stop_node(follower).await;
@@ -388,7 +386,7 @@ async fn a_leader_that_sees_another_in_its_term_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
-    let mut cluster = cluster().await;
+    let mut cluster = Cluster::start_led(3, |config| config).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (from, to) = (NodeId(leader), NodeId(follower));
     let hello = Hello {
@@ -427,10 +425,13 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
 const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const OTHER_STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 
-/// Connections that are closed at once are closed far sooner than one that says nothing.
+/// A connection that is let in gets an answer to its handshake, if only a refusal.
 fn is_closed_at_once(mut stream: TcpStream) -> bool {
-    let begun = Instant::now();
-    hear(&mut stream).is_none() && begun.elapsed() < Duration::from_secs(3)
+    let mut bytes = BytesMut::new();
+    frame::encode(&Frame::Hello(hello()), &mut bytes);
+    // It may be closed already.
+    let _ = stream.write_all(&bytes);
+    hear(&mut stream).is_none()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -441,6 +442,7 @@ async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
         config
     });
     cluster.write(1, 1).await;
+    cluster.all_have_met().await;
     let silent: Vec<TcpStream> = (0..2).map(|_| connect_from(&cluster, STRANGER)).collect();
     assert!(is_closed_at_once(connect_from(&cluster, STRANGER)));
     logged(&[
@@ -474,6 +476,7 @@ async fn an_address_has_so_many_connections_in_all() {
         config
     });
     cluster.write(1, 1).await;
+    cluster.all_have_met().await;
     let incarnation = cluster.node(2).incarnation();
     let mut welcomed = Vec::new();
     for _ in 0..5 {

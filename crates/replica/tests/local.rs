@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Journal, Node};
+use crate::common::{Journal, Node, PATIENCE, eventually};
 use quorate::{
     Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
 };
@@ -15,6 +15,7 @@ fn start(node: u64, network: &LocalNetwork) -> Node {
 fn config(node: u64) -> Config {
     let mut config = Config::new(node).peers([1, 2, 3].map(|node| (node, "nowhere")));
     config.tick = Duration::from_millis(10);
+    config.request_timeout = PATIENCE;
     config.limits.retained_entries = 10;
     config.limits.window_bytes = 100;
     config.snapshots = SnapshotPolicy {
@@ -27,10 +28,7 @@ fn config(node: u64) -> Config {
 async fn applied(node: &Node, index: u64) {
     let mut status = node.watch_status();
     let waited = status.wait_for(|status| status.applied_index.0 >= index);
-    tokio::time::timeout(Duration::from_secs(20), waited)
-        .await
-        .unwrap()
-        .unwrap();
+    tokio::time::timeout(PATIENCE, waited).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +36,7 @@ async fn a_replica_that_comes_late_has_the_snapshot_and_the_rest() {
     let network = LocalNetwork::new();
     let nodes = [start(1, &network), start(2, &network)];
     for value in 0..200 {
-        nodes[0].propose(value).await.unwrap();
+        write(&nodes[0], value).await;
     }
     // Both must have let go of the log's beginning: only a snapshot can help the third.
     for node in &nodes {
@@ -46,25 +44,23 @@ async fn a_replica_that_comes_late_has_the_snapshot_and_the_rest() {
         status.wait_for(|status| status.base.index.0 > 0).await.unwrap();
     }
     let late = start(3, &network);
-    late.propose(200).await.unwrap();
+    write(&late, 200).await;
     applied(&late, 200).await;
     let expected: Vec<u64> = (0..=200).collect();
-    assert_eq!(late.read(()).await.unwrap(), expected);
+    assert_eq!(journal(&late).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_go_on_when_the_third_has_ended() {
     let network = LocalNetwork::new();
     let mut nodes = vec![start(1, &network), start(2, &network), start(3, &network)];
-    nodes[0].propose(1).await.unwrap();
+    write(&nodes[0], 1).await;
     assert_eq!(nodes.remove(0).shutdown().await, Stopped::Shutdown);
     for (node, value) in nodes.iter().zip(2..) {
-        // What goes to a leader that has ended is of unknown outcome, and must not be proposed again.
-        let lives = |status: &Arc<Status>| status.leader.is_some_and(|leader| leader != NodeId(1));
-        node.watch_status().wait_for(lives).await.unwrap();
-        node.propose(value).await.unwrap();
+        follows_another_than(node, NodeId(1)).await;
+        write(node, value).await;
     }
-    assert_eq!(nodes[1].read(()).await.unwrap(), [1, 2, 3]);
+    assert_eq!(journal(&nodes[1]).await, [1, 2, 3]);
     assert_eq!(nodes[1].peer_address(), None);
 }
 
@@ -79,17 +75,21 @@ async fn with_leases_every_node_answers_at_every_consistency() {
     let mut expected = Vec::new();
     for round in 0..2 {
         for value in 10 * round..10 * round + 10 {
-            nodes[0].propose(value).await.unwrap();
+            write(&nodes[0], value).await;
             expected.push(value);
             for node in &nodes {
                 for consistency in [Consistency::Lease, Consistency::Linearizable] {
-                    assert_eq!(node.query((), consistency).await.unwrap(), expected);
+                    assert_eq!(
+                        without_fences(node.query((), consistency).await.unwrap()),
+                        expected
+                    );
                 }
             }
         }
-        let leader = nodes[0].status().await.unwrap().leader.unwrap();
+        let known = || async { nodes[0].status().await.unwrap().leader };
+        let leader = eventually("a leader is known", known).await;
         let place = nodes.iter().position(|node| node.node() == leader).unwrap();
-        let local = nodes[place].query((), Consistency::Local).await.unwrap();
+        let local = without_fences(nodes[place].query((), Consistency::Local).await.unwrap());
         assert_eq!(local, expected, "the leader has applied what it has acknowledged");
         // The next leader must have a lease of its own, and what the one before acknowledged.
         if round == 0 {
@@ -122,9 +122,14 @@ async fn journal(node: &Node) -> Vec<u64> {
     loop {
         assert_eq!(node.failure(), None);
         if let Ok(values) = node.read(()).await {
-            return values.into_iter().filter(|value| *value != FENCE).collect();
+            return without_fences(values);
         }
     }
+}
+
+fn without_fences(mut values: Vec<u64>) -> Vec<u64> {
+    values.retain(|value| *value != FENCE);
+    values
 }
 
 const FENCE: u64 = u64::MAX;
@@ -192,6 +197,7 @@ impl quorate::StateMachine for EvenOnly {
 async fn a_machine_that_panics_is_told_where_and_what_to_do() {
     let mut config = Config::new(1).peers([(1, "nowhere")]);
     config.tick = Duration::from_millis(10);
+    config.request_timeout = PATIENCE;
     let machine = Typed::<EvenOnly>::default();
     let node = Replica::start_local(config, machine, &LocalNetwork::new()).unwrap();
     node.propose(2).await.unwrap();

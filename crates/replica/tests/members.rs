@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, eventually};
+use crate::common::{Cluster, Journal, PATIENCE, eventually};
 use quorate::{
     ChangeStage, Config, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError, ReadError,
     ReconfigureError, Rejection, inquire,
@@ -37,6 +37,8 @@ fn small_snapshots(mut config: Config) -> Config {
 }
 
 async fn voters(cluster: &Cluster, node: u64) -> Vec<u64> {
+    // A change that has ended on another node may not have reached this one yet.
+    cluster.node(node).read(()).await.unwrap();
     let status = cluster.node(node).status().await.unwrap();
     let members = &status.configuration;
     assert!(members.pending().is_none(), "{members}");
@@ -46,7 +48,7 @@ async fn voters(cluster: &Cluster, node: u64) -> Vec<u64> {
 async fn replaced_while_written_to(settings: fn(Config) -> Config) {
     let mut cluster = Cluster::start_of(4, 3, settings);
     for value in 0..50 {
-        cluster.node(1).propose(value).await.unwrap();
+        cluster.write(1, value).await;
     }
     cluster.leader().await;
     cluster.end_node(3).await;
@@ -148,13 +150,16 @@ async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_dama
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_is_called_off_by_removing_the_newcomer() {
     let cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
     for asked in 1..=3 {
+        // Otherwise it may still see the replacement of the round before.
+        assert_eq!(voters(&cluster, asked).await, [1, 2, 3]);
         let (node, info) = (cluster.node(asked).clone(), info(&cluster, 4));
         let replace = tokio::spawn(async move { node.replace(NodeId(1), NodeId(4), info).await });
         eventually("node 4 is expected", || async {
             let status = cluster.node(asked).status().await.unwrap();
-            status.reconfiguration()
+            let is_committed = status.configuration_index <= status.commit_index;
+            status.reconfiguration().filter(|_| is_committed)
         })
         .await;
         cluster.node(asked).remove(NodeId(4)).await.unwrap();
@@ -172,7 +177,8 @@ async fn a_newcomer_may_need_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_needs_no_addresses_but_those_in_the_log() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.node(2).propose(1).await.unwrap();
+    cluster.write(2, 1).await;
+    cluster.all_serve().await;
     let node = cluster.node(1).clone();
     let begun = node
         .change_members(|members| {
@@ -202,9 +208,9 @@ async fn a_restart_needs_no_addresses_but_those_in_the_log() {
 async fn a_removed_leader_hands_over_and_stops() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader().await;
-    cluster.node(leader).propose(1).await.unwrap();
+    cluster.write(leader, 1).await;
     cluster.node(leader).remove(NodeId(leader)).await.unwrap();
-    let ended = tokio::time::timeout(crate::common::PATIENCE, cluster.node(leader).closed()).await;
+    let ended = tokio::time::timeout(PATIENCE, cluster.node(leader).closed()).await;
     assert!(ended.expect("it runs on, although it was removed").is_removal());
     let other = leader % 3 + 1;
     cluster.write(other, 2).await;
@@ -219,11 +225,12 @@ async fn a_member_that_was_removed_while_it_was_down_ends_when_it_is_told() {
     let mut cluster = Cluster::start(3);
     cluster.write(3, 1).await;
     cluster.all_hold(&[1]).await;
+    cluster.all_have_met().await;
     cluster.stop_node(3).await;
     cluster.node(1).remove(NodeId(3)).await.unwrap();
     cluster.write(2, 2).await;
     cluster.start_node(3);
-    let ended = tokio::time::timeout(Duration::from_secs(20), cluster.node(3).closed()).await;
+    let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
     let stopped = ended.expect("it dials on, although it was removed");
     assert!(
         stopped.to_string().contains("removed from the cluster"),
@@ -235,7 +242,7 @@ async fn a_member_that_was_removed_while_it_was_down_ends_when_it_is_told() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_that_never_comes_can_be_given_up() {
     let cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(2, 1).await;
     let node = cluster.node(2);
     let add = |members: &quorate::Configuration| {
         let target = quorate::Target::of(members);
@@ -244,6 +251,8 @@ async fn a_newcomer_that_never_comes_can_be_given_up() {
             .map_err(ReconfigureError::from)
     };
     let begun = node.change_members(add).await.unwrap();
+    // Node 3 must have heard of the newcomer.
+    cluster.all_serve().await;
     cluster.node(3).remove(NodeId(4)).await.unwrap();
     let ended = begun.done().await;
     assert_eq!(ended, Err(ReconfigureError::Rejected(Rejection::Superseded)));
@@ -253,7 +262,8 @@ async fn a_newcomer_that_never_comes_can_be_given_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
+    cluster.all_serve().await;
     let before = cluster.node(1).status().await.unwrap().configuration;
     let target = quorate::Target::of(&before);
     let target = target.with_voter(NodeId(4), info(&cluster, 4)).unwrap();
@@ -283,7 +293,7 @@ async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_holds_what_the_voters_do_and_is_promoted() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
     cluster
         .node(1)
         .add_learner(NodeId(4), info(&cluster, 4))
@@ -291,7 +301,7 @@ async fn a_learner_holds_what_the_voters_do_and_is_promoted() {
         .unwrap();
     join(&mut cluster, 4);
     cluster.all_hold(&[1]).await;
-    cluster.node(4).propose(2).await.unwrap();
+    cluster.write(4, 2).await;
     assert_eq!(voters(&cluster, 4).await, [1, 2, 3]);
     cluster.node(4).promote(NodeId(4)).await.unwrap();
     cluster.all_hold(&[1, 2]).await;
@@ -309,7 +319,7 @@ async fn a_witness_keeps_two_going_when_one_of_them_is_gone() {
     let mut cluster = Cluster::start_with(3, last_is_witness);
     let mut expected: Vec<u64> = Vec::new();
     for value in 0..100 {
-        cluster.node(value % 2 + 1).propose(value).await.unwrap();
+        cluster.write(value % 2 + 1, value).await;
         expected.push(value);
     }
     let refused = cluster.node(3).propose(7).await;

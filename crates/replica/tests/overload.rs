@@ -103,6 +103,7 @@ fn start(node: u64, listeners: &[Arc<TcpListener>], directory: &tempfile::TempDi
         retained_entries: 16,
         ..Limits::default()
     };
+    config.request_timeout = PATIENCE;
     config.max_waiting = 1000;
     config.max_waiting_bytes = 512 << 10;
     config.max_unsent_bytes = 512 << 10;
@@ -118,15 +119,29 @@ struct Outcomes {
     unknown: u64,
 }
 
-/// Has many clients propose at once and again and again, each without patience.
+/// Floods the nodes until commands were both applied and refused. While a disk stalls, none is applied in time.
 async fn flood(nodes: &[Replica<Count>], rounds: usize) -> Outcomes {
+    let (mut sum, mut patience) = (Outcomes::default(), Duration::from_millis(30));
+    flood_once(nodes, rounds, patience, &mut sum).await;
+    let deadline = Instant::now() + PATIENCE;
+    while (sum.applied == 0 || sum.refused == 0) && Instant::now() < deadline {
+        if sum.applied == 0 {
+            patience = PATIENCE.min(patience * 2);
+        }
+        flood_once(nodes, 1, patience, &mut sum).await;
+    }
+    sum
+}
+
+/// Has many clients propose at once and again and again, each with little patience.
+async fn flood_once(nodes: &[Replica<Count>], rounds: usize, patience: Duration, sum: &mut Outcomes) {
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let node = nodes[client % nodes.len()].clone();
         clients.spawn(async move {
             let mut outcomes = Outcomes::default();
             for _ in 0..rounds {
-                let deadline = Instant::now() + Duration::from_millis(30);
+                let deadline = Instant::now() + patience;
                 match node.propose_until(COMMAND, deadline).await {
                     Ok(_) => outcomes.applied += 1,
                     Err(ProposeError::Rejected(Rejection::Overloaded)) => outcomes.refused += 1,
@@ -138,13 +153,22 @@ async fn flood(nodes: &[Replica<Count>], rounds: usize) -> Outcomes {
             outcomes
         });
     }
-    let mut sum = Outcomes::default();
     for outcomes in clients.join_all().await {
         sum.applied += outcomes.applied;
         sum.refused += outcomes.refused;
         sum.unknown += outcomes.unknown;
     }
-    sum
+}
+
+/// Proposes a command until it is known to be applied. A leader that has too much waiting drops what is passed to it.
+async fn apply(node: &Replica<Count>, length: usize) -> u64 {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match node.propose_until(length, deadline).await {
+            Err(ProposeError::Unknown) if Instant::now() < deadline => {}
+            outcome => return outcome.unwrap(),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,7 +177,7 @@ async fn a_flood_with_a_follower_cut_off_is_refused_and_memory_stays_flat() {
     // The third's socket is never answered: it is there and hears nothing.
     let listeners = [(); 3].map(|()| Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
     let nodes = [1, 2].map(|node| start(node, &listeners, &directory));
-    nodes[0].propose(COMMAND).await.unwrap();
+    apply(&nodes[0], COMMAND).await;
 
     let first = flood(&nodes, ROUNDS).await;
     let (held, peak) = (HELD.load(Ordering::Relaxed), PEAK.swap(0, Ordering::Relaxed));
@@ -176,10 +200,11 @@ async fn a_flood_with_a_follower_cut_off_is_refused_and_memory_stays_flat() {
         Err(ProposeError::Rejected(Rejection::TooLarge))
     );
     // What was too much is forgotten once it is over.
-    let applied = nodes[1].propose(1).await.unwrap();
+    let applied = apply(&nodes[1], 1).await;
     assert!(applied > first.applied + second.applied);
 }
 
+const PATIENCE: Duration = Duration::from_secs(60);
 const COMMAND: usize = 16 << 10;
 const CLIENTS: usize = 400;
 const ROUNDS: usize = 20;

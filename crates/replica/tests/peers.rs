@@ -37,6 +37,18 @@ impl Recorder {
         seen.iter().filter(|seen| expected(seen)).count()
     }
 
+    fn round_trips(&self, peer: NodeId) -> Vec<Duration> {
+        let mut all = Vec::new();
+        for seen in self.0.lock().unwrap().iter() {
+            if let Seen::RoundTrip(to, taken) = seen
+                && *to == peer
+            {
+                all.push(*taken);
+            }
+        }
+        all
+    }
+
     async fn has(&self, expected: Seen) {
         eventually(&format!("{expected:?}"), || async {
             (self.count(|seen| *seen == expected) > 0).then_some(())
@@ -86,6 +98,8 @@ struct Pair {
 
 const OTHER: NodeId = NodeId(2);
 const INCARNATION: Incarnation = Incarnation(2);
+/// The least time between two pings of a node.
+const PING_EVERY: Duration = Duration::from_secs(4);
 
 impl Pair {
     fn start() -> Pair {
@@ -199,19 +213,20 @@ impl Line {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_round_trip_is_as_long_as_the_other_end_takes_to_answer() {
     let pair = Pair::start();
+    let begun = Instant::now();
     let mut line = pair.welcome(2);
     let pause = Duration::from_millis(300);
-    for round in 1..=2 {
+    for round in 0..2_u32 {
         let number = line.ping();
         tokio::time::sleep(pause).await;
         line.say(&Frame::Pong { number });
-        let expected = pause..pause + Duration::from_secs(2);
-        let measured =
-            |seen: &Seen| matches!(seen, Seen::RoundTrip(OTHER, taken) if expected.contains(taken));
-        eventually("the round trip is measured", || async {
-            (pair.seen.count(measured) == round).then_some(())
+        let taken = eventually("the round trip is measured", || async {
+            pair.seen.round_trips(OTHER).get(round as usize).copied()
         })
         .await;
+        // This ping was sent no earlier than that many intervals after the welcome.
+        let longest = begun.elapsed() - PING_EVERY * round;
+        assert!((pause..=longest).contains(&taken), "{taken:?} of {longest:?}");
     }
     assert_eq!(pair.seen.count(|seen| *seen == Seen::Connected(OTHER)), 1);
     assert_eq!(pair.seen.count(|seen| *seen == Seen::Disconnected(OTHER)), 0);
@@ -289,12 +304,13 @@ fn seen(node: u64) -> Arc<Recorder> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_told_of_at_either_end() {
-    let mut cluster = Cluster::start_with(3, |mut config| {
+    let mut cluster = Cluster::start_led(3, |mut config| {
         config.snapshots.every_entries = 20;
         config.limits.retained_entries = 2;
         config.observer = Some(seen(config.node.0));
         config
-    });
+    })
+    .await;
     let follower = cluster.follower().await;
     let missed = cluster.node(follower).status().await.unwrap().last.index;
     cluster.stop_node(follower).await;
@@ -314,8 +330,12 @@ async fn a_snapshot_is_told_of_at_either_end() {
     for (node, way) in [(leader, to), (follower, from)] {
         let seen = seen(node);
         seen.has(Seen::SnapshotEnded(way, Delivery::Delivered)).await;
-        let began = seen.count(|seen| *seen == Seen::SnapshotBegan(way));
-        let ended = seen.count(|seen| matches!(seen, Seen::SnapshotEnded(ended, _) if *ended == way));
-        assert_eq!(began, ended);
+        // A second transfer may be under way.
+        eventually("each transfer that began has ended", || async {
+            let began = seen.count(|seen| *seen == Seen::SnapshotBegan(way));
+            let ended = seen.count(|seen| matches!(seen, Seen::SnapshotEnded(ended, _) if *ended == way));
+            (began == ended).then_some(())
+        })
+        .await;
     }
 }

@@ -155,7 +155,7 @@ async fn a_cluster_works_and_a_node_that_was_away_catches_up_by_a_snapshot() {
     cluster.stop_node(3).await;
     let values: Vec<u64> = (0..100).collect();
     for value in &values[1..] {
-        cluster.node(1).propose(*value).await.unwrap();
+        cluster.write(1, *value).await;
     }
     cluster.start_node(3);
     cluster.all_hold(&values).await;
@@ -165,6 +165,7 @@ async fn a_cluster_works_and_a_node_that_was_away_catches_up_by_a_snapshot() {
 async fn a_certificate_speaks_for_the_member_at_its_host_only() {
     let cluster = Cluster::start_with(3, mutual);
     cluster.write(1, 1).await;
+    cluster.all_have_met().await;
     // It is by the right authority, for another host.
     let other = refusal(ask(
         &mut dial(&cluster, &Leaf::for_hosts(["127.0.0.9"])),
@@ -191,10 +192,11 @@ async fn a_member_that_was_removed_while_it_was_down_is_told_so() {
     let mut cluster = Cluster::start_with(3, mutual);
     cluster.write(3, 1).await;
     cluster.all_hold(&[1]).await;
+    cluster.all_have_met().await;
     cluster.stop_node(3).await;
     cluster.node(1).remove(NodeId(3)).await.unwrap();
     cluster.start_node(3);
-    let ended = tokio::time::timeout(Duration::from_secs(20), cluster.node(3).closed()).await;
+    let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
     let stopped = ended.expect("it dials on, although it was removed").to_string();
     assert!(stopped.contains("removed from the cluster"), "{stopped}");
 }
@@ -222,6 +224,8 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
         }
     }
     let cluster = Cluster::start_with(3, names);
+    // Otherwise node 1 would take the first directory that it is shown for that of node 2.
+    cluster.all_have_met().await;
     let elsewhere = Leaf::for_hosts(["127.0.0.8"]).and_named("peer");
     let allowed = refusal(ask(&mut dial(&cluster, &elsewhere), &hello()));
     assert!(!allowed.contains("certificate"), "{allowed}");

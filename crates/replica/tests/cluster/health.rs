@@ -157,7 +157,9 @@ async fn a_local_cluster_names_a_stuck_machine_a_stopped_node_and_what_the_appli
 
     drop(closed);
     nodes[0].set_findings("kitchen", Vec::new());
-    let is_mended = || async { (nodes[1].health().findings.len() == 1).then_some(()) };
-    eventually("only the stopped node is named", is_mended).await;
-    assert!(nodes[1].health().serves());
+    eventually("it serves, and only the stopped node is named", || async {
+        let verdict = nodes[1].health();
+        (verdict.serves() && verdict.findings.len() == 1).then_some(())
+    })
+    .await;
 }

@@ -11,7 +11,7 @@ use quorate::{Config, Event, NodeId, Observer, ProposeError, Rejection, RoleKind
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_from_every_node_are_read_at_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_led(3, |config| config).await;
     let mut expected = Vec::new();
     for round in 0..5 {
         for (id, node) in &cluster.nodes {
@@ -37,7 +37,7 @@ async fn commands_from_every_node_are_read_at_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_at_once_from_all_nodes_are_each_applied_once() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_led(3, |config| config).await;
     let mut tasks = tokio::task::JoinSet::new();
     for value in 0..300 {
         let node = cluster.node(value % 3 + 1).clone();
@@ -70,7 +70,7 @@ async fn each_node_restarts_in_turn_and_nothing_is_lost() {
 async fn all_nodes_stop_and_start_again_with_their_data() {
     let mut cluster = Cluster::start_with(3, small_snapshots);
     for value in 0..50 {
-        cluster.node(1).propose(value).await.unwrap();
+        cluster.write(1, value).await;
     }
     for node in 1..=3 {
         cluster.stop_node(node).await;
@@ -97,10 +97,11 @@ impl Observer for SeesGone {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_hear_that_the_process_of_their_leader_is_gone() {
-    let mut cluster = Cluster::start_with(3, |mut config| {
+    let mut cluster = Cluster::start_led(3, |mut config| {
         config.observer = Some(Arc::new(SeesGone));
         config
-    });
+    })
+    .await;
     let leader = cluster.leader().await;
     cluster.write(leader, 1).await;
     cluster.end_node(leader).await;
@@ -117,7 +118,7 @@ fn small_snapshots(mut config: Config) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on() {
-    let mut cluster = Cluster::start_with(3, small_snapshots);
+    let mut cluster = Cluster::start_led(3, small_snapshots).await;
     let follower = cluster.follower().await;
     let missed = cluster.node(follower).status().await.unwrap().last.index;
     cluster.stop_node(follower).await;
@@ -152,7 +153,7 @@ async fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_led(3, |config| config).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     cluster.node(1).propose(1).await.unwrap();
@@ -173,7 +174,7 @@ async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minority_serves_nothing_and_says_so() {
     let mut cluster = Cluster::start(3);
-    cluster.node(1).propose(1).await.unwrap();
+    cluster.write(1, 1).await;
     cluster.stop_node(2).await;
     cluster.stop_node(3).await;
     let soon = tokio::time::Instant::now() + std::time::Duration::from_secs(2);
@@ -304,10 +305,10 @@ async fn settings_that_cannot_be_right_are_refused_before_anything_is_touched() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_members_are_those_that_the_directory_knows() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_of(2, 1, |config| config);
     cluster.stop_node(1).await;
     let mut config = cluster.config(1);
-    config.peers.insert(NodeId(2), "127.0.0.1:1".to_owned());
+    config.peers.insert(NodeId(2), cluster.address(2));
     let node = config.start::<crate::common::Journal>().unwrap();
     assert_eq!(node.propose(1).await, Ok(1), "one voter is a majority of one");
 }

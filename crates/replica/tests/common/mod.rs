@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate::{Config, ProposeError, Replica, StateMachine, Typed};
+use quorate::{Config, NodeId, ProposeError, Replica, StateMachine, Typed};
 use serde::{Deserialize, Serialize};
 
 /// Every value that was ever appended, in order.
@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     /// The number of nodes with which the cluster began.
     first: u64,
     settings: fn(Config) -> Config,
+    /// The election timeout, if it is not the default.
+    election_ticks: Option<u32>,
     pub(crate) nodes: BTreeMap<u64, Node>,
 }
 
@@ -71,6 +73,23 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster whose leader stays while a disk or a thread stalls, because the election timeout is long.
+    pub(crate) async fn start_led(size: u64, settings: fn(Config) -> Config) -> Self {
+        let mut cluster = Self::prepare(size, size, settings);
+        // Nobody has to wait for that timeout: the last node begins with the usual one, is elected, and hands over.
+        cluster.start_node(size);
+        cluster.election_ticks = Some(LONG_ELECTION_TICKS);
+        (1..size).for_each(|node| cluster.start_node(node));
+        while cluster.leader().await == size {
+            let _ = cluster.node(size).transfer_leadership(NodeId(1)).await;
+            cluster.all_serve().await;
+        }
+        cluster.stop_node(size).await;
+        cluster.start_node(size);
+        cluster.all_serve().await;
+        cluster
+    }
+
     /// As [`Self::start_of`], without starting a node.
     pub(crate) fn prepare(room: u64, size: u64, settings: fn(Config) -> Config) -> Self {
         // The sockets stay open while a node is down, so that nobody else is given its port.
@@ -80,6 +99,7 @@ impl Cluster {
             first: size,
             directory: Scratch::new(),
             settings,
+            election_ticks: None,
             nodes: BTreeMap::new(),
         }
     }
@@ -103,6 +123,7 @@ impl Cluster {
             .data_dir(self.data_dir(node));
         config.listener = Some(Arc::clone(&self.listeners[&node]));
         config.request_timeout = PATIENCE;
+        config.election_ticks = self.election_ticks.unwrap_or(config.election_ticks);
         (self.settings)(config)
     }
 
@@ -168,6 +189,28 @@ impl Cluster {
         *self.nodes.keys().find(|node| **node != leader).unwrap()
     }
 
+    /// Waits until every node that runs reaches the leader, and has all that was committed before.
+    pub(crate) async fn all_serve(&self) {
+        for node in self.nodes.values() {
+            node.read(()).await.unwrap();
+        }
+    }
+
+    /// Waits until every node that runs has recorded the directories of the others. Two followers need not have met
+    /// for a command to be committed.
+    pub(crate) async fn all_have_met(&self) {
+        for id in self.nodes.keys() {
+            eventually(&format!("n{id} has met the others"), || async {
+                let known = fs::read_to_string(self.data_dir(*id).join("PEERS")).unwrap_or_default();
+                let mut others = self.nodes.iter().filter(|(other, _)| *other != id);
+                others
+                    .all(|(_, other)| known.contains(&other.incarnation().to_string()))
+                    .then_some(())
+            })
+            .await;
+        }
+    }
+
     /// Waits until every node that runs holds exactly these values.
     pub(crate) async fn all_hold(&self, expected: &[u64]) {
         for (id, node) in &self.nodes {
@@ -231,6 +274,8 @@ pub(crate) async fn logged(words: &[&str]) {
 pub(crate) static LOG: LazyLock<Log> = LazyLock::new(|| {
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(|| &*LOG);
     let _ = subscriber.try_init();
+    // A line that another test reached for the first time just now may have been switched off for good.
+    tracing::callsite::rebuild_interest_cache();
     Log(Mutex::default())
 });
 
@@ -247,3 +292,5 @@ impl Write for &Log {
 }
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// 20 seconds.
+const LONG_ELECTION_TICKS: u32 = 400;

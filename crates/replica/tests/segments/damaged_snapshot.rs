@@ -107,22 +107,26 @@ async fn a_repair_does_not_hide_an_old_copy_from_the_leader() {
     write(member.node(), (100, 1)).await;
     snapshot(&[member.node()]).await;
     let (own, wanted) = (member.node().node(), leader.node().node());
-    while leader.node().status().await.unwrap().leader != Some(wanted) {
-        for node in [member.node(), follower.node()] {
-            let _ = node.transfer_leadership(wanted).await;
+    let take_the_lead = || async {
+        while leader.node().status().await.unwrap().leader != Some(wanted) {
+            for node in [member.node(), follower.node()] {
+                let _ = node.transfer_leadership(wanted).await;
+            }
         }
-    }
+    };
+    take_the_lead().await;
     let earlier = member.disk.fork();
     write(follower.node(), (300, 1)).await;
     snapshot(&[follower.node()]).await;
-    let committed = leader.node().status().await.unwrap().commit_index;
-    let mut status = leader.node().watch_status();
-    let noted = status.wait_for(|status| {
-        let mut progress = status.progress.iter();
-        status.commit_index >= committed
-            && progress.any(|(peer, has)| *peer == own && has.match_index >= committed)
-    });
-    drop(noted.await.unwrap());
+    let committed = follower.node().status().await.unwrap().commit_index;
+    eventually("the leader has noted what the member has", || async {
+        // A stall may have caused an election.
+        take_the_lead().await;
+        let status = Arc::clone(&leader.node().watch_status().borrow());
+        let has_all = |has: &quorate_raft::PeerStatus| has.match_index >= committed;
+        (status.commit_index >= committed && status.progress.get(&own).is_some_and(has_all)).then_some(())
+    })
+    .await;
     member.stop().await;
     member.disk = earlier;
     member.damage_snapshot(60);
