@@ -22,7 +22,7 @@ pub(crate) type Chosen = (Bytes, Entry);
 /// The keys that a walk through a range has seen.
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// The number of keys in the range.
+    /// The number of keys that it has come to.
     pub(crate) count: usize,
     /// The number of those that were looked at and passed the filter.
     pub(crate) passed: usize,
@@ -107,9 +107,14 @@ impl Range {
     /// Counts a key of the range. Returns true if it may be in the response.
     pub(crate) fn admits(&self, tally: &mut Tally, entry: &Entry) -> bool {
         tally.count += 1;
-        let admits = tally.passed < self.wanted_in_key_order() && self.filter.passes(entry);
+        let admits = self.wants_more(tally) && self.filter.passes(entry);
         tally.passed += usize::from(admits);
         admits
+    }
+
+    /// False once no later key can be in the response.
+    pub(crate) fn wants_more(&self, tally: &Tally) -> bool {
+        tally.passed < self.wanted_in_key_order()
     }
 
     /// True if the response has the order of the index.

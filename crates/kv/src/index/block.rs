@@ -282,6 +282,11 @@ impl<'a> Row<'a> {
         key[self.shared..] == *self.suffix
     }
 
+    /// As [`Self::repeats`], for any row but the first of a block.
+    pub(super) fn has_key_of_row_before(&self) -> bool {
+        self.suffix.is_empty()
+    }
+
     /// True if this version is newer than `position`. Mostly the revision decides, and the rest is not decoded.
     fn is_after(&self, position: Position) -> bool {
         Entry::decode_revision(self.numbers) >= Some(position.main) && self.entry().position > position

@@ -5,10 +5,12 @@
 //!
 //! - The first keys of all blocks begin with `prefix`.
 //! - `hints` has the [`hint`] of the rest of each first key, so it is in ascending order.
+//! - `sums` has one place for each block. A change of a block empties it, and that of the next block.
 
 use std::ops::Range;
 
 use super::block::{Block, Gap, common_prefix};
+use super::count::KeptSum;
 use super::entry::Entry;
 use crate::record::Position;
 
@@ -18,6 +20,7 @@ pub(crate) struct Branch {
     blocks: Vec<Block>,
     prefix: Box<[u8]>,
     hints: Vec<u64>,
+    sums: Vec<KeptSum>,
 }
 
 impl Branch {
@@ -32,12 +35,17 @@ impl Branch {
                 .iter()
                 .map(|block| hint(&block.first_key()[shared..]))
                 .collect(),
+            sums: vec![KeptSum::default(); blocks.len()],
             blocks,
         }
     }
 
     pub(crate) fn blocks(&self) -> &[Block] {
         &self.blocks
+    }
+
+    pub(super) fn kept_sum(&self, block: usize) -> &KeptSum {
+        &self.sums[block]
     }
 
     /// The number of blocks whose first row is not after this version.
@@ -56,6 +64,7 @@ impl Branch {
     /// Adds a row to a block, in the gap that was found for it. Returns the block.
     pub(super) fn insert(&mut self, at: usize, gap: &Gap, key: &[u8], entry: &Entry) -> &Block {
         self.blocks[at].insert(gap, key, entry);
+        self.forget_sums(at..at + 1);
         if gap.offset == 0 {
             // The block has another first key, and needs another hint.
             self.replace(at..at + 1, std::iter::once(self.blocks[at].clone()));
@@ -65,7 +74,7 @@ impl Branch {
 
     /// Replaces some blocks by others. The branch may be empty afterwards.
     pub(super) fn replace(&mut self, mut old: Range<usize>, new: impl Iterator<Item = Block>) {
-        let (mut at, mut has_prefix) = (old.start, true);
+        let (first, mut at, mut has_prefix) = (old.start, old.start, true);
         for block in new {
             let rest = block.first_key().strip_prefix(&*self.prefix);
             has_prefix &= rest.is_some();
@@ -75,16 +84,24 @@ impl Branch {
             } else {
                 self.blocks.insert(at, block);
                 self.hints.insert(at, hint);
+                self.sums.insert(at, KeptSum::default());
             }
             at += 1;
         }
         if !old.is_empty() {
             self.blocks.drain(old.clone());
-            self.hints.drain(old);
+            self.hints.drain(old.clone());
+            self.sums.drain(old);
         }
+        self.forget_sums(first..at);
         if !has_prefix || (1..self.blocks.capacity() / 4).contains(&self.blocks.len()) {
             *self = Self::new(std::mem::take(&mut self.blocks));
         }
+    }
+
+    fn forget_sums(&mut self, changed: Range<usize>) {
+        let end = self.sums.len().min(changed.end + 1);
+        self.sums[changed.start..end].fill_with(KeptSum::default);
     }
 
     /// Takes the upper half of the blocks away.

@@ -10,6 +10,7 @@
 
 mod block;
 mod branch;
+mod count;
 mod cursor;
 mod entry;
 #[cfg(test)]
@@ -33,10 +34,16 @@ pub(crate) struct KeyIndex {
 }
 
 /// The place of a block in the tree.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Address {
     branch: usize,
     block: usize,
+}
+
+impl Address {
+    fn first_of(branch: usize) -> Self {
+        Self { branch, block: 0 }
+    }
 }
 
 impl KeyIndex {
@@ -196,10 +203,7 @@ impl KeyIndex {
         };
         match self.block(beside) {
             Some(_) => beside,
-            None => Address {
-                branch: branch + 1,
-                block: 0,
-            },
+            None => Address::first_of(branch + 1),
         }
     }
 }
@@ -210,5 +214,5 @@ fn memory_of(block: &Block) -> usize {
 
 /// The number of blocks at which a branch is split.
 const BRANCH_BLOCKS: usize = if cfg!(test) { 4 } else { 256 };
-/// The memory of a block besides its bytes: its handle, its hint, its counters, and the allocator's rounding.
-const BLOCK_OVERHEAD: usize = 80;
+/// The memory of a block besides its bytes: its handle, hint, sum and counters, and the allocator's rounding.
+const BLOCK_OVERHEAD: usize = 88;

@@ -30,6 +30,10 @@ fn build(writes: &[(Vec<u8>, i64)]) -> (KeyIndex, Twin) {
         };
         index.insert(key, entry);
         twin.insert((key.clone(), entry.position), entry);
+        // Each count keeps sums, which the next change must not leave behind.
+        let newest: BTreeMap<_, _> = twin.iter().map(|((key, _), entry)| (key, entry)).collect();
+        let existing = newest.values().filter(|entry| entry.is_put()).count();
+        assert_eq!(index.count(&KeyRange::all(), entry.position), existing);
     }
     (index, twin)
 }
@@ -57,6 +61,7 @@ fn check(index: &KeyIndex, twin: &Twin, range: &KeyRange, at: Revision) {
         assert_eq!(index.alive_at(key, at), alive.get(key).copied());
     }
     alive.retain(|key, _| range.contains(key));
+    assert_eq!(index.count(range, Position::end_of(at)), alive.len());
     let mut keys = index.keys(range, at);
     let found = std::iter::from_fn(|| keys.next_alive().map(|entry| (keys.key().to_vec(), entry)));
     assert_eq!(Vec::from_iter(found), Vec::from_iter(alive));
@@ -80,6 +85,7 @@ proptest! {
         let mut removals = removals.into_iter();
         let removed = twin.extract_if(.., |_, _| removals.next().unwrap());
         index.remove(&Vec::from_iter(removed.map(|((key, position), _)| Bookmark { key, position })));
+        check(&index, &twin, &KeyRange::all(), Revision::NEWEST);
         check(&index, &twin, &range, Revision(at));
         check(&before.0, &before.1, &range, Revision(at));
     }

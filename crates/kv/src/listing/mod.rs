@@ -173,7 +173,9 @@ impl Listing {
     ) -> Result<ListingSummary, Error> {
         let (mut tally, mut bytes, most) = (Tally::default(), 0, self.range.most());
         let mut keys = store.index.keys_until(&self.range.keys, self.until);
-        while let Some(entry) = keys.next_alive() {
+        while self.range.wants_more(&tally)
+            && let Some(entry) = keys.next_alive()
+        {
             if self.range.admits(&mut tally, &entry) && tally.passed <= most {
                 bytes += size(&outline(&self.range, keys.key(), &entry));
             }
@@ -188,7 +190,10 @@ impl Listing {
                 bytes += size(&outline(&self.range, &key, &entry));
             }
         }
-        let count = tally.count;
+        let count = match self.range.wants_more(&tally) {
+            true => tally.count,
+            false => store.index.count(&self.range.keys, self.until),
+        };
         Ok(ListingSummary { count, more, bytes })
     }
 
