@@ -1,43 +1,66 @@
-//! Reading the values that a command compares or keeps before it is proposed, so that applying it finds them cached.
+//! Reading the values that a command compares or keeps before it is proposed.
 //!
-//! This only saves time. A value that is not cached by then is read while the command is applied.
+//! Applying it then finds them cached, or else reads them again. And a value that is lost is noticed while the command
+//! can still be refused.
 
 use bytes::Bytes;
 
-use crate::log::{Found, RevisionLog};
-use crate::{Assign, Command, Error, KeyRange, Keyspace, Op, Operand, Put, Txn};
+use crate::log::Found;
+use crate::store::Store;
+use crate::{Assign, Command, Compare, Error, KeyRange, Keyspace, Op, Operand, Put, Txn};
 
 /// Values that are in files, and that a command will probably need.
 #[derive(Debug)]
 pub struct ReadAhead {
-    log: RevisionLog,
+    /// It has an index only if there are ranges.
+    store: Store,
     records: Vec<Found>,
+    ranges: Vec<Compare>,
+}
+
+/// The values that a command may need.
+#[derive(Default)]
+struct Needed<'a> {
+    keys: Vec<Bytes>,
+    /// The comparisons of the values of a range of keys.
+    ranges: Vec<&'a Compare>,
 }
 
 impl Command {
+    /// True if the command may compare or keep any value.
+    #[must_use]
+    pub fn needs_values(&self) -> bool {
+        let needed = Needed::by(self);
+        !(needed.keys.is_empty() && needed.ranges.is_empty())
+    }
+
     /// The single keys whose values the command may compare or keep.
     #[must_use]
     pub fn needed_values(&self) -> Vec<Bytes> {
-        let mut keys = Vec::new();
-        if let Command::Put(put) = self {
-            keys.extend(kept(put));
-        } else if let Command::Txn(txn) = self {
-            add_needed(txn, &mut keys);
-        }
-        keys
+        Needed::by(self).keys
     }
 }
 
 impl Keyspace {
-    /// Looks up the [`Command::needed_values`]. Returns `None` if none of them needs a disk.
+    /// Looks up the values that a command needs. Returns `None` if none of them can need a disk.
     #[must_use]
     pub fn read_ahead(&self, command: &Command) -> Option<ReadAhead> {
-        let (log, keys) = (self.store.log.clone(), command.needed_values());
+        let Needed { keys, ranges } = Needed::by(command);
         let found = keys
             .iter()
-            .filter_map(|key| log.find(self.store.latest(key)?.position).ok());
+            .filter_map(|key| self.store.log.find(self.store.latest(key)?.position).ok());
         let records: Vec<Found> = found.filter(|found| found.in_memory().is_none()).collect();
-        (!records.is_empty()).then_some(ReadAhead { log, records })
+        let store = match (records.is_empty(), ranges.is_empty()) {
+            (true, true) => return None,
+            (false, true) => self.store.without_index(),
+            (_, false) => self.store.clone(),
+        };
+        let ranges = ranges.into_iter().cloned().collect();
+        Some(ReadAhead {
+            store,
+            records,
+            ranges,
+        })
     }
 }
 
@@ -53,26 +76,46 @@ impl ReadAhead {
     /// # Errors
     /// [`Error::Unreadable`]. Do not propose the command then: a member that lacks the value cannot apply it.
     pub fn try_read(self) -> Result<(), Error> {
-        let read = |found| self.log.read(found).map(drop);
-        self.records.into_iter().try_for_each(read)
+        let read = |found| self.store.log.read(found).map(drop);
+        self.records.into_iter().try_for_each(read)?;
+        // A comparison ends at the first key that fails it, so it reads no more than applying it will.
+        let compare = |range: &Compare| range.holds(&self.store).map(drop);
+        self.ranges.iter().try_for_each(compare)
     }
 }
 
-fn add_needed(txn: &Txn, keys: &mut Vec<Bytes>) {
-    for compare in &txn.compares {
-        if let (KeyRange::Single(key), Operand::Value(_)) = (&compare.keys, &compare.operand) {
-            keys.push(key.clone());
+impl<'a> Needed<'a> {
+    fn by(command: &'a Command) -> Self {
+        let mut needed = Self::default();
+        if let Command::Put(put) = command {
+            needed.add_put(put);
+        } else if let Command::Txn(txn) = command {
+            needed.add_txn(txn);
         }
+        needed
     }
-    for op in txn.success.iter().chain(&txn.failure) {
-        match op {
-            Op::Put(put) => keys.extend(kept(put)),
-            Op::Txn(nested) => add_needed(nested, keys),
-            Op::Range(_) | Op::DeleteRange(_) => {}
-        }
-    }
-}
 
-fn kept(put: &Put) -> Option<Bytes> {
-    (put.value == Assign::Keep).then(|| put.key.clone())
+    fn add_txn(&mut self, txn: &'a Txn) {
+        let is_of_value = |compare: &&Compare| matches!(compare.operand, Operand::Value(_));
+        for compare in txn.compares.iter().filter(is_of_value) {
+            if let KeyRange::Single(key) = &compare.keys {
+                self.keys.push(key.clone());
+            } else {
+                self.ranges.push(compare);
+            }
+        }
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Put(put) => self.add_put(put),
+                Op::Txn(nested) => self.add_txn(nested),
+                Op::Range(_) | Op::DeleteRange(_) => {}
+            }
+        }
+    }
+
+    fn add_put(&mut self, put: &Put) {
+        if put.value == Assign::Keep {
+            self.keys.push(put.key.clone());
+        }
+    }
 }

@@ -188,7 +188,7 @@ impl Keyspace {
 
 impl Compare {
     /// True if the condition holds for every key of the range.
-    fn holds(&self, store: &Store) -> Result<bool, Error> {
+    pub(crate) fn holds(&self, store: &Store) -> Result<bool, Error> {
         let mut holds = self.holds_without_keys();
         if let KeyRange::Single(key) = &self.keys {
             return store

@@ -129,8 +129,9 @@ impl Node {
             // Boxed, so that the future of every put does not grow by this rare case.
             Box::pin(self.check_deletions(&caller, &command)).await?;
         }
-        let ahead =
-            (!command.needed_values().is_empty()).then(|| (caller.clone(), Box::new(command.clone())));
+        let ahead = command
+            .needs_values()
+            .then(|| (caller.clone(), Box::new(command.clone())));
         let may_grow = command.may_grow();
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.

@@ -149,7 +149,12 @@ impl Client {
             .await
     }
 
-    async fn txn(&self, compare: Compare, success: Vec<RequestOp>) -> anyhow::Result<(bool, i64)> {
+    /// Carries out operations if a comparison holds. Returns whether it held, and the revision.
+    ///
+    /// # Errors
+    ///
+    /// If the node refuses, or does not answer.
+    pub async fn txn(&self, compare: Compare, success: Vec<RequestOp>) -> anyhow::Result<(bool, i64)> {
         let request = TxnRequest {
             compare: vec![compare],
             success,
@@ -257,7 +262,9 @@ impl Client {
     }
 }
 
-fn put_op(key: &str, value: &str) -> RequestOp {
+/// The operation of a transaction that puts a key.
+#[must_use]
+pub fn put_op(key: &str, value: &str) -> RequestOp {
     let put = PutRequest {
         key: key.to_string().into(),
         value: value.to_string().into(),

@@ -1,7 +1,7 @@
 //! Slow links and hanging disks between members, and records that no other member has.
 
 use crate::faults::{TIMING, TURN};
-use crate::harness::client::Consistency;
+use crate::harness::client::{Consistency, put_op};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
 use crate::harness::process::Process;
@@ -9,8 +9,9 @@ use crate::harness::{PATIENCE, block_on, eventually, run};
 use crate::storage::segments;
 use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
-use quorate_etcd_api::etcdserverpb::PutRequest;
+use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
+use quorate_etcd_api::etcdserverpb::{Compare, PutRequest};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -292,6 +293,15 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
         }
         // Once committed, a write that needs the value would stop every member.
         let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]).err();
+        ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
+        let compare = Compare {
+            key: "m".into(),
+            range_end: "n".into(),
+            result: CompareResult::Greater.into(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value("a".into())),
+        };
+        let refusal = client.txn(compare, vec![put_op("other", "")]).await.err();
         ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
         eventually("the advice is followed", || client.put("marked", "new")).await?;
         ensure!(client.get("marked", Consistency::Linearizable).await?.as_deref() == Some("new"));
