@@ -51,12 +51,11 @@ impl SystemdNotifier {
         }
     }
 
-    /// Sends the assignment that `state` returns whenever it has changed.
-    pub(crate) async fn follow(&self, state: impl Fn() -> String) -> Infallible {
+    /// Sends the assignment that `state` returns whenever it differs from the one that was `told` last.
+    pub(crate) async fn follow(&self, mut told: String, state: impl Fn() -> String) -> Infallible {
         if self.socket.is_none() {
             return pending().await;
         }
-        let mut told = state();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let present = state();

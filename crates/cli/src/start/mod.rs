@@ -136,9 +136,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         let clients = join(server.client_urls());
         tracing::info!(%name, %clients, "ready to serve client requests");
         let status = || format!("STATUS={}", service_status(server.has_leader(), &clients));
-        supervisor.tell(&format!("READY=1\n{}", status())).await;
+        let first = status();
+        supervisor.tell(&format!("READY=1\n{first}")).await;
         tokio::select! {
-            never = supervisor.follow(status) => never,
+            never = supervisor.follow(first, status) => never,
             never = supervisor.send_watchdog_pings(&server) => never,
         }
     };
