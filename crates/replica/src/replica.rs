@@ -29,7 +29,7 @@ use crate::local::LocalNetwork;
 use crate::machine::Machine;
 use crate::segments;
 use crate::storage::{self, DiskRoom, StateChunks, StorageError};
-use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Operator, Running};
+use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Running};
 
 /// Prepares the data directory of a node whose cluster begins with a given state. All
 /// first members must be prepared with the same state and the same peers, and are then started as usual.

@@ -194,7 +194,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_is_shared_by_its_urls() {
-        let free = bind(&["http://127.0.0.1:0"]).unwrap();
+        // No other test takes ports of this address.
+        let free = bind(&["http://127.0.0.3:0"]).unwrap();
         let plain = free[0].urls[0].to_string();
         drop(free);
         let secured = plain.replace("http://", "https://");

@@ -105,7 +105,7 @@ mod tests {
         beginning
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_does_not_say_what_it_speaks_is_cut() {
         for length in [0, 1, 5, PREFACE.len() - 1] {
             let error = beginning(&PREFACE[..length]).await.unwrap_err();
@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn what_a_client_speaks_is_known_as_soon_as_it_can_be() {
         for (sent, read, is_http2) in [
             (&PREFACE[..], &PREFACE[..], true),
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_waits_is_read_on_and_missed_when_it_goes() {
         let (mut client, mut server) = tokio::io::duplex(100);
         client.write_all(PREFACE).await.unwrap();
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(beginning.into_bytes(), [&PREFACE[..], b"more of it"].concat());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn whoever_waits_may_send_so_much() {
         let mut endless = tokio::io::repeat(b'x');
         let error = FirstBytes(PREFACE.to_vec()).hold(&mut endless).await.unwrap_err();

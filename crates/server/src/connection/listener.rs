@@ -494,16 +494,22 @@ mod tests {
 
     #[tokio::test]
     async fn handshakes_at_one_time_are_bounded() {
-        let patience = Duration::from_millis(500);
-        let world = world(2, patience).await;
-        let begun = Instant::now();
+        let world = world(2, HANDSHAKE).await;
         let stalled = stall(&world, 2).await;
-        assert!(world.get(&Leaf::named("alice")).await.starts_with("HTTP/1.1 200"));
-        assert!(
-            begun.elapsed() >= patience,
-            "it had to wait for those who stalled"
-        );
+        let alice = Leaf::named("alice");
+        let mut answer = std::pin::pin!(world.get(&alice));
+        let early = tokio::time::timeout(Duration::from_millis(500), &mut answer).await;
+        assert!(early.is_err(), "it has to wait for those who stall");
         drop(stalled);
+        assert!(answer.await.starts_with("HTTP/1.1 200"));
+    }
+
+    #[tokio::test]
+    async fn a_handshake_that_stalls_is_cut() {
+        let world = world(2, Duration::from_millis(10)).await;
+        let mut stalled = stall(&world, 1).await;
+        let end = tokio::time::timeout(HANDSHAKE, stalled[0].read_to_end(&mut Vec::new())).await;
+        assert!(end.is_ok(), "the connection is still open");
     }
 
     const HANDSHAKE: Duration = Duration::from_secs(60);

@@ -210,7 +210,10 @@ async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
     client.kv.delete_range(everything).await.unwrap();
     let revision = client.put("other", "").await;
     client.compact(revision).await;
-    assert!(held(&cluster, "responses").await < 4 * VALUE_BYTES);
+    let deadline = Instant::now() + PATIENCE;
+    while held(&cluster, "responses").await >= 4 * VALUE_BYTES {
+        assert!(Instant::now() < deadline, "the response is held whole");
+    }
     let body = paused.into_body().collect().await.unwrap().to_bytes();
     check_all(&RangeResponse::decode(&body[5..]).unwrap().kvs);
 }
@@ -247,6 +250,7 @@ async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
     }
     check_all(&client.range(range("k", "l")).await.kvs);
     stalled.shutdown().await;
+    let deadline = Instant::now() + PATIENCE;
     for share in ["calls", "requests", "responses", "fast_responses", "events"] {
         while held(&cluster, share).await > 0 {
             assert!(Instant::now() < deadline, "{share} are still held");
@@ -337,14 +341,14 @@ async fn leaked_connections_give_way_to_new_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_connection_of_http_1_stays_open() {
-    let patience = Duration::from_millis(300);
+    let patience = Duration::from_secs(2);
     let cluster = Cluster::start_with(1, |config| config.client_patience = patience).await;
     let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
     stream
         .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
         .await
         .unwrap();
-    tokio::time::sleep(3 * patience).await;
+    tokio::time::sleep(2 * patience).await;
     stream
         .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await

@@ -2,8 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -148,8 +147,7 @@ pub(crate) struct Scratch(tempfile::TempDir);
 
 impl Scratch {
     pub(crate) fn new() -> Scratch {
-        static ROOT: LazyLock<PathBuf> = LazyLock::new(scratch_root);
-        Scratch(tempfile::tempdir_in(&*ROOT).unwrap())
+        Scratch(tempfile::tempdir().unwrap())
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -161,24 +159,6 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let moved = self.path().with_extension("removed");
         let _ = fs::rename(self.path(), &moved).and_then(|()| fs::remove_dir_all(moved));
-    }
-}
-
-/// The file system in memory if it is large enough, and otherwise the usual temporary directory. A sync of a busy disk
-/// can take seconds, which rightly moves leaders, fails probes and times requests out.
-fn scratch_root() -> PathBuf {
-    const IN_MEMORY: &str = "/dev/shm";
-    const KIB_FOR_A_TEST: usize = 2 << 20;
-    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-    let mount = mounts
-        .lines()
-        .rfind(|mount| mount.split(' ').nth(1) == Some(IN_MEMORY));
-    let mut options = mount.unwrap_or_default().split([' ', ',']);
-    let kib = options.find_map(|option| option.strip_prefix("size=")?.strip_suffix('k')?.parse().ok());
-    let tests = std::thread::available_parallelism().map_or(1, usize::from);
-    match kib >= Some(tests * KIB_FOR_A_TEST) && tempfile::tempdir_in(IN_MEMORY).is_ok() {
-        true => IN_MEMORY.into(),
-        false => std::env::temp_dir(),
     }
 }
 

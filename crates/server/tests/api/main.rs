@@ -1,4 +1,4 @@
-//! Tests of the client port with real servers on free ports and real files.
+//! Tests of the client port with real servers on free ports and real disks.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
