@@ -49,6 +49,7 @@
 //! - [`tuning`]: the sizes and paces of those three, and the one measure of load.
 //! - [`codec`]: the frames between members, and the records in files.
 //! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
+//! - [`managed`]: the decisions of a cluster that manages its own members.
 //! - [`link`]: decides which messages overtake entries on their way to a peer.
 //! - [`clock`]: compares the readings of several clocks, for leases.
 //!
@@ -67,6 +68,7 @@ pub mod large;
 pub mod link;
 pub mod machine;
 pub mod maintenance;
+pub mod managed;
 pub mod saver;
 pub mod sessions;
 pub mod storage;

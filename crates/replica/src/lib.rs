@@ -88,6 +88,7 @@ pub mod health;
 #[doc(hidden)]
 pub mod local;
 pub mod machine;
+pub mod managed;
 pub mod members;
 pub mod raft;
 #[doc(hidden)]

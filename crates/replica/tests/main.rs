@@ -11,6 +11,7 @@ mod disk;
 mod full;
 mod hostile;
 mod local;
+mod managed;
 mod members;
 mod mistakes;
 mod peers;

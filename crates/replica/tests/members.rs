@@ -101,6 +101,36 @@ async fn a_dead_node_is_replaced_while_writes_go_on() {
     replaced_while_written_to(|config| config).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
+    let mut cluster = Cluster::start_of(4, 3, |config| config);
+    cluster.write(3, 1).await;
+    cluster.stop_node(3).await;
+    cluster
+        .node(1)
+        .add_learner(NodeId(4), info(&cluster, 4))
+        .await
+        .unwrap();
+    cluster.node(2).read(()).await.unwrap();
+    join(&mut cluster, 4);
+    // Its priority brings the leadership back to it after any election.
+    let preferred = MemberInfo {
+        priority: quorate::Priority(1),
+        ..info(&cluster, 4)
+    };
+    cluster.node(1).add_voter(NodeId(4), preferred).await.unwrap();
+    eventually("node 4 leads", || async {
+        (cluster.leader().await == 4).then_some(())
+    })
+    .await;
+    cluster.start_node(3);
+    eventually("node 3 has caught up", || async {
+        cluster.node(3).read(()).await.ok()
+    })
+    .await;
+    assert_eq!(voters(&cluster, 3).await, [1, 2, 3, 4]);
+}
+
 /// The leader has the state in memory: it need not be read from the file.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_damaged() {

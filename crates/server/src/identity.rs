@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | never used | new | the flags: this is one of the first members; or the cluster, if it has added this member |
 //! | never used | existing | the cluster, which has already added a member with this peer URL |
+//! | never used | `--members-file` | drawn at random: see `managed` |
 //! | used | either | the directory |
 //!
 //! So the flags for the cluster, the token and the advertised peer URLs matter only at the first start, as
@@ -12,8 +13,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate::managed::Place;
 use quorate::storage::StorageError;
-use quorate::{InquiryError, Introduced, MemberContext, MemberKind, NodeId, PeerTls, Recognition, Start};
+use quorate::{InquiryError, Introduced, MemberContext, MemberKind, PeerTls, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
@@ -128,8 +130,30 @@ fn introduce(config: &ServerConfig, peer_tls: Option<&PeerTls>) -> Result<Introd
 
 /// The start of a member that joins the cluster which introduced it.
 fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
-    let members = introduced.members.members().into_iter().filter_map(|node| {
-        let context = MemberContext::of(&introduced.members.info(node));
+    let Introduced {
+        cluster,
+        node,
+        members,
+        ..
+    } = introduced;
+    placed(
+        &Place {
+            cluster,
+            node,
+            members,
+        },
+        Start::Join,
+        config,
+    )
+}
+
+/// The start of a member with an empty directory in a place that a cluster has for it.
+pub(crate) fn placed(place: &Place, start: Start, config: &ServerConfig) -> StartIdentity {
+    let nodes = || place.members.members().into_iter();
+    let witnesses = nodes().filter(|node| place.members.kind(*node) == MemberKind::Witness);
+    let witnesses: Vec<u64> = witnesses.map(|node| node.0).collect();
+    let members = nodes().filter_map(|node| {
+        let context = MemberContext::of(&place.members.info(node));
         let peer_urls = peer_urls(&context, config.peer_scheme());
         let member = MemberConfig {
             name: context.name,
@@ -137,19 +161,15 @@ fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
         };
         (!member.peer_urls.is_empty()).then_some((node.0, member))
     });
-    let NodeId(member_id) = introduced.node;
     StartIdentity {
         identity: Identity {
-            cluster_id: introduced.cluster.0,
-            member_id,
+            cluster_id: place.cluster.0,
+            member_id: place.node.0,
             members: members.collect::<BTreeMap<_, _>>(),
-            witnesses: Vec::new(),
+            witnesses: witnesses.clone(),
         },
-        start: Start::Join,
-        witnesses: match introduced.kind {
-            MemberKind::Witness => vec![member_id],
-            MemberKind::Full => Vec::new(),
-        },
+        start,
+        witnesses,
     }
 }
 

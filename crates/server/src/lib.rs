@@ -30,6 +30,7 @@ pub mod fuzzing;
 mod gateway;
 mod identity;
 mod keyspace;
+mod managed;
 mod member_names;
 mod metrics;
 mod node;
@@ -57,6 +58,7 @@ pub use config::{
 pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, SecurityError};
 pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
+pub use managed::ManagedServer;
 pub use pages::web::Web;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
+use quorate::managed::Managed;
 use quorate::{NodeId, PeerTls, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use thiserror::Error;
@@ -117,6 +118,9 @@ pub enum StartError {
         /// The steps that replace the member.
         way_back: Box<RepairSteps>,
     },
+    /// The survivor that the list of members names cannot make a new cluster of its data, for this reason.
+    #[error("this member is named as the survivor, but no cluster can be made of its data: {0}")]
+    Recovery(String),
     /// The data cannot be opened, belongs to another member or cluster, or is in use.
     #[error(transparent)]
     Replica(quorate::StartError),
@@ -157,14 +161,20 @@ impl Server {
         mode: DashboardMode,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
-            match Self::open_and_serve(config.clone(), mode).await {
+            match Self::open_and_serve(config.clone(), mode, None).await {
                 Ok(server) => Ok(server),
                 Err(error) => Err(error.with_remedy(&config).await),
             }
         })
     }
 
-    async fn open_and_serve(config: ServerConfig, mode: DashboardMode) -> Result<Server, StartError> {
+    /// A managed member with an empty directory brings its ids along.
+    pub(crate) async fn open_and_serve(
+        config: ServerConfig,
+        mode: DashboardMode,
+        managed: Option<(&Managed, Option<StartIdentity>)>,
+    ) -> Result<Server, StartError> {
+        let (managed, given) = managed.unzip();
         let told = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -177,7 +187,10 @@ impl Server {
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let security = Security::open(&config)?;
-        let entrance = enter(&config, told, security.peers.as_ref()).await?;
+        let entrance = match given.flatten() {
+            Some(given) => given,
+            None => enter(&config, told, security.peers.as_ref()).await?,
+        };
         let peers = peers.listen()?;
         let identity = entrance.identity.clone();
         let mut registry = Registry::default();
@@ -187,6 +200,7 @@ impl Server {
         let metrics = Arc::new(Metrics::new(registry));
         let peer_tls = security.peers.clone();
         let replica = start_replica(&config, &entrance, peers, security.peers, &shared, &metrics).await?;
+        managed.inspect(|managed| managed.keep(&replica, &config.data_dir, peer_tls.clone()));
         crate::etcd_guard::place(&config.data_dir);
         let (stop, stopping) = watch::channel(false);
         let (leaderless, is_leaderless) = watch::channel(false);
@@ -207,13 +221,9 @@ impl Server {
         let health = HealthReporter::new();
         let own_pages = Pages::new(&node, &metrics);
         let recorder = Recorder::new();
-        let surface = RequestRouter::new(
-            &node,
-            methods,
-            HealthService::from_health_reporter(health.clone()),
-            own_pages.clone(),
-            Dashboard::new(&node, mode, &recorder),
-        );
+        let service = HealthService::from_health_reporter(health.clone());
+        let dashboard = Dashboard::new(&node, mode, &recorder);
+        let surface = RequestRouter::new(&node, methods, service, own_pages.clone(), dashboard);
         let mut server = Server {
             node,
             client_urls: clients.iter().flat_map(|binding| binding.urls.clone()).collect(),

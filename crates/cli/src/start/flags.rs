@@ -65,6 +65,10 @@ pub(super) struct Cluster {
     /// All members, as name=URL,name=URL [default: this member alone]
     #[arg(long, value_name = "MEMBERS")]
     pub(super) initial_cluster: Option<InitialCluster>,
+    /// File with the members as NAME=HOST:PORT. The cluster then manages its members by itself: it follows the file,
+    /// and replaces members that have lost their data
+    #[arg(long, value_name = "FILE")]
+    pub(super) members_file: Option<PathBuf>,
     /// Either new, if the cluster starts for the first time, or existing, if this member joins a running cluster
     #[arg(long, value_enum, default_value = "new")]
     pub(super) initial_cluster_state: State,

@@ -26,12 +26,14 @@ use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, Args, ValueEnum};
 use etcd_flags::unserved;
 use quorate_server::{
-    AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
-    Scheme, Server, ServerConfig, StartError, Url,
+    AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion,
+    ManagedServer, MemberTls, Scheme, Server, ServerConfig, StartError, Url,
 };
+use std::convert::Infallible;
 use std::env;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -114,39 +116,35 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     }
     warn_of_unread_variables();
     let dashboard = options.connections.dashboard();
+    let members_file = options.cluster.members_file.clone();
     let config = options.into_config()?;
-    log_settings(&config)?;
-    let name = config.name.clone();
-    let data_dir = config.data_dir.clone();
-    let started = Server::start_with_dashboard(config, dashboard).await;
-    let server = started.map_err(|error| with_flag(error, &data_dir))?;
-    let identity = server.identity();
-    tracing::info!(
-        %name,
-        cluster_id = format_args!("{:016x}", identity.cluster_id),
-        member_id = format_args!("{:016x}", identity.member_id),
-        "opened its data"
-    );
-    let supervisor = SystemdNotifier::from_environment();
-    supervisor
-        .tell("STATUS=Waits for a majority of the members")
-        .await;
-    let announce = async {
-        server.ready().await;
-        let clients = join(server.client_urls());
-        tracing::info!(%name, %clients, "ready to serve client requests");
-        let status = || format!("STATUS={}", service_status(server.has_leader(), &clients));
-        let first = status();
-        supervisor.tell(&format!("READY=1\n{first}")).await;
-        tokio::select! {
-            never = supervisor.follow(first, status) => never,
-            never = supervisor.send_watchdog_pings(&server) => never,
+    let (name, data_dir) = (config.name.clone(), config.data_dir.clone());
+    let managed = members_file.map(|file| ManagedServer::new(config.clone(), file));
+    let managed = managed.transpose().context("--members-file")?;
+    log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
+    let (supervisor, mut stop) = (SystemdNotifier::from_environment(), pin!(stop));
+    loop {
+        let started = match &managed {
+            None => Server::start_with_dashboard(config.clone(), dashboard).await,
+            // It may wait for ever.
+            Some(managed) => tokio::select! {
+                started = managed.start(dashboard) => started,
+                () = &mut stop => return Ok(()),
+            },
+        };
+        let server = started.map_err(|error| with_flag(error, &data_dir))?;
+        let reason = tokio::select! {
+            never = announce(&server, &name, &supervisor) => match never {},
+            () = &mut stop => None,
+            reason = server.failed() => Some(reason),
+        };
+        let mut returning = managed.iter().zip(&reason);
+        if returning.any(|(managed, reason)| managed.comes_back(reason)) {
+            tracing::warn!(%name, "gives up its id, and comes back under a new one");
+            server.shutdown().await;
+            continue;
         }
-    };
-    let outcome = tokio::select! {
-        never = announce => match never {},
-        () = stop => Ok(()),
-        reason = server.failed() => match reason.is_removal() {
+        let outcome = reason.map_or(Ok(()), |reason| match reason.is_removal() {
             // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
             // the node stopped.
             true => {
@@ -154,12 +152,36 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 Ok(())
             }
             false => Err(anyhow!("{name} stopped: {reason}")),
-        },
-    };
-    tracing::info!(%name, "stopping");
-    supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
-    server.shutdown().await;
-    outcome
+        });
+        tracing::info!(%name, "stopping");
+        supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
+        server.shutdown().await;
+        return outcome;
+    }
+}
+
+/// Tells the log and systemd that a node has started, that it is ready, and that it still works.
+async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> Infallible {
+    let identity = server.identity();
+    tracing::info!(
+        %name,
+        cluster_id = format_args!("{:016x}", identity.cluster_id),
+        member_id = format_args!("{:016x}", identity.member_id),
+        "opened its data"
+    );
+    supervisor
+        .tell("STATUS=Waits for a majority of the members")
+        .await;
+    server.ready().await;
+    let clients = join(server.client_urls());
+    tracing::info!(%name, %clients, "ready to serve client requests");
+    let status = || format!("STATUS={}", service_status(server.has_leader(), &clients));
+    let first = status();
+    supervisor.tell(&format!("READY=1\n{first}")).await;
+    tokio::select! {
+        never = supervisor.follow(first, status) => never,
+        never = supervisor.send_watchdog_pings(server) => never,
+    }
 }
 
 /// The error of a start. If it is about the data directory as a whole, it names the flag.
@@ -244,12 +266,7 @@ impl Options {
     /// The server's configuration, with defaults for what was left out.
     pub(crate) fn into_config(self) -> anyhow::Result<ServerConfig> {
         let (member, cluster) = (self.member, self.cluster);
-        let peer_urls = advertised(
-            cluster.initial_advertise_peer_urls,
-            &member.listen_peer_urls,
-            "--initial-advertise-peer-urls",
-            system::address(),
-        )?;
+        let peer_urls = cluster.peer_urls(&member.listen_peer_urls)?;
         let client_urls = advertised(
             member.advertise_client_urls,
             &member.listen_client_urls,
@@ -259,7 +276,8 @@ impl Options {
         let data_dir = member
             .data_dir
             .map_or_else(|| default_data_dir(&member.name), Ok)?;
-        let is_told = cluster.initial_cluster.is_some() || cluster.initial_cluster_token != DEFAULT_TOKEN;
+        let has_members = cluster.members_file.is_some() || cluster.initial_cluster.is_some();
+        let is_told = has_members || cluster.initial_cluster_token != DEFAULT_TOKEN;
         let state = match cluster.initial_cluster_state {
             // A node that has data knows its cluster, so it can be started again without flags about the
             // cluster.
@@ -313,6 +331,21 @@ impl Options {
             corruption_checks: self.corruption.checks(),
             ..ServerConfig::new(member.name, data_dir)
         }))
+    }
+}
+
+impl flags::Cluster {
+    /// The URLs to advertise to peers. A list of members overrides them.
+    fn peer_urls(&self, listen: &[Url]) -> anyhow::Result<Vec<Url>> {
+        if self.members_file.is_none() {
+            let given = self.initial_advertise_peer_urls.clone();
+            return advertised(given, listen, "--initial-advertise-peer-urls", system::address());
+        }
+        ensure!(
+            self.initial_cluster.is_none() && self.initial_witnesses.is_empty(),
+            "--members-file takes the place of --initial-cluster and --initial-witnesses: leave these out"
+        );
+        Ok(listen.to_vec())
     }
 }
 

@@ -21,6 +21,7 @@ const OWN: &[&str] = &[
     "max-pending-peer-connections",
     "max-watchers",
     "max-watchers-per-stream",
+    "members-file",
     "memory-limit",
     "min-password-bytes",
 ];

@@ -20,7 +20,8 @@
 //! [`VERSION`] grows when a frame is added or changes its meaning. The two ends use the highest version that both
 //! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
 //! and copies of damaged records. Version 4 adds the stream of signals with its reports, receipts, and lost records in snapshots.
-//! Version 5 adds requests between the programs on two members, on a bulk stream.
+//! Version 5 adds requests between the programs on two members, on a bulk stream, and the question for the
+//! [standing](crate::managed::Standing) of a process, which is a request in the place of a [`Hello`].
 
 mod body;
 mod handshake;

@@ -17,6 +17,7 @@ use quorate_raft::{ConfigurationError, SliceError};
 pub use context::MemberContext;
 pub use fetch::Fetch;
 pub use frame::{Frame, Hello, Incarnation, Inquiry, Introduction, Refusal, StreamKind, Welcome};
+pub(crate) use members::WireConfiguration;
 pub use start::{NAMED_STARTS, StartRecord};
 
 /// The reason why bytes cannot be decoded.

@@ -99,11 +99,18 @@ pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
         let problem = "it is missing, though there is the data of a node beside it".to_owned();
         return Some(StorageError::Identity { directory, problem });
     }
-    let found = names
-        .into_iter()
-        .find(|name| !HARMLESS.contains(&name.as_str()))?;
+    let found = names.into_iter().find(|name| !is_harmless(name))?;
     Some(StorageError::NotEmpty { directory, found })
 }
+
+/// True if a file of this name may exist in a directory that no node has used.
+#[must_use]
+pub fn is_harmless(name: &str) -> bool {
+    HARMLESS.contains(&name)
+}
+
+/// The folder in which a managed member keeps the data of its earlier ids.
+pub const SET_ASIDE: &str = "set-aside";
 
 /// Refuses a directory that a node uses already.
 pub(super) fn refuse_used(disk: &dyn Disk, directory: &str) -> Result<(), StorageError> {
@@ -185,7 +192,8 @@ const OWN: [&str; 4] = [
 ];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
 /// interrupted. The server puts a file named `member` beside its data, which keeps etcd out.
-pub(super) const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 7] = [
+    SET_ASIDE,
     TEMPORARY,
     super::room::RESERVE,
     "LOCK",

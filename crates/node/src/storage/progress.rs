@@ -153,6 +153,12 @@ impl ProgressFile {
         self.change(|progress| progress.outdated = Some(reason.replace('\n', " ")))
     }
 
+    /// True once [`Self::retire`] has recorded a reason.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.written.lock().outdated.is_some()
+    }
+
     pub(super) fn note(&self, held: Held) -> ProgressNote {
         ProgressNote {
             file: self.clone(),

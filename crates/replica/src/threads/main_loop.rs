@@ -162,7 +162,7 @@ impl<M: Machine> MainLoop<M> {
         let role_changed = std::mem::take(&mut self.driver.ports_mut().role_changed);
         if role_changed || ticked {
             let status = self.driver.status();
-            self.driver.ports().note_acknowledged(&status);
+            self.driver.ports().note_status(&status);
             self.status.send_if_modified(|shown| {
                 let differs = differ(shown, &status);
                 if differs {

@@ -110,11 +110,12 @@ pub(crate) struct Running<M: Machine> {
     ended: watch::Receiver<bool>,
 }
 
-/// Measures the room on the disk.
+/// What is known of the disk: its room, and the node's progress on it.
 struct DiskWatch {
     snapshots: Snapshots,
     /// True if the log has its reserve.
     has_log_reserve: Arc<AtomicBool>,
+    progress: ProgressFile,
 }
 
 impl<M: Machine> Running<M> {
@@ -127,6 +128,10 @@ impl<M: Machine> Running<M> {
         let mut room = self.disk.snapshots.disk_room()?;
         room.has_log_reserve = self.disk.has_log_reserve.load(Ordering::Relaxed);
         Ok(room)
+    }
+
+    pub(crate) fn progress(&self) -> ProgressFile {
+        self.disk.progress.clone()
     }
 
     pub(crate) fn snapshots(&self) -> Snapshots {
@@ -605,6 +610,6 @@ fn spawn(
         .map_err(StartError::System)
 }
 
-fn random() -> Result<u64, StartError> {
+pub(crate) fn random() -> Result<u64, StartError> {
     getrandom::u64().map_err(|error| StartError::System(io::Error::other(error)))
 }

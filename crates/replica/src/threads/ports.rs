@@ -109,10 +109,10 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
-    /// Tells the transport which entries the followers have acknowledged. It checks them when a follower restarts.
-    pub(super) fn note_acknowledged(&self, status: &Status) {
+    /// Tells the transport which entries the followers have acknowledged, and who leads.
+    pub(super) fn note_status(&self, status: &Status) {
         if let PeerOutbox::Sockets(outbox) = &self.post {
-            outbox.note_acknowledged(status);
+            outbox.note_status(status);
         }
     }
 

@@ -103,6 +103,7 @@ impl<M: Machine> Workers<M> {
 
     pub(super) fn watch_disk(&self, storage: &Storage) -> DiskWatch {
         DiskWatch {
+            progress: storage.progress_file(),
             snapshots: storage.snapshots(),
             has_log_reserve: Arc::clone(&self.has_log_reserve),
         }

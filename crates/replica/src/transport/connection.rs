@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
+use quorate_node::managed::QUESTION;
 use quorate_node::transfer::TransferError;
 use quorate_raft::NodeId;
 use socket2::{SockRef, TcpKeepalive};
@@ -215,7 +216,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Waits for the dialer's [`Hello`]. Answers its inquiries before that.
+    /// Waits for the dialer's [`Hello`]. Answers its questions before that.
     pub(super) async fn hello(&mut self, shared: &TransportContext) -> Result<Hello, ConnectionError> {
         loop {
             let frame = timeout(HANDSHAKE, self.read(MAX_HANDSHAKE_BYTES)).await;
@@ -233,6 +234,11 @@ impl Connection {
                     self.refuse_unless(admitted).await?;
                     let answer = Frame::Introduction(shared.introduce(&inquiry));
                     self.write(&answer).await?;
+                }
+                Frame::Request(body) if body == QUESTION => {
+                    let admitted = shared.check_stranger(self.certificate());
+                    self.refuse_unless(admitted).await?;
+                    self.write(&shared.requests.standing()).await?;
                 }
                 other => return Err(ConnectionError::Unexpected(other.name())),
             }
@@ -491,6 +497,7 @@ impl TransportContext {
             ));
         }
         if !self.roster().admits(hello.from) {
+            self.later_members.note_stranger();
             let from = hello.from.0;
             let removed = self.known.lock().is_known(hello.from, hello.incarnation);
             let why = match removed {

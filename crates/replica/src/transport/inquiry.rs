@@ -138,8 +138,16 @@ fn ask_all(
     tls: Option<&PeerTls>,
 ) -> Result<Vec<(String, Introduction)>, InquiryError> {
     let security = tls.map(Security::open).transpose()?;
-    let security = security.as_ref();
-    Ok(std::thread::scope(|scope| {
+    Ok(ask_each(members, address, security.as_ref()))
+}
+
+/// As [`ask_all`], with certificates that are loaded.
+pub(super) fn ask_each(
+    members: &[String],
+    address: &str,
+    security: Option<&Security>,
+) -> Vec<(String, Introduction)> {
+    std::thread::scope(|scope| {
         let asking = members
             .iter()
             .map(|member| (member, scope.spawn(move || ask(member, address, security))));
@@ -149,7 +157,7 @@ fn ask_all(
             Some((member.clone(), answer))
         });
         answers.collect()
-    }))
+    })
 }
 
 /// The id of the cluster according to the first of the other nodes in `config` that answers.

@@ -12,7 +12,7 @@
 //!   more than half of the other voters say that it was removed, one of them knows that its data directory is
 //!   outdated (see `memory`), or a term has a second leader, which means that a member has forgotten its vote.
 //! - The members in the present configuration are dialed, and may connect. Others are refused, but may send an
-//!   inquiry in order to join.
+//!   inquiry in order to join. A node that is behind lets in the members that it has not heard of (`later_members`).
 //! - With TLS, both ends show certificates that prove who they are (see `tls`).
 
 #![allow(
@@ -25,6 +25,7 @@ mod bulk;
 mod connection;
 mod dial;
 pub(crate) mod inquiry;
+mod later_members;
 mod links;
 mod memory;
 mod off_loop;
@@ -40,6 +41,7 @@ mod send_queue;
 mod sending;
 mod signals;
 pub(crate) mod snapshot_repair;
+mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -69,6 +71,7 @@ use peer_streams::SendQueues;
 pub(crate) use requests::Requests;
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
+pub(crate) use standing::{Asker, answer};
 
 /// The receiver of everything that the transport brings. No method may block.
 pub(crate) trait Deliver: Send + Sync + 'static {
@@ -98,6 +101,7 @@ pub(crate) struct Outbox {
     snapshots: mpsc::UnboundedSender<SendSnapshot>,
     settings: BTreeMap<NodeId, Contact>,
     roster: watch::Sender<Arc<Roster>>,
+    later_members: Arc<later_members::Signs>,
     start_checks: Arc<StartChecks>,
 }
 
@@ -113,8 +117,10 @@ impl Outbox {
         let _ = self.snapshots.send(request);
     }
 
-    /// Records the entries that followers have acknowledged, in case one of them comes back without them.
-    pub(crate) fn note_acknowledged(&self, status: &Status) {
+    /// Records the entries that followers have acknowledged, in case one of them comes back without them, and whether
+    /// this node may be behind.
+    pub(crate) fn note_status(&self, status: &Status) {
+        self.later_members.note_status(status);
         self.start_checks.note_acknowledged(status);
     }
 
@@ -131,7 +137,8 @@ impl Outbox {
     /// Sets the members.
     pub(crate) fn configure(&self, members: Arc<Configuration>) {
         let roster = Roster::new(self.own, members, &self.settings);
-        self.roster.send_replace(Arc::new(roster));
+        self.roster
+            .send_modify(|old| *old = Arc::new(roster.with_later(old.later().clone())));
     }
 }
 
@@ -142,6 +149,7 @@ struct TransportContext {
     /// A random number of the present start.
     life: u64,
     roster: watch::Receiver<Arc<Roster>>,
+    later_members: Arc<later_members::Signs>,
     links: Arc<Links>,
     requests: Arc<Requests>,
     /// The addresses of the peers' hosts.
@@ -346,6 +354,7 @@ fn lost_directory(node: NodeId, own: NodeId, known: Incarnation, host: Host) -> 
 
 /// The transport, before its tasks run.
 pub(crate) struct Transport {
+    roster: watch::Sender<Arc<Roster>>,
     shared: Arc<TransportContext>,
     listeners: Vec<TcpListener>,
     address: SocketAddr,
@@ -419,17 +428,11 @@ impl Transport {
     ) -> Result<(Self, Outbox), StartError> {
         let PeerListener { listeners, security } = door;
         let address = listeners[0].local_addr().map_err(StartError::System)?;
-        let (
-            snapshots,
-            Memory {
-                known,
-                starts,
-                progress,
-            },
-        ) = storage;
+        let (snapshots, memory) = storage;
+        let known = memory.known;
         let start_checks = Arc::new(StartChecks::new(
-            starts,
-            progress,
+            memory.starts,
+            memory.progress,
             config.tick * config.election_ticks,
             config.host,
         ));
@@ -444,7 +447,8 @@ impl Transport {
             lanes: Arc::clone(&lanes),
             snapshots: snapshot_sender,
             settings,
-            roster: roster_sender,
+            roster: roster_sender.clone(),
+            later_members: Arc::default(),
             start_checks: Arc::clone(&start_checks),
         };
         let (requests, outgoing) = Requests::new();
@@ -453,6 +457,7 @@ impl Transport {
             host: config.host,
             life,
             roster,
+            later_members: Arc::clone(&outbox.later_members),
             links,
             requests,
             hosts: reach::Hosts::default(),
@@ -482,6 +487,7 @@ impl Transport {
                 handshakes: SharedLimit::NONE,
             },
             lanes,
+            roster: roster_sender,
             snapshots: snapshot_receiver,
             requests: outgoing,
             repairs: mpsc::unbounded_channel(),
@@ -538,6 +544,7 @@ impl Transport {
         tokio::spawn(memory::keep(Arc::clone(&self.shared.start_checks)));
         tokio::spawn(quorum::watch(Arc::clone(&self.shared), Arc::clone(&self.lanes)));
         tokio::spawn(peer_streams::keep(Arc::clone(&self.shared), self.lanes));
+        tokio::spawn(later_members::keep(Arc::clone(&self.shared), self.roster));
         tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
         tokio::spawn(requests::send(Arc::clone(&self.shared), self.requests));
         tokio::spawn(snapshot_repair::serve(Arc::clone(&self.shared)));

@@ -52,6 +52,8 @@ impl<M: Machine> Replica<M> {
 pub(crate) struct Requests {
     outgoing: mpsc::Sender<Outgoing>,
     handler: OnceLock<Handler>,
+    /// Set if the member is managed.
+    standing: OnceLock<Box<dyn Fn() -> Bytes + Send + Sync>>,
 }
 
 type Handler = Box<dyn Fn(Bytes, oneshot::Sender<Bytes>) + Send + Sync>;
@@ -73,8 +75,30 @@ struct Pool {
 impl Requests {
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
-        let handler = OnceLock::new();
-        (Arc::new(Self { outgoing, handler }), receiver)
+        let (handler, standing) = (OnceLock::new(), OnceLock::new());
+        (
+            Arc::new(Self {
+                outgoing,
+                handler,
+                standing,
+            }),
+            receiver,
+        )
+    }
+
+    /// Sets the function that encodes this member's standing. It runs on the loop's thread.
+    pub(crate) fn tell_standing(&self, standing: impl Fn() -> Bytes + Send + Sync + 'static) {
+        self.standing.get_or_init(|| Box::new(standing));
+    }
+
+    /// The frame that answers the question for this member's standing.
+    pub(super) fn standing(&self) -> Frame {
+        match self.standing.get() {
+            Some(standing) => Frame::Response(standing()),
+            None => Frame::Refusal(Refusal::because(
+                "it is starting, or was started without a list of members",
+            )),
+        }
     }
 
     /// The frame that answers a peer's request.

@@ -34,6 +34,8 @@ pub(crate) struct Roster {
     own: NodeId,
     configuration: Arc<Configuration>,
     contacts: BTreeMap<NodeId, Contact>,
+    /// The contacts that only other members know as members: see `later_members`.
+    later: BTreeMap<NodeId, Contact>,
 }
 
 impl Roster {
@@ -54,9 +56,23 @@ impl Roster {
             own,
             configuration,
             contacts,
+            later: BTreeMap::new(),
         };
         roster.contacts.remove(&own);
         roster
+    }
+
+    /// The same roster with these later members in the place of those that it has.
+    pub(super) fn with_later(&self, mut later: BTreeMap<NodeId, Contact>) -> Self {
+        let mut roster = self.clone();
+        roster.contacts.retain(|node, _| !self.later.contains_key(node));
+        later.retain(|node, _| *node != self.own && !roster.contacts.contains_key(node));
+        roster.contacts.extend(later.clone());
+        Self { later, ..roster }
+    }
+
+    pub(super) fn later(&self) -> &BTreeMap<NodeId, Contact> {
+        &self.later
     }
 
     /// The other members whose addresses are known.
@@ -79,7 +95,9 @@ impl Roster {
 
     /// True if `node` may connect: it is a member, or this node does not know the members yet.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
-        self.configuration.is_unknown() || self.configuration.is_member(node)
+        self.configuration.is_unknown()
+            || self.configuration.is_member(node)
+            || self.later.contains_key(&node)
     }
 
     /// True if this node and the connected ones form a quorum.
@@ -136,7 +154,11 @@ pub(crate) fn settings(config: &Config) -> BTreeMap<NodeId, Contact> {
 }
 
 /// The contact of `node` according to the configuration, or else according to the settings.
-fn contact(node: NodeId, configuration: &Configuration, settings: Option<&Contact>) -> Option<Contact> {
+pub(super) fn contact(
+    node: NodeId,
+    configuration: &Configuration,
+    settings: Option<&Contact>,
+) -> Option<Contact> {
     let MemberContext { name, addresses } = MemberContext::of(&configuration.info(node));
     let Some(address) = addresses.into_iter().next() else {
         return settings.cloned();

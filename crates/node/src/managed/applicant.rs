@@ -1,0 +1,248 @@
+//! The decisions of a process without usable data: to join, to begin a cluster, or to wait.
+//!
+//! A cluster begins in two steps. A process that sees all wanted members without data agrees to the cluster of their
+//! ids, and it begins that cluster once it sees that all have agreed. An id agrees only once, so two clusters never
+//! share one, however late or divided the answers are.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quorate_raft::{Configuration, NodeId};
+
+use super::{Answers, Former, Standing, State, Vacancy, Wanted, WantedMember};
+use crate::codec::frame::ClusterId;
+
+/// A process that waits for a place, under one id.
+#[derive(Debug)]
+pub struct Applicant {
+    name: String,
+    candidate: NodeId,
+    former: Former,
+    /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
+    agreed: Option<(Place, u32)>,
+}
+
+/// The ids and the members with which a node starts in an empty directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The id of the cluster.
+    pub cluster: ClusterId,
+    /// The id of the node.
+    pub node: NodeId,
+    /// The members, this node included.
+    pub members: Configuration,
+}
+
+/// What an applicant does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Ask again.
+    Wait(Wait),
+    /// Go on as a new applicant, with another id: the cluster that this one has agreed to cannot begin.
+    Withdraw,
+    /// Start as one of the first members.
+    Begin(Place),
+    /// Set the old data aside, and start as a node that joins.
+    Join(Place),
+    /// Set the old data aside, and make a cluster of one member from it.
+    Recover,
+}
+
+/// The reason why an applicant waits. `Display` says what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Its own list does not have its name.
+    NotListed,
+    /// The cluster has a leader, which has not added it yet.
+    ForLeader,
+    /// These members run, and have no leader.
+    ForMajority(Vec<String>),
+    /// No member runs, and these have not answered.
+    ForAnswers(Vec<String>),
+    /// No member runs, and these know of an earlier cluster.
+    Lost(Vec<String>),
+    /// These have another list of members.
+    OtherList(Vec<String>),
+    /// All are without data, and not all have agreed yet.
+    ForAgreement,
+}
+
+impl Applicant {
+    /// An applicant with this name. `candidate` must be drawn at random.
+    #[must_use]
+    pub fn new(name: &str, candidate: NodeId, former: Former) -> Self {
+        let (name, agreed) = (name.to_owned(), None);
+        Self {
+            name,
+            candidate,
+            former,
+            agreed,
+        }
+    }
+
+    /// The answer to others. It may change with each call of [`Self::decide`].
+    #[must_use]
+    pub fn standing(&self, wanted: &Wanted) -> Standing {
+        let (name, state) = (self.name.clone(), State::Vacant(self.vacancy(wanted)));
+        Standing { name, state }
+    }
+
+    /// The addresses to ask in a round.
+    #[must_use]
+    pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
+        let others = wanted.members().iter().filter(|member| member.name != self.name);
+        others.map(|member| member.address.clone()).collect()
+    }
+
+    /// Decides from the answers of one round.
+    pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
+        if let Some(step) = self.offered(answers) {
+            return step;
+        }
+        let names = |has: &dyn Fn(Option<State>) -> bool| -> Vec<String> {
+            let those = wanted
+                .members()
+                .iter()
+                .filter(|member| has(self.state_of(member, wanted, answers)));
+            those.map(|member| member.name.clone()).collect()
+        };
+        let vacant = |has: &dyn Fn(Vacancy) -> bool| {
+            names(&|state| matches!(state, Some(State::Vacant(it)) if has(it)))
+        };
+        let running = names(&|state| matches!(state, Some(State::Member(_))));
+        let silent = names(&|state| state.is_none());
+        let with_past = vacant(&|vacancy| vacancy.former != Former::Nothing);
+        let differing = vacant(&|vacancy| vacancy.wanted != wanted.digest());
+        Step::Wait(if wanted.named(&self.name).is_none() {
+            Wait::NotListed
+        } else if answers.members().any(|member| member.has_leader) {
+            Wait::ForLeader
+        } else if self.is_survivor(wanted) {
+            return Step::Recover;
+        } else if !running.is_empty() {
+            Wait::ForMajority(running)
+        } else if !silent.is_empty() {
+            Wait::ForAnswers(silent)
+        } else if !with_past.is_empty() {
+            Wait::Lost(with_past)
+        } else if !differing.is_empty() {
+            Wait::OtherList(differing)
+        } else {
+            return self.agree(wanted, answers);
+        })
+    }
+
+    /// The place that a running node has for this applicant.
+    fn offered(&self, answers: &Answers) -> Option<Step> {
+        answers.members().find_map(|member| match &self.agreed {
+            Some((place, _)) if place.cluster == member.cluster => Some(Step::Begin(place.clone())),
+            Some(_) | None => member.members.is_member(self.candidate).then(|| {
+                Step::Join(Place {
+                    cluster: member.cluster,
+                    node: self.candidate,
+                    members: member.members.clone(),
+                })
+            }),
+        })
+    }
+
+    fn is_survivor(&self, wanted: &Wanted) -> bool {
+        let mut named = wanted.recovery().into_iter();
+        named.any(|recovery| {
+            recovery.survivor == self.name && self.former == Former::Cluster(recovery.cluster)
+        })
+    }
+
+    /// Works towards a new cluster. All wanted members are without data, and have the same list.
+    fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
+        let vacancy = |member| match self.state_of(member, wanted, answers)? {
+            State::Vacant(vacancy) => Some((vacancy.candidate, (member, vacancy.agreed))),
+            State::Member(_) => None,
+        };
+        let all: BTreeMap<_, _> = wanted.members().iter().filter_map(vacancy).collect();
+        let cluster = ClusterId(all.keys().fold(0, |sum, node| sum.wrapping_add(node.0)));
+        let agreements = || all.values().map(|(_, agreed)| *agreed);
+        match &self.agreed {
+            Some((place, list)) if place.cluster != cluster || *list != wanted.digest() => {
+                return Step::Withdraw;
+            }
+            Some((place, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
+                return Step::Begin(place.clone());
+            }
+            // Whoever has agreed to another cluster is about to change its id.
+            None if all.len() == wanted.members().len()
+                && agreements().flatten().all(|agreed| agreed == cluster) =>
+            {
+                let described = all.iter().map(|(node, (member, _))| (*node, member.info()));
+                let members = Configuration::new(all.keys().copied(), [])
+                    .and_then(|members| members.with_info(described));
+                let node = self.candidate;
+                self.agreed = members.ok().map(|members| {
+                    (
+                        Place {
+                            cluster,
+                            node,
+                            members,
+                        },
+                        wanted.digest(),
+                    )
+                });
+            }
+            Some(_) | None => {}
+        }
+        Step::Wait(Wait::ForAgreement)
+    }
+
+    fn state_of(&self, member: &WantedMember, wanted: &Wanted, answers: &Answers) -> Option<State> {
+        match member.name == self.name {
+            true => Some(State::Vacant(self.vacancy(wanted))),
+            false => answers.of(member).cloned(),
+        }
+    }
+
+    fn vacancy(&self, wanted: &Wanted) -> Vacancy {
+        Vacancy {
+            candidate: self.candidate,
+            former: self.former,
+            wanted: wanted.digest(),
+            agreed: self.agreed.as_ref().map(|(place, _)| place.cluster),
+        }
+    }
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotListed => write!(f, "its name is not in its list of members: add it there"),
+            Self::ForLeader => write!(
+                f,
+                "the leader has not added it yet. If this lasts, the leader's list of members lacks it, the leader \
+                 cannot reach it, or its old data is of another cluster"
+            ),
+            Self::ForMajority(running) => write!(
+                f,
+                "the cluster has no leader that could add it. Start the members that are down. If their data is lost, \
+                 the log of {} says how to recover",
+                running.join(" or ")
+            ),
+            Self::ForAnswers(silent) => write!(
+                f,
+                "a new cluster begins only when all listed members say that they have no data, and there is no answer \
+                 from {}: start them all",
+                silent.join(", ")
+            ),
+            Self::Lost(with_past) => write!(
+                f,
+                "no member has usable data, and no empty cluster begins, because of the old data or the settings of {}: \
+                 restore a backup",
+                with_past.join(", ")
+            ),
+            Self::OtherList(differing) => write!(
+                f,
+                "the list of members is different at {}: give all the same one",
+                differing.join(", ")
+            ),
+            Self::ForAgreement => write!(f, "the first members are agreeing on their ids"),
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! A cluster that manages its own members: it begins, replaces lost members, grows and shrinks (ADR 0059).
+//!
+//! Every process has the list of the [`Wanted`] members. It asks their addresses for their [`Standing`], and decides
+//! from the answers. A process without usable data decides with an [`Applicant`], and a member with a [`Keeper`].
+//!
+//! - A process draws a random id whenever it begins without data, and never stores it before it has a place. So an id
+//!   that has lost its directory never votes again.
+//! - A cluster begins only when all wanted members have no data and have agreed on each other's ids.
+//! - Only a leader changes the members, and only for an answer that it has fetched from a wanted address itself.
+//! - Silence replaces nobody. It removes only a member that is no longer wanted.
+//! - A directory stays where it is until a majority has given its process a new id, or a person has named a survivor.
+//!
+//! Left out: sockets, files and clocks. All times are durations since any one moment.
+
+mod applicant;
+mod keeper;
+mod standing;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+use std::time::Duration;
+
+pub use applicant::{Applicant, Place, Step, Wait};
+pub use keeper::{Action, Keeper};
+pub use standing::{Answers, Former, Membership, QUESTION, Standing, State, Vacancy};
+pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
+
+/// The pause between two rounds of questions.
+pub const ROUND: Duration = Duration::from_millis(250);

@@ -1,0 +1,225 @@
+//! What a process answers when it is asked who it is, and the encoding: a byte with the version, and then protobuf.
+//!
+//! Fields may be added with new tags. The version changes only if a field changes its meaning.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_raft::{Configuration, Index, NodeId, Status};
+
+use super::{Wanted, WantedMember};
+use crate::codec::frame::ClusterId;
+use crate::codec::{DecodeError, WireConfiguration};
+
+/// The body of the request that asks a process for its [`Standing`].
+pub const QUESTION: &[u8] = b"standing";
+
+/// A process's account of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// The name with which it was started.
+    pub name: String,
+    /// Whether it is a member.
+    pub state: State,
+}
+
+/// The two states of a process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It has no data that it can use, and waits for a place.
+    Vacant(Vacancy),
+    /// It runs a node.
+    Member(Box<Membership>),
+}
+
+/// The account of a process that waits for a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vacancy {
+    /// The id under which it would join.
+    pub candidate: NodeId,
+    /// Its knowledge of an earlier cluster.
+    pub former: Former,
+    /// The checksum of its list of members.
+    pub wanted: u32,
+    /// The new cluster that it has agreed to begin. Under one id it agrees to one at most.
+    pub agreed: Option<ClusterId>,
+}
+
+/// The knowledge that a process without usable data has of an earlier cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Former {
+    /// It knows of none.
+    Nothing,
+    /// There was one: its data is unreadable, or its settings say so.
+    Unknown,
+    /// It has damaged or outdated data of this cluster.
+    Cluster(ClusterId),
+}
+
+/// The account of a running node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Membership {
+    /// The id of its cluster.
+    pub cluster: ClusterId,
+    /// Its own id.
+    pub node: NodeId,
+    /// The members, if it knows them to be committed, and otherwise [`Configuration::unknown`].
+    pub members: Configuration,
+    /// The highest index that it knows to be committed.
+    pub commit_index: Index,
+    /// True if it knows a leader.
+    pub has_leader: bool,
+    /// True if its own list of members has its name.
+    pub is_wanted: bool,
+}
+
+/// The answers of one round of questions, by address. An address that has not answered is missing.
+#[derive(Clone, Debug, Default)]
+pub struct Answers(pub BTreeMap<String, Standing>);
+
+impl Answers {
+    /// The answer from the address of a wanted member, unless another process has given it.
+    pub(super) fn of(&self, member: &WantedMember) -> Option<&State> {
+        let standing = self.0.get(&member.address)?;
+        (standing.name == member.name).then_some(&standing.state)
+    }
+
+    /// The answers of running nodes, of whichever cluster.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Membership> + Clone {
+        self.0.values().filter_map(|standing| match &standing.state {
+            State::Member(member) => Some(&**member),
+            State::Vacant(_) => None,
+        })
+    }
+}
+
+impl Standing {
+    /// The standing of a running node.
+    #[must_use]
+    pub fn of_member(name: &str, cluster: ClusterId, status: &Status, wanted: &Wanted) -> Self {
+        let member = Membership {
+            cluster,
+            node: status.id,
+            members: match status.configuration_index <= status.commit_index {
+                true => Configuration::clone(&status.configuration),
+                false => Configuration::unknown(),
+            },
+            commit_index: status.commit_index,
+            has_leader: status.leader.is_some(),
+            is_wanted: wanted.named(name).is_some(),
+        };
+        let (name, state) = (name.to_owned(), State::Member(Box::new(member)));
+        Self { name, state }
+    }
+
+    /// The bytes to send.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let state = match &self.state {
+            State::Vacant(vacancy) => WireState::Vacant(WireVacancy {
+                candidate: vacancy.candidate.0,
+                had_cluster: vacancy.former != Former::Nothing,
+                former: match vacancy.former {
+                    Former::Cluster(cluster) => Some(cluster.0),
+                    Former::Nothing | Former::Unknown => None,
+                },
+                wanted: vacancy.wanted,
+                agreed: vacancy.agreed.map(|cluster| cluster.0),
+            }),
+            State::Member(member) => WireState::Member(Box::new(WireMembership {
+                cluster: member.cluster.0,
+                node: member.node.0,
+                members: Some((&member.members).into()),
+                commit_index: member.commit_index.0,
+                has_leader: member.has_leader,
+                is_wanted: member.is_wanted,
+            })),
+        };
+        let (name, state) = (self.name.clone(), Some(state));
+        [&[VERSION][..], &WireStanding { name, state }.encode_to_vec()]
+            .concat()
+            .into()
+    }
+
+    /// Reads bytes from another process.
+    ///
+    /// # Errors
+    /// If they are of an unknown version, or malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let WireStanding { name, state } = match bytes {
+            [] => return Err(DecodeError::Empty),
+            [VERSION, body @ ..] => WireStanding::decode(body)?,
+            [version, ..] => return Err(DecodeError::Kind(*version)),
+        };
+        let state = match state.ok_or(DecodeError::Missing("state"))? {
+            WireState::Vacant(wire) => State::Vacant(Vacancy {
+                candidate: NodeId(wire.candidate),
+                former: match (wire.former, wire.had_cluster) {
+                    (Some(cluster), _) => Former::Cluster(ClusterId(cluster)),
+                    (None, true) => Former::Unknown,
+                    (None, false) => Former::Nothing,
+                },
+                wanted: wire.wanted,
+                agreed: wire.agreed.map(ClusterId),
+            }),
+            WireState::Member(wire) => State::Member(Box::new(Membership {
+                cluster: ClusterId(wire.cluster),
+                node: NodeId(wire.node),
+                members: wire.members.unwrap_or_default().try_into()?,
+                commit_index: Index(wire.commit_index),
+                has_leader: wire.has_leader,
+                is_wanted: wire.is_wanted,
+            })),
+        };
+        Ok(Self { name, state })
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireStanding {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(oneof = "WireState", tags = "2, 3")]
+    state: Option<WireState>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+enum WireState {
+    #[prost(message, tag = "2")]
+    Vacant(WireVacancy),
+    #[prost(message, boxed, tag = "3")]
+    Member(Box<WireMembership>),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct WireVacancy {
+    #[prost(fixed64, tag = "1")]
+    candidate: u64,
+    #[prost(bool, tag = "2")]
+    had_cluster: bool,
+    #[prost(fixed64, optional, tag = "3")]
+    former: Option<u64>,
+    #[prost(fixed32, tag = "4")]
+    wanted: u32,
+    #[prost(fixed64, optional, tag = "5")]
+    agreed: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireMembership {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    #[prost(fixed64, tag = "2")]
+    node: u64,
+    #[prost(message, optional, tag = "3")]
+    members: Option<WireConfiguration>,
+    #[prost(uint64, tag = "4")]
+    commit_index: u64,
+    #[prost(bool, tag = "5")]
+    has_leader: bool,
+    #[prost(bool, tag = "6")]
+    is_wanted: bool,
+}
+
+const VERSION: u8 = 1;

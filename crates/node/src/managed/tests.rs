@@ -1,0 +1,102 @@
+//! The list of members, and the encoding of standings. The simulator's profile `healing` tests the decisions.
+
+use proptest::prelude::*;
+use quorate_raft::{Configuration, Index, MemberKind, NodeId};
+
+use super::*;
+use crate::codec::frame::ClusterId;
+
+#[test]
+fn a_list_is_read_as_people_save_it() {
+    let text = "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\nrecover b 00ff";
+    let wanted: Wanted = text.parse().unwrap();
+    let members = wanted.members().iter();
+    let members: Vec<_> = members.map(|it| (&*it.name, &*it.address, it.kind)).collect();
+    let expected = [
+        ("a", "host-1.example:1", MemberKind::Full),
+        ("b", "10.0.0.2:2", MemberKind::Full),
+        ("c", "[::1]:3", MemberKind::Witness),
+    ];
+    assert_eq!(members, expected);
+    let recovery = wanted.recovery().unwrap();
+    assert_eq!((&*recovery.survivor, recovery.cluster), ("b", ClusterId(255)));
+}
+
+#[test]
+fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
+    for (text, expected) in [
+        ("", "no member is listed"),
+        ("a=h:1,b=h:2", "two members stop if either fails"),
+        (
+            "a=h:1\npassword: secret",
+            "line 2: write each member as NAME=HOST:PORT",
+        ),
+        (
+            "a=https://user:secret@h:1",
+            "line 1: write the address as HOST:PORT",
+        ),
+        ("a=h:0", "line 1: write each member"),
+        ("a=::1:5", "line 1: write each member"),
+        ("a=h:1,a=h:2,c=h:3", "the name a is listed twice"),
+        ("a=h:1,b=H:01,c=h:3", "the address h:1 is listed twice"),
+        ("a=h:1 witness", "all members are witnesses"),
+        ("a=h:1\nrecover a", "line 2: write `recover NAME CLUSTER-ID`"),
+        ("a=h:1\nrecover b 1", "the survivor b is not listed"),
+        ("a=h:1\nrecover a 1\nrecover a 2", "line 3: only one survivor"),
+    ] {
+        let error = text.parse::<Wanted>().unwrap_err().to_string();
+        assert!(
+            error.starts_with(expected) && !error.contains("secret"),
+            "{text}: {error}"
+        );
+    }
+}
+
+fn examples() -> [Standing; 2] {
+    let vacancy = Vacancy {
+        candidate: NodeId(7),
+        former: Former::Cluster(ClusterId(8)),
+        wanted: 9,
+        agreed: Some(ClusterId(10)),
+    };
+    let member = Membership {
+        cluster: ClusterId(8),
+        node: NodeId(1),
+        members: Configuration::new([NodeId(1)], [NodeId(7)]).unwrap(),
+        commit_index: Index(5),
+        has_leader: true,
+        is_wanted: true,
+    };
+    [State::Vacant(vacancy), State::Member(Box::new(member))].map(|state| Standing {
+        name: "a".into(),
+        state,
+    })
+}
+
+#[test]
+fn standings_are_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_release() {
+    let golden = include_str!("../../tests/golden/standing-v1.txt");
+    let hex =
+        |standing: &Standing| String::from_iter(standing.encode().iter().map(|byte| format!("{byte:02x}")));
+    assert_eq!(
+        Vec::from_iter(golden.lines().skip(1)),
+        examples().each_ref().map(hex)
+    );
+    for standing in examples() {
+        let with_new_field = [&standing.encode()[..], &[0x78, 1]].concat();
+        assert_eq!(Standing::decode(&with_new_field), Ok(standing));
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_bytes_make_the_parsers_panic(text in "[a-c=:,#0-9 \n\\[\\]]{0,40}|.*", at in 0..30usize, byte: u8) {
+        let _ = text.parse::<Wanted>();
+        for standing in examples() {
+            let mut bytes = standing.encode().to_vec();
+            let at = at % bytes.len();
+            bytes[at] = byte;
+            let _ = Standing::decode(&bytes);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The list of the members that a cluster should have, and its text.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use quorate_raft::{MemberInfo, MemberKind};
+
+use crate::codec::MemberContext;
+use crate::codec::frame::ClusterId;
+
+/// The members that a cluster should have: one, or three or more, with different names and addresses.
+///
+/// ```text
+/// # One member on each line, or separated by commas.
+/// a=10.0.0.1:2380
+/// b=10.0.0.2:2380
+/// c=10.0.0.3:2380 witness
+/// ```
+///
+/// After the loss of a majority, a line `recover NAME CLUSTER-ID` names the member from which a new cluster begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// In the order of their names.
+    members: Vec<WantedMember>,
+    recovery: Option<Recovery>,
+}
+
+/// One member of the list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WantedMember {
+    /// Its name.
+    pub name: String,
+    /// The address at which its peers reach it, as `host:port`.
+    pub address: String,
+    /// The kind that it gets when it joins.
+    pub kind: MemberKind,
+}
+
+/// A person's decision that a cluster has lost its majority for good. It names that cluster, so it works only once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovery {
+    /// The name of the member whose data the new cluster gets.
+    pub survivor: String,
+    /// The id of the cluster that is lost.
+    pub cluster: ClusterId,
+}
+
+/// The reason why a text is no list of members, as a sentence that says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WantedError(String);
+
+impl Wanted {
+    /// All members, in the order of their names.
+    #[must_use]
+    pub fn members(&self) -> &[WantedMember] {
+        &self.members
+    }
+
+    /// The member with this name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&WantedMember> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// The survivor that a person has named, if there is one.
+    #[must_use]
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.recovery.as_ref()
+    }
+
+    /// A checksum of the members, by which processes see that they have the same list.
+    pub(super) fn digest(&self) -> u32 {
+        self.members.iter().fold(0, |sum, member| {
+            let is_witness = member.kind == MemberKind::Witness;
+            let line = format!("{}={} {is_witness}\n", member.name, member.address);
+            crc32c::crc32c_append(sum, line.as_bytes())
+        })
+    }
+
+    fn add(&mut self, item: &str) -> Result<(), String> {
+        match *item.split_whitespace().collect::<Vec<_>>() {
+            [] => {}
+            ["recover", ..] if self.recovery.is_some() => return Err("only one survivor can be named".into()),
+            ["recover", survivor, cluster] => {
+                let cluster = u64::from_str_radix(cluster, 16)
+                    .map(ClusterId)
+                    .map_err(|_| RECOVER)?;
+                let survivor = survivor.to_owned();
+                self.recovery = Some(Recovery { survivor, cluster });
+            }
+            ["recover", ..] => return Err(RECOVER.into()),
+            [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
+            [member, "witness"] => self
+                .members
+                .push(WantedMember::parse(member, MemberKind::Witness)?),
+            _ => return Err(MEMBER.into()),
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        for WantedMember { name, address, .. } in &self.members {
+            if !names.insert(name) {
+                return Err(format!(
+                    "the name {name} is listed twice: give each member its own"
+                ));
+            }
+            if !addresses.insert(address) {
+                return Err(format!(
+                    "the address {address} is listed twice: give each member its own"
+                ));
+            }
+        }
+        let keeps_data = |member: &WantedMember| member.kind == MemberKind::Full;
+        let survivor = self.recovery.as_ref().map(|recovery| &recovery.survivor);
+        match self.members.len() {
+            0 => Err(format!("no member is listed: {MEMBER}")),
+            2 => Err(
+                "two members stop if either fails: list one, or three or more; the third can be a witness"
+                    .into(),
+            ),
+            count if count > MAX_MEMBERS => {
+                Err(format!("{count} members are listed: list at most {MAX_MEMBERS}"))
+            }
+            _ if !self.members.iter().any(keeps_data) => {
+                Err("all members are witnesses: one must keep the data".into())
+            }
+            _ => match survivor.filter(|name| !self.named(name).is_some_and(keeps_data)) {
+                Some(name) => Err(format!(
+                    "the survivor {name} is not listed, or is a witness: name a member with data"
+                )),
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+impl FromStr for Wanted {
+    type Err = WantedError;
+
+    fn from_str(text: &str) -> Result<Self, WantedError> {
+        let (members, recovery) = (Vec::new(), None);
+        let mut wanted = Self { members, recovery };
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+            let items = line.split_once('#').map_or(line, |(items, _comment)| items);
+            // The line is not quoted, because a wrong path may have led to a file with a secret.
+            let added = items.split(',').try_for_each(|item| wanted.add(item));
+            added.map_err(|problem| WantedError(format!("line {number}: {problem}")))?;
+        }
+        wanted.members.sort_by(|a, b| a.name.cmp(&b.name));
+        wanted.check().map_err(WantedError)?;
+        Ok(wanted)
+    }
+}
+
+impl WantedMember {
+    fn parse(text: &str, kind: MemberKind) -> Result<Self, &'static str> {
+        let (name, address) = text.split_once('=').ok_or(MEMBER)?;
+        if address.contains("://") {
+            return Err(
+                "write the address as HOST:PORT, without http:// or https://; the settings for TLS decide that",
+            );
+        }
+        let (host, port) = address.rsplit_once(':').ok_or(MEMBER)?;
+        let is_name = |host: &str| {
+            host.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        };
+        let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let is_host = in_brackets.map_or(is_name(host), |host| host.parse::<std::net::Ipv6Addr>().is_ok());
+        let port = port.parse::<std::num::NonZeroU16>().map_err(|_| MEMBER)?;
+        if name.is_empty() || name.contains(char::is_control) || host.is_empty() || !is_host {
+            return Err(MEMBER);
+        }
+        let (name, address) = (name.to_owned(), format!("{}:{port}", host.to_ascii_lowercase()));
+        Ok(Self { name, address, kind })
+    }
+
+    /// The description of a new member in this place.
+    #[must_use]
+    pub fn info(&self) -> MemberInfo {
+        MemberInfo {
+            kind: self.kind,
+            ..MemberContext::at(&self.name, &self.address).into_info()
+        }
+    }
+}
+
+const MEMBER: &str =
+    "write each member as NAME=HOST:PORT, with the word witness after it if it keeps no data";
+const RECOVER: &str = "write `recover NAME CLUSTER-ID`, as the survivor's log shows it";
+/// As many as a report of health has room for.
+const MAX_MEMBERS: usize = 64;

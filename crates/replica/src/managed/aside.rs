@@ -1,0 +1,209 @@
+//! The folder `set-aside` of a data directory, which holds the data of its earlier ids.
+//!
+//! It is inside the directory, because that is often a volume of its own.
+//!
+//! | name in it | content |
+//! |---|---|
+//! | `1`, `2`, … | a whole earlier directory; the highest number is the newest |
+//! | `leaving` | a directory on its way here, which the next start finishes |
+//! | `deleting` | files that are no longer needed |
+//! | `scratch` | the work of a recovery |
+//! | `arriving` | a recovered directory on its way up, which the next start finishes |
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use quorate_node::managed::Former;
+use quorate_node::storage::{SET_ASIDE, is_harmless};
+use quorate_wal::DirLock;
+
+use crate::codec::frame::ClusterId;
+use crate::storage::{self, StorageError};
+
+/// A data directory and what is set aside in it.
+#[derive(Clone, Debug)]
+pub(super) struct Directory(pub(super) PathBuf);
+
+impl Directory {
+    /// True if the directory has anything of a node, usable or not.
+    pub(super) fn has_data(&self) -> bool {
+        storage::is_used(&self.0) || storage::examine(&self.0).is_err()
+    }
+
+    /// The newest data: that in the directory itself, or else the last that was set aside.
+    pub(super) fn newest(&self) -> Option<PathBuf> {
+        let last = || self.kept().pop().map(|(_, path)| path);
+        self.has_data().then(|| self.0.clone()).or_else(last)
+    }
+
+    pub(super) fn former(&self) -> Former {
+        match self.newest().map(|path| cluster_of(&path)) {
+            None => Former::Nothing,
+            Some(None) => Former::Unknown,
+            Some(Some(cluster)) => Former::Cluster(cluster),
+        }
+    }
+
+    /// Finishes the moves that a crash has interrupted.
+    pub(super) fn finish(&self) -> Result<(), StorageError> {
+        let is_open = [LEAVING, DELETING, ARRIVING]
+            .iter()
+            .any(|name| self.folder(name).exists());
+        match is_open {
+            true => self.locked(|| Ok(())),
+            false => Ok(()),
+        }
+    }
+
+    /// Moves the data aside, if there is any.
+    pub(super) fn set_aside(&self) -> Result<(), StorageError> {
+        if !self.has_data() {
+            return Ok(());
+        }
+        self.locked(|| {
+            // A member that fails again and again before it votes keeps its oldest data and its newest.
+            let cluster = cluster_of(&self.0);
+            let same = self
+                .kept()
+                .into_iter()
+                .filter(|(_, path)| cluster_of(path) == cluster);
+            same.skip(1).try_for_each(|(_, path)| self.delete(&path))?;
+            self.make(LEAVING)
+        })
+    }
+
+    /// Deletes the data of a node that has never stored an entry.
+    pub(super) fn abandon(&self) -> Result<(), StorageError> {
+        self.set_aside()?;
+        self.locked(|| self.kept().last().map_or(Ok(()), |(_, path)| self.delete(path)))
+    }
+
+    /// Deletes the old data of this cluster. That of another is for a person to delete.
+    pub(super) fn forget(&self, cluster: ClusterId) -> io::Result<()> {
+        let mut kept = self.kept().into_iter();
+        kept.try_for_each(
+            |(_, path)| match cluster_of(&path).is_none_or(|found| found == cluster) {
+                true => self.delete(&path),
+                false => Ok(()),
+            },
+        )?;
+        // This fails while something is left.
+        let _ = fs::remove_dir(self.0.join(SET_ASIDE));
+        Ok(())
+    }
+
+    /// An empty folder for the work of a recovery.
+    pub(super) fn scratch(&self) -> Result<PathBuf, StorageError> {
+        self.locked(|| {
+            self.delete(&self.folder(SCRATCH))?;
+            self.make(SCRATCH)
+        })?;
+        Ok(self.folder(SCRATCH))
+    }
+
+    /// Makes a complete data directory in the [scratch](Self::scratch) folder the data of this one.
+    pub(super) fn adopt(&self, recovered: &Path) -> Result<(), StorageError> {
+        self.locked(|| {
+            self.rename(recovered, &self.folder(ARRIVING))?;
+            self.delete(&self.folder(SCRATCH))
+        })
+    }
+
+    /// Makes a change while no node can open the directory, and carries out the moves that it begins.
+    fn locked(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+        let _lock = DirLock::acquire(&self.0)?;
+        change()
+            .and_then(|()| self.carry_out())
+            .map_err(|source| StorageError::Io {
+                path: self.0.join(SET_ASIDE).display().to_string(),
+                source,
+            })
+    }
+
+    fn carry_out(&self) -> io::Result<()> {
+        let (leaving, arriving) = (self.folder(LEAVING), self.folder(ARRIVING));
+        if leaving.exists() {
+            move_data(&self.0, &leaving)?;
+            let number = self.kept().last().map_or(1, |(number, _)| number + 1);
+            self.rename(&leaving, &self.folder(&number.to_string()))?;
+        }
+        if arriving.exists() {
+            move_data(&arriving, &self.0)?;
+            self.delete(&arriving)?;
+        }
+        remove(&self.folder(DELETING))
+    }
+
+    /// The earlier directories with their numbers, the oldest first.
+    fn kept(&self) -> Vec<(u64, PathBuf)> {
+        let entries = fs::read_dir(self.0.join(SET_ASIDE))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let numbered =
+            entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
+        let mut kept: Vec<_> = numbered.collect();
+        kept.sort();
+        kept
+    }
+
+    /// Deletes a folder if it exists. No part of it is left under its name.
+    fn delete(&self, path: &Path) -> io::Result<()> {
+        let deleting = self.folder(DELETING);
+        if path.exists() {
+            remove(&deleting)?;
+            self.rename(path, &deleting)?;
+        }
+        remove(&deleting)
+    }
+
+    fn make(&self, name: &str) -> io::Result<()> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.folder(name))?;
+        sync(&self.0.join(SET_ASIDE)).and_then(|()| sync(&self.0))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to).and_then(|()| sync(&self.0.join(SET_ASIDE)))
+    }
+
+    fn folder(&self, name: &str) -> PathBuf {
+        self.0.join(SET_ASIDE).join(name)
+    }
+}
+
+/// Moves all that belongs to a node.
+fn move_data(from: &Path, to: &Path) -> io::Result<()> {
+    let names: io::Result<Vec<_>> = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect();
+    for name in names?
+        .iter()
+        .filter(|name| !name.to_str().is_some_and(is_harmless))
+    {
+        fs::rename(from.join(name), to.join(name))?;
+    }
+    sync(to).and_then(|()| sync(from))
+}
+
+fn cluster_of(directory: &Path) -> Option<ClusterId> {
+    Some(storage::owner(directory).ok()??.cluster)
+}
+
+fn remove(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+const LEAVING: &str = "leaving";
+const DELETING: &str = "deleting";
+const SCRATCH: &str = "scratch";
+const ARRIVING: &str = "arriving";

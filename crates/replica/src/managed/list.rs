@@ -1,0 +1,78 @@
+//! The list of wanted members while a process runs: as it was set last, or as its file has it.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_connections::LogThrottle;
+use quorate_node::managed::Wanted;
+
+use super::blocking;
+
+pub(super) struct List {
+    wanted: Mutex<Arc<Wanted>>,
+    file: Option<PathBuf>,
+    readings: LogThrottle<()>,
+    complaints: LogThrottle<()>,
+}
+
+impl List {
+    pub(super) fn new(wanted: Wanted, file: Option<PathBuf>) -> Self {
+        Self {
+            wanted: Mutex::new(Arc::new(wanted)),
+            file,
+            readings: LogThrottle::once_a_second(),
+            complaints: LogThrottle::once_in(Duration::from_secs(60)),
+        }
+    }
+
+    pub(super) fn get(&self) -> Arc<Wanted> {
+        Arc::clone(&self.wanted.lock())
+    }
+
+    pub(super) fn set(&self, wanted: Wanted) {
+        let mut present = self.wanted.lock();
+        if **present != wanted {
+            let names: Vec<&str> = wanted.members().iter().map(|member| &*member.name).collect();
+            tracing::info!(members = %names.join(","), "the list of members has changed");
+            *present = Arc::new(wanted);
+        }
+    }
+
+    /// The list after a look at its file, if one is due. A file that cannot be used changes nothing.
+    pub(super) async fn refreshed(&self) -> Arc<Wanted> {
+        if let Some(file) = self
+            .file
+            .clone()
+            .filter(|_| self.readings.is_due((), Instant::now()))
+        {
+            match blocking(move || read(&file)).await {
+                Ok(wanted) => self.set(wanted),
+                Err(problem) if self.complaints.is_due((), Instant::now()) => {
+                    tracing::warn!("the list of members stays as it was: {problem}");
+                }
+                Err(_) => {}
+            }
+        }
+        self.get()
+    }
+}
+
+/// Reads a list. The error names the file.
+pub(super) fn read(path: &Path) -> Result<Wanted, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    let wanted = match read {
+        Err(error) => Err(format!("{error}; name a file that this process can read")),
+        Ok(length) if length as u64 > MAX_BYTES => Err("it is too long for a list of members".to_owned()),
+        Ok(_) => String::from_utf8_lossy(&bytes)
+            .parse()
+            .map_err(|error| format!("{error}")),
+    };
+    wanted.map_err(|problem| format!("{}: {problem}", path.display()))
+}
+
+const MAX_BYTES: u64 = 1 << 20;

@@ -1,0 +1,318 @@
+//! A cluster that manages its own members, from a list of their names and addresses.
+//!
+//! Nobody chooses ids, adds, removes or replaces members. A member whose directory is empty, old or damaged comes back
+//! under a new id. A cluster begins only when all listed members are empty. The members follow the list when it changes.
+//!
+//! ```no_run
+//! # use quorate::{Config, StateMachine, Typed};
+//! # use quorate::managed::Managed;
+//! # async fn example<S: StateMachine>() -> Result<(), quorate::StartError> {
+//! let managed = Managed::from_file("a", "/etc/counter/members")?;
+//! let config = Config::new(0).data_dir("/var/lib/counter");
+//! loop {
+//!     let node = managed.start(&config, Typed::<S>::default).await?;
+//!     // Serve clients with `node` here.
+//!     if !managed.comes_back(&node.closed().await) {
+//!         return Ok(());
+//!     }
+//! }
+//! # }
+//! ```
+
+mod applying;
+mod aside;
+mod keeping;
+mod list;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_node::managed::{Keeper, Standing};
+use quorate_raft::{MemberKind, NodeId};
+
+#[doc(hidden)]
+pub use applying::{Entrance, Recovering};
+#[doc(hidden)]
+pub use quorate_node::managed::Place;
+pub use quorate_node::managed::{Recovery, Wanted, WantedError, WantedMember};
+
+use crate::backup::{Entries, save_directory};
+use crate::codec::MemberContext;
+use crate::config::{Config, Start};
+use crate::error::{StartError, Stopped};
+use crate::machine::Machine;
+use crate::replica::Replica;
+use crate::storage::{self, Remedy};
+use crate::tls::PeerTls;
+use crate::transport::Asker;
+use aside::Directory;
+use keeping::Keeping;
+use list::List;
+
+/// One process of a cluster that manages its members. It outlives the nodes that it starts. Clones share it.
+#[derive(Clone)]
+pub struct Managed {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    name: String,
+    list: List,
+    /// The reason why the data in the directory must not be used, if there is one.
+    fate: Mutex<Option<Fate>>,
+    /// True if the next node starts in a place that it has just got.
+    is_placed: Mutex<bool>,
+    /// The sentence that says why the process waits, while it does.
+    waiting: Mutex<Option<Arc<str>>>,
+    /// Says whether a peer has shown that the directory of the last node is an older copy.
+    is_outdated: Mutex<Box<dyn Fn() -> bool + Send>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// It cannot be opened now.
+    Damaged,
+    /// Its id has no place any more.
+    Outdated,
+    /// Its log is empty, and stays so.
+    Abandoned,
+}
+
+impl Managed {
+    /// The process with this name in a list that the program sets.
+    #[must_use]
+    pub fn new(name: impl Into<String>, wanted: Wanted) -> Self {
+        Self::with(name.into(), List::new(wanted, None))
+    }
+
+    /// The process with this name in the list of a file, which is read again every second.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is no list of members.
+    pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
+        let (file, setting) = (file.into(), "the list of members");
+        let wanted = list::read(&file).map_err(|problem| StartError::Config { setting, problem })?;
+        Ok(Self::with(name.into(), List::new(wanted, Some(file))))
+    }
+
+    fn with(name: String, list: List) -> Self {
+        let shared = Arc::new(Shared {
+            name,
+            list,
+            fate: Mutex::new(None),
+            is_placed: Mutex::new(false),
+            waiting: Mutex::new(None),
+            is_outdated: Mutex::new(Box::new(|| false)),
+        });
+        Self { shared }
+    }
+
+    /// The present list.
+    #[must_use]
+    pub fn wanted(&self) -> Arc<Wanted> {
+        self.shared.list.get()
+    }
+
+    /// Changes the list. Do that in every process: the leader follows its own.
+    pub fn set_wanted(&self, wanted: Wanted) {
+        self.shared.list.set(wanted);
+    }
+
+    /// The sentence that says why [`Self::start`] waits and what to do, while it waits.
+    #[must_use]
+    pub fn waiting(&self) -> Option<Arc<str>> {
+        self.shared.waiting.lock().clone()
+    }
+
+    /// Starts a node. Without usable data it first waits until the cluster has a place for it, however long that takes.
+    ///
+    /// The ids, peers, names and witnesses in `config` are not used. With [`Config::join`], this process never begins an
+    /// empty cluster. `machine` makes the machine in its initial state.
+    ///
+    /// # Errors
+    /// As [`Replica::start`]. Damage is an error only in a cluster of one member.
+    pub async fn start<M: Machine>(
+        &self,
+        config: &Config,
+        machine: impl Fn() -> M,
+    ) -> Result<Replica<M>, StartError> {
+        config.check()?;
+        loop {
+            match self.try_start(config.clone(), machine()).await {
+                Ok(Some(replica)) => {
+                    self.keep(&replica, &config.data_dir, config.tls.clone());
+                    return Ok(replica);
+                }
+                Ok(None) => {}
+                Err(error) if self.heals(&error, &config.data_dir) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// True if a node has stopped because it needs a new id, which the next [`Self::start`] gets for it.
+    #[must_use]
+    pub fn comes_back(&self, stopped: &Stopped) -> bool {
+        let is_listed = self.wanted().named(&self.shared.name).is_some();
+        let has_failed = matches!(stopped, Stopped::Failed(_));
+        let comes_back =
+            is_listed && (stopped.is_removal() || has_failed && self.shared.is_outdated.lock()());
+        if comes_back {
+            self.shared.fate.lock().get_or_insert(Fate::Outdated);
+        }
+        comes_back
+    }
+
+    /// True if the directory has data with which a node should start. Otherwise call [`Self::apply`].
+    #[doc(hidden)]
+    pub async fn has_data(&self, data_dir: &Path) -> Result<bool, StartError> {
+        let (directory, shared) = (Directory(data_dir.to_owned()), Arc::clone(&self.shared));
+        blocking(move || {
+            directory.finish()?;
+            let fate = *shared.fate.lock();
+            if fate == Some(Fate::Abandoned) {
+                directory.abandon()?;
+                *shared.fate.lock() = None;
+            }
+            Ok(fate.is_none() && directory.has_data())
+        })
+        .await
+    }
+
+    /// True if the error of a start is damage that the next attempt gets past.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn heals(&self, error: &StartError, data_dir: &Path) -> bool {
+        let Some(damage) = error.damage() else {
+            return false;
+        };
+        match damage.remedy {
+            // These files only guard against ids that are used twice, which no managed member does.
+            Remedy::DeleteFile { name, .. } => {
+                tracing::warn!("{}; the file is deleted", damage.problem);
+                std::fs::remove_file(data_dir.join(name)).is_ok()
+            }
+            Remedy::ReplaceMember if self.wanted().members().len() == 1 => false,
+            Remedy::ReplaceMember => {
+                tracing::warn!(problem = %damage.problem, "its data cannot be used, so this member asks for a new id");
+                *self.shared.fate.lock() = Some(Fate::Damaged);
+                true
+            }
+        }
+    }
+
+    /// Looks after the members for as long as this node runs.
+    #[doc(hidden)]
+    pub fn keep<M: Machine>(&self, replica: &Replica<M>, data_dir: &Path, tls: Option<PeerTls>) {
+        let node = &replica.shared;
+        let (shared, cluster, status) = (Arc::clone(&self.shared), node.cluster, node.status.clone());
+        if let Some(requests) = &node.requests {
+            requests.tell_standing(move || {
+                Standing::of_member(&shared.name, cluster, &status.borrow(), &shared.list.get()).encode()
+            });
+        }
+        let progress = node.progress();
+        *self.shared.is_outdated.lock() = Box::new(move || progress.is_retired());
+        let keeping = Keeping {
+            shared: Arc::clone(&self.shared),
+            directory: Directory(data_dir.to_owned()),
+            cluster,
+            keeper: Keeper::new(&self.shared.name, cluster, node.election_timeout),
+            asker: Asker::new(tls),
+            status: node.status.clone(),
+            inbox: Arc::clone(&node.inbox),
+            stop_signal: Arc::clone(&node.stop_signal),
+        };
+        tokio::spawn(keeping.run());
+    }
+
+    /// Makes one attempt. Returns `None` if the next one has something new to try.
+    async fn try_start<M: Machine>(
+        &self,
+        mut config: Config,
+        machine: M,
+    ) -> Result<Option<Replica<M>>, StartError> {
+        let own = self.wanted().named(&self.shared.name).cloned();
+        config.listen = config.listen.or(own.as_ref().map(|own| own.address.clone()));
+        if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
+            let (setting, name) = ("the list of members", &self.shared.name);
+            let problem = format!("it does not have the name {name}: add it, or set `Config::listen`");
+            return Err(StartError::Config { setting, problem });
+        }
+        (config.peers, config.names, config.witnesses) = Default::default();
+        if self.has_data(&config.data_dir).await? {
+            storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
+            if let Some(owner) = storage::owner(&config.data_dir)? {
+                (config.cluster, config.node) = (owner.cluster, owner.node);
+            }
+        } else {
+            match self.apply(&config).await? {
+                Entrance::Retry => return Ok(None),
+                Entrance::Place(place, start) => describe(&mut config, &place, start),
+                Entrance::Recover(recovering) => {
+                    return self.recover(config, machine, recovering).await.map(|()| None);
+                }
+            }
+        }
+        blocking(move || Replica::start(config, machine)).await.map(Some)
+    }
+
+    async fn recover<M: Machine>(
+        &self,
+        config: Config,
+        machine: M,
+        recovering: Recovering,
+    ) -> Result<(), StartError> {
+        let (wanted, name) = (self.wanted(), self.shared.name.clone());
+        let (Some(own), Some(recovery)) = (wanted.named(&name), wanted.recovery()) else {
+            return Ok(());
+        };
+        let node = NodeId(crate::threads::random()?.max(1));
+        let mut alone = config
+            .clone()
+            .peers([(node.0, own.address.clone())])
+            .data_dir(&recovering.into);
+        (alone.cluster, alone.node, alone.start) = (recovery.cluster, node, Start::Bootstrap);
+        alone.names.insert(node, name);
+        let (from, backup) = (recovering.from.clone(), recovering.backup.clone());
+        let restored = blocking(move || {
+            save_directory(from, machine, Entries::All, &backup)?;
+            alone.restore(backup)
+        });
+        restored.await.map_err(|error| StartError::Config {
+            setting: "the survivor",
+            problem: format!("no cluster can be made of its data: {error}"),
+        })?;
+        self.adopt(config.data_dir, recovering).await
+    }
+}
+
+/// Sets the ids and the members of a place.
+fn describe(config: &mut Config, place: &Place, start: Start) {
+    (config.cluster, config.node, config.start) = (place.cluster, place.node, start);
+    for node in place.members.members() {
+        let info = place.members.info(node);
+        let MemberContext { name, addresses } = MemberContext::of(&info);
+        config
+            .peers
+            .extend(addresses.into_iter().next().map(|address| (node, address)));
+        config.names.insert(node, name);
+        config
+            .witnesses
+            .extend((info.kind == MemberKind::Witness).then_some(node));
+    }
+}
+
+/// Runs work that waits for a disk.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops the caller too.
+        Err(Err(_cancelled)) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,181 @@
+//! The question for the standing of a process, which comes before any handshake, and its answer.
+//!
+//! Whoever may connect as a peer may ask. An answer counts only because the asker has dialed that address itself, and
+//! with TLS has checked the certificate for its host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use quorate_node::managed::{Answers, QUESTION, Standing};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::PeerListener;
+use super::connection::ConnectionError;
+use super::reach::Hosts;
+use super::roster::host_of;
+use crate::codec::frame::{self, MAX_HANDSHAKE_BYTES};
+use crate::codec::{Frame, Refusal};
+use crate::tls::{CertificateWatch, PeerTls, Security, Stream};
+use quorate_connections::LogThrottle;
+
+/// Asks other processes for their standing.
+#[derive(Clone)]
+pub(crate) struct Asker {
+    tls: Option<PeerTls>,
+    complaints: Arc<LogThrottle<String>>,
+}
+
+impl Asker {
+    pub(crate) fn new(tls: Option<PeerTls>) -> Self {
+        let complaints = Arc::new(LogThrottle::once_in(Duration::from_secs(60)));
+        Self { tls, complaints }
+    }
+
+    /// Asks all addresses at the same time, and waits for at most [`PATIENCE`].
+    pub(crate) async fn ask(&self, addresses: Vec<String>) -> Answers {
+        let mut answers = Answers::default();
+        if addresses.is_empty() {
+            return answers;
+        }
+        // Read anew for each round, because the files may have changed.
+        let security = match self.tls.as_ref().map(Security::open).transpose() {
+            Ok(security) => Arc::new(security),
+            Err(error) => {
+                self.complain("the other members", &error);
+                return answers;
+            }
+        };
+        let mut asking = JoinSet::new();
+        for address in addresses {
+            let security = Arc::clone(&security);
+            asking.spawn(async move {
+                let answer = timeout(PATIENCE, ask_one(&address, Option::as_ref(&security))).await;
+                (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))
+            });
+        }
+        for (address, answer) in asking.join_all().await {
+            match answer {
+                Ok(standing) => drop(answers.0.insert(address, standing)),
+                // A process that is not there is the usual case, and the caller says what follows from it.
+                Err(ConnectionError::Unreached(_) | ConnectionError::TimedOut | ConnectionError::Closed) => {}
+                Err(error) => self.complain(&address, &error),
+            }
+        }
+        answers
+    }
+
+    fn complain(&self, whom: &str, error: &dyn std::fmt::Display) {
+        if self.complaints.is_due(whom.to_owned(), std::time::Instant::now()) {
+            tracing::warn!(%error, "cannot ask {whom} about its data");
+        }
+    }
+}
+
+async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing, ConnectionError> {
+    // A name may lead to a new process, so no earlier address is remembered.
+    let socket = Hosts::default().connect(address, PATIENCE).await?;
+    let mut stream = match security {
+        None => Stream::from(socket),
+        Some(security) => admitted(
+            security,
+            security.connect(host_of(address), socket, PATIENCE).await?,
+        )?,
+    };
+    write(&mut stream, &Frame::Request(Bytes::from_static(QUESTION))).await?;
+    match read(&mut stream, MAX_ANSWER_BYTES).await? {
+        Frame::Response(body) => Ok(Standing::decode(&body)?),
+        Frame::Refusal(refusal) => Err(refusal.into()),
+        other => Err(ConnectionError::Unexpected(other.name())),
+    }
+}
+
+/// Answers on the peer port of a process that runs no node, until the returned tasks are dropped.
+pub(crate) fn answer(
+    port: PeerListener,
+    standing: &watch::Receiver<Standing>,
+) -> std::io::Result<JoinSet<()>> {
+    let mut tasks = JoinSet::new();
+    for listener in port.listeners {
+        let listener = TcpListener::from_std(listener)?;
+        tasks.spawn(accept(listener, port.security.clone(), standing.clone()));
+    }
+    if let Some(security) = port.security {
+        tasks.spawn(async move { security.keep_fresh().await });
+    }
+    Ok(tasks)
+}
+
+async fn accept(listener: TcpListener, security: Option<Arc<Security>>, standing: watch::Receiver<Standing>) {
+    let mut open = JoinSet::new();
+    loop {
+        while open.try_join_next().is_some() {}
+        if open.len() >= MAX_CONNECTIONS {
+            open.join_next().await;
+        }
+        let Ok((socket, _)) = listener.accept().await else {
+            // For example too many open files, which passes.
+            tokio::time::sleep(PATIENCE).await;
+            continue;
+        };
+        let (security, standing) = (security.clone(), standing.clone());
+        // The asker reports what goes wrong.
+        open.spawn(async move {
+            drop(timeout(PATIENCE, answer_one(socket, security.as_deref(), &standing)).await)
+        });
+    }
+}
+
+async fn answer_one(
+    socket: TcpStream,
+    security: Option<&Security>,
+    standing: &watch::Receiver<Standing>,
+) -> Result<(), ConnectionError> {
+    let mut stream = match security {
+        None => Stream::from(socket),
+        Some(security) => admitted(security, security.accept(socket, PATIENCE).await?)?,
+    };
+    let answer = match read(&mut stream, MAX_HANDSHAKE_BYTES).await? {
+        Frame::Request(body) if body == QUESTION => Frame::Response(standing.borrow().encode()),
+        _ => Frame::Refusal(Refusal::because("it has no usable data, and waits for a new id")),
+    };
+    write(&mut stream, &answer).await
+}
+
+fn admitted(
+    security: &Security,
+    (stream, shown): (Stream, Option<CertificateWatch>),
+) -> Result<Stream, ConnectionError> {
+    let admitted = security.admit(shown.as_ref().map(CertificateWatch::certificate));
+    admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
+    Ok(stream)
+}
+
+async fn write(stream: &mut Stream, frame: &Frame) -> Result<(), ConnectionError> {
+    let mut bytes = BytesMut::new();
+    frame::encode(frame, &mut bytes);
+    stream.write_all(&bytes).await?;
+    Ok(stream.flush().await?)
+}
+
+async fn read(stream: &mut Stream, max_body: usize) -> Result<Frame, ConnectionError> {
+    let mut bytes = BytesMut::with_capacity(MAX_HANDSHAKE_BYTES);
+    loop {
+        if let Some(frame) = frame::decode(&mut bytes, max_body)? {
+            return Ok(frame);
+        }
+        if stream.read_buf(&mut bytes).await? == 0 {
+            return Err(ConnectionError::Closed);
+        }
+    }
+}
+
+/// The time for one question: the lookup, the handshakes and the answer.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// More than the largest configuration takes.
+const MAX_ANSWER_BYTES: usize = 1 << 20;
+const MAX_CONNECTIONS: usize = 128;

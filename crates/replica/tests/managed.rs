@@ -1,0 +1,231 @@
+//! Clusters that manage their members, over real TCP and real files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate::managed::{Managed, Wanted};
+use quorate::{Replica, Typed};
+use tokio::task::JoinHandle;
+
+use crate::common::{Cluster, Journal, LOG, eventually, logged};
+
+type Node = Replica<Typed<Journal>>;
+
+/// A process, which runs as the guide shows it.
+struct Process {
+    managed: Managed,
+    node: Arc<Mutex<Option<Node>>>,
+    task: JoinHandle<()>,
+}
+
+struct Processes {
+    /// Only its addresses and directories are used.
+    room: Cluster,
+    wanted: Wanted,
+    running: BTreeMap<u64, Process>,
+}
+
+impl Processes {
+    fn of(size: u64) -> Self {
+        let room = Cluster::prepare(5, 5, |config| config);
+        let (wanted, running) = (list(&room, size, ""), BTreeMap::new());
+        Self {
+            room,
+            wanted,
+            running,
+        }
+    }
+
+    /// Starts a cluster, and writes the value 1 to it.
+    async fn started(size: u64) -> Self {
+        let mut processes = Self::of(size);
+        (1..=size).for_each(|number| processes.start(number));
+        processes.settled().await;
+        processes.write(1).await;
+        processes
+    }
+
+    fn start(&mut self, number: u64) {
+        let managed = Managed::new(format!("m{number}"), self.wanted.clone());
+        let mut config = self.room.config(number);
+        // A request that fails is repeated, and must not use up the patience of the test.
+        config.request_timeout = Duration::from_secs(2);
+        let node = Arc::new(Mutex::new(None));
+        let (own, shown) = (managed.clone(), Arc::clone(&node));
+        let task = tokio::spawn(async move {
+            loop {
+                let started = own.start(&config, Typed::<Journal>::default).await.unwrap();
+                *shown.lock() = Some(started.clone());
+                if !own.comes_back(&started.closed().await) {
+                    return;
+                }
+            }
+        });
+        self.running.insert(number, Process { managed, node, task });
+    }
+
+    /// Stops a process that runs a node.
+    async fn stop(&mut self, number: u64) {
+        self.node(number).unwrap().shutdown().await;
+        self.running.remove(&number).unwrap().task.await.unwrap();
+    }
+
+    async fn lose(&mut self, number: u64) {
+        self.stop(number).await;
+        fs::remove_dir_all(self.room.data_dir(number)).unwrap();
+    }
+
+    fn want(&mut self, size: u64, more: &str) {
+        self.wanted = list(&self.room, size, more);
+        self.running
+            .values()
+            .for_each(|process| process.managed.set_wanted(self.wanted.clone()));
+    }
+
+    fn node(&self, number: u64) -> Option<Node> {
+        self.running[&number].node.lock().clone()
+    }
+
+    /// Waits until the wanted members, and no others, vote in one cluster. Returns their ids and their values.
+    async fn settled(&self) -> (Vec<u64>, Vec<u64>) {
+        eventually("the wanted members vote", || async {
+            let size = self.wanted.members().len() as u64;
+            let nodes: Vec<Node> = (1..=size)
+                .map(|number| self.node(number))
+                .collect::<Option<_>>()?;
+            let mut values = Vec::new();
+            for node in &nodes {
+                let members = node.status().await.ok()?.configuration;
+                let all_vote = nodes.iter().all(|other| members.is_voter(other.node()));
+                (all_vote && members.members().len() == nodes.len() && members.pending().is_none())
+                    .then_some(())?;
+                values = node.read(()).await.ok()?;
+            }
+            values.dedup();
+            Some((nodes.iter().map(|node| node.node().0).collect(), values))
+        })
+        .await
+    }
+
+    async fn write(&self, value: u64) {
+        eventually("a write", || async { self.node(1)?.propose(value).await.ok() }).await;
+    }
+
+    async fn waits(&self, number: u64, words: &str) {
+        let reason = || self.running[&number].managed.waiting();
+        eventually(words, || async {
+            reason().filter(|reason| reason.contains(words))
+        })
+        .await;
+    }
+
+    async fn end(mut self) {
+        while let Some(number) = self.running.keys().next().copied() {
+            self.stop(number).await;
+        }
+    }
+}
+
+fn list(room: &Cluster, size: u64, more: &str) -> Wanted {
+    let lines = (1..=size).map(|number| format!("m{number}={}\n", room.address(number)));
+    (lines.collect::<String>() + more).parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_begins_only_with_all_its_members_and_then_follows_the_list() {
+    let mut processes = Processes::of(3);
+    processes.start(1);
+    processes.start(2);
+    processes.waits(1, "no answer from m3:").await;
+    processes.start(3);
+    let (first, _) = processes.settled().await;
+    processes.write(1).await;
+    processes.want(5, "");
+    processes.start(4);
+    processes.start(5);
+    assert_eq!(processes.settled().await.1, [1]);
+    processes.want(3, "");
+    assert_eq!(processes.settled().await, (first, vec![1]));
+    for number in [4, 5] {
+        processes.running.remove(&number).unwrap().task.await.unwrap();
+    }
+    processes.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_a_damaged_and_an_old_directory_come_back_under_new_ids() {
+    let mut processes = Processes::started(3).await;
+    let (first, _) = processes.settled().await;
+    processes.stop(3).await;
+    let (directory, copy) = (processes.room.data_dir(3), processes.room.data_dir(5));
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&directory, &copy])
+        .status();
+    assert!(copied.unwrap().success());
+    processes.start(3);
+    assert_eq!(processes.settled().await.0, first, "a restart changes no id");
+
+    processes.lose(1).await;
+    processes.start(1);
+    processes.settled().await;
+
+    processes.stop(2).await;
+    fs::write(processes.room.data_dir(2).join("PROGRESS"), "damaged").unwrap();
+    processes.start(2);
+    processes.settled().await;
+    processes.write(2).await;
+
+    // The copy knows none of the present members.
+    processes.lose(3).await;
+    fs::rename(&copy, &directory).unwrap();
+    processes.start(3);
+    eventually("a new id", || async {
+        processes.node(3).filter(|node| node.node().0 != first[2])
+    })
+    .await;
+    let (last, values) = processes.settled().await;
+    assert!(last.iter().all(|id| !first.contains(id)));
+    assert_eq!(values, [1, 2]);
+    let is_kept = |number| processes.room.data_dir(number).join("set-aside").exists();
+    eventually("the old data is deleted", || async {
+        (!is_kept(2) && !is_kept(3)).then_some(())
+    })
+    .await;
+    processes.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
+    LazyLock::force(&LOG);
+    let mut processes = Processes::started(3).await;
+    let survivor = processes.room.data_dir(1);
+    let cluster = quorate::storage::owner(&survivor).unwrap().unwrap().cluster;
+    processes.lose(2).await;
+    processes.lose(3).await;
+    processes.start(2);
+    processes.start(3);
+    let advice = format!("recover m1 {cluster}");
+    logged(&[&advice]).await;
+    processes.waits(2, "the log of m1 says how").await;
+    processes.want(3, &advice);
+    let (ids, values) = processes.settled().await;
+    assert_eq!(values, [1]);
+    assert!(
+        survivor.join("set-aside/1/IDENTITY").exists(),
+        "the last copy is kept"
+    );
+
+    processes.write(2).await;
+    processes.stop(1).await;
+    processes.start(1);
+    assert_eq!(
+        processes.settled().await,
+        (ids, vec![1, 2]),
+        "the line works once"
+    );
+    processes.end().await;
+}
