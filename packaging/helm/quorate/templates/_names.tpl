@@ -1,0 +1,71 @@
+{{/* The name of the StatefulSet. The names of all other objects begin with it. */}}
+{{- define "quorate.name" -}}
+{{ .Release.Name }}{{ if not (contains "quorate" .Release.Name) }}-quorate{{ end }}
+{{- end }}
+
+{{/* No label has a version, because a new label would restart the pods. */}}
+{{- define "quorate.labels" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "quorate.memberLabels" -}}
+{{ include "quorate.labels" . }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{/* The metadata of an object, from a list of the context and the ending of its name. */}}
+{{- define "quorate.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "quorate.name" $root }}{{ last . }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "quorate.labels" $root | nindent 2 }}
+{{- end }}
+
+{{/* The domain in which each member has its pod's name. */}}
+{{- define "quorate.domain" -}}
+{{ include "quorate.name" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "quorate.scheme" -}}
+{{ ternary "https" "http" .Values.tls.clients }}
+{{- end }}
+
+{{/* The URLs for clients, with commas. A witness serves none, and a Service cannot leave out one pod of a StatefulSet. */}}
+{{- define "quorate.endpoints" -}}
+{{- $start := printf "%s://%s" (include "quorate.scheme" .) (include "quorate.name" .) -}}
+{{- if .Values.witness -}}
+{{ $start }}-0.{{ include "quorate.domain" . }}:2379,{{ $start }}-1.{{ include "quorate.domain" . }}:2379
+{{- else -}}
+{{ $start }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2379
+{{- end }}
+{{- end }}
+
+{{/* The value `recover`, which may be a copy of the whole line in the log. */}}
+{{- define "quorate.recover" -}}
+{{ .Values.recover | trim | trimPrefix "recover " }}
+{{- end }}
+
+{{/* The certificates by their use, as YAML. The wildcard is valid for members that are added later. */}}
+{{- define "quorate.certificates" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $service := printf "%s.%s" $name .Release.Namespace -}}
+peer:
+  authority: peer
+  hosts: ["*.{{ include "quorate.domain" . }}"]
+{{- if .Values.tls.clients }}
+server:
+  authority: client
+  hosts:
+    - "*.{{ include "quorate.domain" . }}"
+    - {{ $name }}
+    - {{ $service }}
+    - {{ $service }}.svc
+    - {{ $service }}.svc.{{ .Values.clusterDomain }}
+    - localhost
+client:
+  authority: client
+  hosts: []
+{{- end }}
+{{- end }}

@@ -1,0 +1,152 @@
+{{/* The template of a member's pod. It must depend on neither `size` nor `recover`, so that these restart no pod. */}}
+{{- define "quorate.pod" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $scheme := include "quorate.scheme" . -}}
+metadata:
+  labels:
+    {{- merge (include "quorate.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
+  {{- with .Values.podAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- include "quorate.podSettings" . | nindent 2 }}
+  {{- include "quorate.spreading" . | nindent 2 }}
+  containers:
+    - name: quorate
+      {{- include "quorate.containerSettings" . | nindent 6 }}
+      command: [quorate, start]
+      args:
+        - --name=$(POD_NAME)
+        - --data-dir=/var/lib/quorate/data
+        - --members-file=/etc/quorate/list/members
+        - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+        - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ include "quorate.domain" . }}:2379
+        - --listen-peer-urls=https://0.0.0.0:2380
+        - --listen-metrics-urls=http://0.0.0.0:2381
+        - --peer-cert-file=/etc/quorate/peer/tls.crt
+        - --peer-key-file=/etc/quorate/peer/tls.key
+        - --peer-trusted-ca-file=/etc/quorate/peer/ca.crt
+        {{- if .Values.tls.clients }}
+        - --cert-file=/etc/quorate/server/tls.crt
+        - --key-file=/etc/quorate/server/tls.key
+        - --trusted-ca-file=/etc/quorate/server/ca.crt
+        - --client-cert-auth
+        {{- end }}
+        - --auto-compaction-retention={{ .Values.history }}
+        {{- range .Values.extraArgs }}
+        - {{ quote . }}
+        {{- end }}
+      env:
+        - name: POD_NAME
+          valueFrom:
+            fieldRef: {fieldPath: metadata.name}
+        {{- if .Values.preventEmptyRestart }}
+        # This ConfigMap is made once the cluster has begun. A container that starts after that begins no empty cluster.
+        - name: QUORATE_INITIAL_CLUSTER_STATE
+          valueFrom:
+            configMapKeyRef: {name: {{ $name }}-begun, key: state, optional: true}
+        {{- end }}
+        {{- if .Values.tls.clients }}
+        - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
+        {{- include "quorate.clientVariables" . | nindent 8 }}
+        {{- end }}
+      ports:
+        - {name: client, containerPort: 2379}
+        - {name: peer, containerPort: 2380}
+        - {name: metrics, containerPort: 2381}
+      startupProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 2
+        timeoutSeconds: 5
+        failureThreshold: 900
+      # Only /livez may restart a member. /readyz also fails when the others are at fault.
+      livenessProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 10
+        timeoutSeconds: 5
+        failureThreshold: 30
+      readinessProbe:
+        httpGet: {path: /readyz, port: metrics}
+        periodSeconds: 2
+        timeoutSeconds: 5
+        failureThreshold: 3
+      resources:
+        {{- toYaml .Values.resources | nindent 8 }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/quorate}
+        - {name: list, mountPath: /etc/quorate/list, readOnly: true}
+        {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
+        - {name: {{ $use }}, mountPath: /etc/quorate/{{ $use }}, readOnly: true}
+        {{- end }}
+  volumes:
+    - name: list
+      configMap: {name: {{ $name }}-members}
+    {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
+    - name: {{ $use }}
+      secret: {secretName: {{ $name }}-{{ $use }}-tls, defaultMode: 0440}
+    {{- end }}
+{{- end }}
+
+{{/* It changes exactly when an upgrade restarts the pods. */}}
+{{- define "quorate.podChecksum" -}}
+{{ include "quorate.pod" . | fromYaml | toJson | sha256sum }}
+{{- end }}
+
+{{- define "quorate.podSettings" -}}
+automountServiceAccountToken: false
+# The variables for a Service named quorate would look like settings.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ dict $key . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.containerSettings" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* They let `quorate ctl` in a pod use the certificate for clients. */}}
+{{- define "quorate.clientVariables" -}}
+- {name: ETCDCTL_CACERT, value: /etc/quorate/client/ca.crt}
+- {name: ETCDCTL_CERT, value: /etc/quorate/client/tls.crt}
+- {name: ETCDCTL_KEY, value: /etc/quorate/client/tls.key}
+{{- end }}
+
+{{- define "quorate.spreading" -}}
+{{- $members := dict "matchLabels" (include "quorate.memberLabels" . | fromYaml) -}}
+{{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members -}}
+affinity:
+  podAntiAffinity:
+    {{- if eq .Values.spread "required" }}
+    requiredDuringSchedulingIgnoredDuringExecution:
+      {{- list $sameNode | toYaml | nindent 6 }}
+    {{- else }}
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm:
+          {{- toYaml $sameNode | nindent 10 }}
+    {{- end }}
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      {{- toYaml $members | nindent 6 }}
+{{- end }}

@@ -1,0 +1,49 @@
+{{- /* The release has authorities of its own, because whoever gets a certificate from one of them is admitted. */ -}}
+{{- if eq .Values.tls.source "cert-manager" }}
+{{- $name := include "quorate.name" . }}
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  {{- include "quorate.metadata" (list . "-self-signed") | nindent 2 }}
+spec:
+  selfSigned: {}
+{{- range ternary (list "peer" "client") (list "peer") .Values.tls.clients }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  {{- include "quorate.metadata" (list $ (printf "-%s-ca" .)) | nindent 2 }}
+spec:
+  isCA: true
+  commonName: {{ $name }}-{{ . }}-ca
+  secretName: {{ $name }}-{{ . }}-ca
+  duration: 87600h
+  # With the same key, certificates from before and after a renewal of the authority trust each other.
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
+  issuerRef: {name: {{ $name }}-self-signed}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  {{- include "quorate.metadata" (list $ (printf "-%s-ca" .)) | nindent 2 }}
+spec:
+  ca: {secretName: {{ $name }}-{{ . }}-ca}
+{{- end }}
+{{- range $use, $certificate := include "quorate.certificates" . | fromYaml }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  {{- include "quorate.metadata" (list $ (printf "-%s-tls" $use)) | nindent 2 }}
+spec:
+  commonName: {{ $name }}-{{ $use }}
+  secretName: {{ $name }}-{{ $use }}-tls
+  {{- with $certificate.hosts }}
+  dnsNames:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  usages: [digital signature, server auth, client auth]
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  issuerRef: {name: {{ $name }}-{{ $certificate.authority }}-ca}
+{{- end }}
+{{- end }}
