@@ -1,0 +1,228 @@
+"""Runs the processes of one managed cluster in a folder, and calls them through the JSON gateway."""
+
+import base64
+import errno
+import http.client
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, TypeVar
+
+Json = dict[str, Any]
+T = TypeVar("T")
+
+# The ports are below those that Linux gives to outgoing connections.
+CLIENT_PORT, PEER_PORT, PROBE_PORT, RELAY_PORT, CLAIM_PORT = range(26379, 26384)
+PATIENCE_SECONDS = 180
+
+# Set when the run must end early. Every wait then fails, so that each trial removes its processes and files.
+interrupted = threading.Event()
+
+
+class Failure(Exception):
+    """The cluster has broken a promise."""
+
+
+class Unanswered(Exception):
+    """A call has failed. That is allowed while members are down."""
+
+
+def encode(data: str | bytes) -> str:
+    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
+
+
+def claim_network() -> tuple[str, socket.socket]:
+    """The first three numbers of loopback addresses that no other trial uses while the socket is open."""
+    while True:
+        network = f"127.{random.SystemRandom().randrange(100, 250)}.{random.SystemRandom().randrange(256)}"
+        try:
+            return network, socket.create_server((f"{network}.1", CLAIM_PORT))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+
+
+@dataclass(eq=False)
+class Node:
+    """A machine with its own address and data directory. Two nodes can have the same name."""
+
+    name: str
+    host: str
+    folder: Path
+    flags: list[str] = field(default_factory=list)
+    process: subprocess.Popen[bytes] | None = None
+    # Where the output of the latest process begins in the log.
+    log_start: int = 0
+
+    @property
+    def data(self) -> Path:
+        return self.folder / "data"
+
+    def log(self) -> str:
+        """The output of the latest process."""
+        return (self.folder / "log").read_bytes()[self.log_start :].decode(errors="replace")
+
+    def request(self, port: int, path: str, body: Json | None, timeout: float) -> tuple[int, bytes]:
+        try:
+            with closing(http.client.HTTPConnection(self.host, port, timeout=timeout)) as connection:
+                connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body).encode())))
+                response = connection.getresponse()
+                return response.status, response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise Unanswered(f"{self.name} does not answer {path}: {error}") from error
+
+    def call(self, method: str, body: Json, timeout: float = 60) -> Json:
+        status, text = self.request(CLIENT_PORT, f"/v3/{method}", body, timeout)
+        if status != 200:
+            raise Unanswered(f"{self.name} answers {method} with {status}: {text[:300]!r}")
+        answer: Json = json.loads(text)
+        return answer
+
+    def status(self) -> Json:
+        return self.call("maintenance/status", {})
+
+    def probe(self, path: str) -> tuple[int, str]:
+        status, text = self.request(PROBE_PORT, path, None, 30)
+        return status, text.decode()
+
+    def is_ready(self) -> bool:
+        status, text = self.probe("/readyz")
+        if status != 200:
+            raise Unanswered(f"{self.name} is not ready: {text}")
+        return True
+
+    def has_exited(self) -> bool:
+        """Whether the process has ended by itself. Fails unless its exit code is 0."""
+        code = self.process.poll() if self.process else None
+        if code:
+            raise Failure(f"{self.name} has ended with exit code {code}")
+        return code == 0
+
+    def send(self, how: signal.Signals) -> None:
+        if self.process:
+            self.process.send_signal(how)
+
+    def kill(self) -> None:
+        process, self.process = self.process, None
+        if process:
+            process.kill()
+            process.wait()
+
+    def destroy(self) -> None:
+        """Kills the process and leaves an empty directory, as a new volume would."""
+        self.kill()
+        shutil.rmtree(self.data)
+        self.data.mkdir()
+
+
+class Cluster:
+    """Nodes that share one file of members."""
+
+    def __init__(self, binary: Path, folder: Path) -> None:
+        self.binary = binary
+        self.folder = folder
+        self.network, self.claim = claim_network()
+        self.nodes: list[Node] = []
+        self.listed: list[Node] = []
+        self.listed_port = PEER_PORT
+        # What other threads have seen go wrong. The next wait reports it.
+        self.violations: list[str] = []
+
+    def close(self) -> None:
+        for node in self.nodes:
+            node.kill()
+        self.claim.close()
+
+    def add(self, name: str) -> Node:
+        number = len(self.nodes) + 1
+        node = Node(name, f"{self.network}.{number}", self.folder / f"{number}-{name}")
+        node.data.mkdir(parents=True)
+        (node.folder / "log").touch()
+        self.nodes.append(node)
+        return node
+
+    def write_file(self, nodes: Iterable[Node], last_line: str = "") -> None:
+        self.listed = list(nodes)
+        lines = [f"{node.name}={node.host}:{self.listed_port}" for node in self.listed]
+        draft = self.folder / "members.new"
+        draft.write_text("\n".join([*lines, last_line, ""]))
+        draft.replace(self.folder / "members")
+
+    def start(self, node: Node) -> None:
+        command = [
+            *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
+            *("--members-file", str(self.folder / "members")),
+            *("--listen-peer-urls", f"http://{node.host}:{PEER_PORT}"),
+            *("--listen-client-urls", f"http://{node.host}:{CLIENT_PORT}"),
+            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),
+            *node.flags,
+        ]
+        settings = ("ETCD", "QUORATE", "RUST_LOG", "NOTIFY_SOCKET")
+        environment = {key: value for key, value in os.environ.items() if not key.startswith(settings)}
+        with (node.folder / "log").open("ab") as log:
+            node.log_start = log.tell()
+            node.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+
+    def check(self) -> None:
+        """Fails if a promise was broken, or if a listed member has ended by itself."""
+        if interrupted.is_set():
+            raise Failure("the run was interrupted")
+        if self.violations:
+            raise Failure(self.violations[0])
+        for node in self.listed:
+            if node.process and node.process.poll() is not None:
+                raise Failure(f"{node.name} has ended with exit code {node.process.returncode}")
+
+    def pause(self, seconds: float) -> None:
+        interrupted.wait(seconds)
+        self.check()
+
+    def wait(self, goal: str, attempt: Callable[[], T | None], every: float = 0.1) -> T:
+        """Repeats an attempt until it is answered and returns something true."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        reason = ""
+        while time.monotonic() < deadline:
+            try:
+                if result := attempt():
+                    return result
+                reason = ""
+            except Unanswered as error:
+                reason = f": {error}"
+            self.pause(every)
+        raise Failure(f"waited in vain for {goal}{reason}")
+
+    def call(self, node: Node, method: str, body: Json) -> Json:
+        return self.wait(f"an answer to {method}", lambda: node.call(method, body))
+
+    def settle(self, gone: Iterable[str] = ()) -> dict[str, str]:
+        """Waits until exactly the listed nodes vote and are ready, under no id in `gone`. Returns their ids by name."""
+        old_ids = set(gone)
+
+        def attempt() -> dict[str, str] | None:
+            for node in self.listed:
+                node.is_ready()
+            ids = {node.name: node.status()["header"]["member_id"] for node in self.listed}
+            members = self.listed[0].call("cluster/member/list", {"linearizable": True})["members"]
+            voters = {member.get("name"): member["ID"] for member in members if not member.get("isLearner")}
+            if voters != ids or len(members) != len(ids) or old_ids & set(ids.values()):
+                raise Unanswered(f"the processes are {ids}, and the members are {members}")
+            return ids
+
+        return self.wait("all listed members to vote", attempt)
+
+    def leader(self) -> Node:
+        def attempt() -> Node | None:
+            statuses = ((node, node.status()) for node in self.listed if node.process)
+            return next((node for node, its in statuses if its.get("leader") == its["header"]["member_id"]), None)
+
+        return self.wait("a leader", attempt)

@@ -1,0 +1,88 @@
+"""Relays in front of the peer ports, which can cut a node off from all others in both directions."""
+
+import os
+import socket
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from nodes import PEER_PORT, RELAY_PORT, Cluster, Node
+
+
+class Relays:
+    """While a node is cut off, its connections stay open and carry nothing, as when a network drops packets."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.changed = threading.Condition()
+        self.cut_off: Node | None = None
+        self.listeners: list[socket.socket] = []
+
+    def serve(self, node: Node) -> None:
+        self.listeners.append(socket.create_server((node.host, RELAY_PORT)))
+        threading.Thread(target=self.accept, args=(self.listeners[-1], node), daemon=True).start()
+
+    def cut(self, node: Node | None) -> None:
+        with self.changed:
+            self.cut_off = node
+            self.changed.notify_all()
+
+    def close(self) -> None:
+        self.cut(None)
+        for listener in self.listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+            listener.close()
+
+    def accept(self, listener: socket.socket, target: Node) -> None:
+        with suppress(OSError):
+            while True:
+                threading.Thread(target=self.relay, args=(listener.accept()[0], target), daemon=True).start()
+
+    def relay(self, incoming: socket.socket, target: Node) -> None:
+        with suppress(OSError), incoming:
+            caller = self.caller(incoming)
+            if caller is None:
+                return
+            ends = (caller, target)
+            self.hold(ends)
+            with socket.create_connection((target.host, PEER_PORT)) as outgoing:
+                back = threading.Thread(target=self.copy, args=(outgoing, incoming, ends), daemon=True)
+                back.start()
+                self.copy(incoming, outgoing, ends)
+                back.join()
+
+    def hold(self, ends: tuple[Node, Node]) -> None:
+        with self.changed:
+            self.changed.wait_for(lambda: self.cut_off not in ends or ends[0] is ends[1])
+
+    def copy(self, source: socket.socket, sink: socket.socket, ends: tuple[Node, Node]) -> None:
+        with suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
+                self.hold(ends)
+                sink.sendall(data)
+        self.hold(ends)
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def caller(self, incoming: socket.socket) -> Node | None:
+        """The node that has opened a connection. All call from 127.0.0.1, so only the socket's owner tells."""
+        addresses = f"{in_hex(*incoming.getpeername())} {in_hex(*incoming.getsockname())}"
+        with open("/proc/net/tcp") as table:
+            inode = next((line.split()[9] for line in table if addresses in line), None)
+        return next((node for node in self.cluster.nodes if f"socket:[{inode}]" in open_files(node)), None)
+
+
+def in_hex(host: str, port: int) -> str:
+    return f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}"
+
+
+def open_files(node: Node) -> set[str]:
+    files = set()
+    if process := node.process:
+        with suppress(OSError):
+            for link in Path(f"/proc/{process.pid}/fd").iterdir():
+                with suppress(OSError):
+                    files.add(os.readlink(link))
+    return files

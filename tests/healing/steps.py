@@ -1,0 +1,141 @@
+"""The steps and checks of which the trials are made."""
+
+import random
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from nodes import RELAY_PORT, Cluster, Failure, Node, Unanswered
+from relays import Relays
+from writer import Writer
+
+# How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
+WATCH_SECONDS = 2.5
+
+
+@dataclass
+class Trial:
+    cluster: Cluster
+    writer: Writer
+    relays: Relays
+    chance: random.Random
+    volumes: int
+    megabytes: int
+    # The seconds from the start of each member with a destroyed volume until it voted again.
+    healing_times: list[float] = field(default_factory=list)
+
+    def add(self, names: str) -> list[Node]:
+        nodes = [self.cluster.add(name) for name in names]
+        for node in nodes:
+            self.writer.follow(node)
+            if self.cluster.listed_port == RELAY_PORT:
+                self.relays.serve(node)
+        return nodes
+
+    def start(self, nodes: list[Node], longest_pause: float = 0) -> None:
+        for node in self.chance.sample(nodes, len(nodes)):
+            self.pause(longest_pause)
+            self.cluster.start(node)
+
+    def pause(self, longest: float) -> None:
+        self.cluster.pause(self.chance.uniform(0, longest))
+
+    def begin(self, names: str = "abc") -> tuple[list[Node], dict[str, str]]:
+        """Starts a cluster with data. Returns its nodes in random order, and their ids."""
+        nodes = self.add(names)
+        self.cluster.write_file(nodes)
+        self.start(nodes)
+        self.cluster.settle()
+        self.writer.fill(self.megabytes, self.chance)
+        self.writer.progress()
+        return self.chance.sample(nodes, len(nodes)), self.cluster.settle()
+
+    def healed(self, before: dict[str, str], replaced: list[Node]) -> dict[str, str]:
+        """Waits until the replaced nodes vote under new ids. All others must have kept theirs."""
+        names = {node.name for node in replaced}
+        after = self.cluster.settle(gone=[before[name] for name in names])
+        if any(after[name] != before[name] for name in before.keys() & after.keys() - names):
+            raise Failure(f"a member with intact data has got a new id: {before} became {after}")
+        return after
+
+    def waits(self, node: Node) -> None:
+        """Checks that a node without a place is alive and not ready, and serves no clients."""
+        self.cluster.wait(f"{node.name} to be alive", lambda: node.probe("/livez")[0] == 200)
+        status, reason = self.cluster.wait(f"the readiness of {node.name}", lambda: node.probe("/readyz"))
+        if status != 503 or not reason.strip():
+            raise Failure(f"{node.name} must wait, but its /readyz answers {status} {reason!r}")
+        try:
+            answer = node.status()
+        except Unanswered:
+            return
+        raise Failure(f"{node.name} must wait, but it serves clients: {answer}")
+
+    def halted(self, empty: list[Node]) -> None:
+        """Checks that the empty nodes get no place, and that no node takes a write."""
+        for node in empty:
+            self.waits(node)
+        self.cluster.pause(WATCH_SECONDS)
+        for node in empty:
+            self.waits(node)
+        for node in self.cluster.listed:
+            with suppress(Unanswered):
+                self.writer.see(node, node.status())
+            try:
+                self.writer.put(node, "small/without a majority", b"refused", timeout=0.3)
+            except Unanswered:
+                continue
+            raise Failure(f"{node.name} has acknowledged a write without a majority")
+
+    def finish(self) -> None:
+        """Checks that writes succeed, and that each member has all that were acknowledged."""
+        self.writer.progress()
+        self.writer.close()
+        for node in self.cluster.listed:
+            self.writer.verify(node, "small/")
+            self.writer.verify(node, "large/")
+
+
+def take_volume(node: Node) -> None:
+    """Kills the process and leaves an empty directory, but keeps the data for `return_volume`."""
+    node.kill()
+    node.data.rename(node.folder / "taken")
+    node.data.mkdir()
+
+
+def return_volume(node: Node) -> None:
+    node.kill()
+    shutil.rmtree(node.data)
+    (node.folder / "taken").rename(node.data)
+
+
+def mark_log(trial: Trial, node: Node) -> None:
+    """Writes the entry for `damage_log` and some more, because damage at a log's end looks like a torn write."""
+    for number in range(4):
+        key = f"small/mark {number}"
+        trial.cluster.wait("a write", partial(trial.writer.put, node, key, b"marked"))
+        trial.cluster.wait(f"the log of {node.name} to have a write", partial(find_in_log, node, key))
+
+
+def damage_log(node: Node) -> None:
+    """Flips more bits of the marked entry than a member can correct."""
+    place = find_in_log(node, "small/mark 0")
+    if not place:
+        raise Failure(f"the log of {node.name} has lost the marked entry")
+    with place[0].open("r+b") as file:
+        file.seek(place[1])
+        file.write(b"damaged here")
+
+
+def find_in_log(node: Node, key: str) -> tuple[Path, int] | None:
+    for path in sorted((node.data / "wal").glob("*.wal"), reverse=True):
+        # A running member can remove a file.
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            content = b""
+            # A file ends in zeros, which need not be read.
+            while (block := file.read(1 << 22)).strip(b"\0"):
+                content += block
+                if (offset := content.find(key.encode())) >= 0:
+                    return path, offset
+    return None

@@ -1,0 +1,127 @@
+"""Writes through every node of a cluster, watches the cluster id, and checks every acknowledged write."""
+
+import base64
+import itertools
+import random
+import threading
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from nodes import Cluster, Failure, Json, Node, Unanswered, encode
+
+PAUSE_SECONDS = 0.15
+BALLAST_BYTES = 100_000
+
+
+class Write(NamedTuple):
+    cluster_id: str
+    revision: int
+    checksum: int
+
+
+class Writer:
+    """One thread for each node, so that a node that hangs delays no write through the others."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.lock = threading.Lock()
+        self.stopped = threading.Event()
+        self.threads: list[threading.Thread] = []
+        self.acknowledged: dict[str, Write] = {}
+        # The ids in the order in which they appeared, each with the highest revision that it has acknowledged.
+        self.revisions: dict[str, int] = {}
+        # For each cluster that was given up, the last revision that its successor must have.
+        self.kept_until: dict[str, int] = {}
+
+    def follow(self, node: Node) -> None:
+        self.threads.append(threading.Thread(target=self.write_through, args=(node, len(self.threads))))
+        self.threads[-1].start()
+
+    def close(self) -> None:
+        self.stopped.set()
+        for thread in self.threads:
+            thread.join()
+
+    def write_through(self, node: Node, thread: int) -> None:
+        try:
+            for number in itertools.count():
+                if self.stopped.wait(PAUSE_SECONDS):
+                    return
+                with suppress(Unanswered):
+                    try:
+                        self.put(node, f"small/{thread}/{number}", f"value {number} of {thread}".encode(), timeout=10)
+                    except Unanswered:
+                        # A cluster that takes no writes must not have another id either.
+                        self.see(node, node.call("maintenance/status", {}, timeout=10))
+        except Exception as error:
+            self.cluster.violations.append(f"the writer through {node.name} has failed: {error!r}")
+            raise
+
+    def see(self, node: Node, answer: Json) -> str:
+        cluster_id: str = answer["header"]["cluster_id"]
+        with self.lock:
+            self.revisions.setdefault(cluster_id, 0)
+            if len(self.revisions) > 1 + len(self.kept_until):
+                self.cluster.violations.append(f"{node.name} is in a second cluster: ids {list(self.revisions)}")
+        return cluster_id
+
+    def put(self, node: Node, key: str, value: bytes, timeout: float = 60) -> bool:
+        with self.lock:
+            before = dict(self.revisions)
+        answer = node.call("kv/put", {"key": encode(key), "value": encode(value)}, timeout)
+        write = Write(self.see(node, answer), int(answer["header"]["revision"]), zlib.crc32(value))
+        if write.revision <= before.get(write.cluster_id, 0):
+            self.cluster.violations.append(f"{node.name} has acknowledged {write} after the revisions {before}")
+        with self.lock:
+            self.acknowledged[key] = write
+            self.revisions[write.cluster_id] = max(self.revisions[write.cluster_id], write.revision)
+        return True
+
+    def fill(self, megabytes: int, chance: random.Random) -> None:
+        """Stores values that cannot be compressed."""
+        for number in range(megabytes * 1_000_000 // BALLAST_BYTES):
+            put = partial(self.put, self.cluster.listed[0], f"large/{number:06}", chance.randbytes(BALLAST_BYTES))
+            self.cluster.wait("a large write", put)
+
+    def progress(self, writes: int = 3) -> None:
+        """Waits until that many more writes are acknowledged."""
+        goal = len(self.acknowledged) + writes
+        self.cluster.wait("writes to succeed", lambda: len(self.acknowledged) >= goal)
+
+    def allow_recovery(self, survivor: Node) -> None:
+        """Allows one more cluster id, and the loss of those writes that the survivor has not applied."""
+        header = self.cluster.call(survivor, "maintenance/status", {})["header"]
+        self.kept_until[header["cluster_id"]] = int(header["revision"])
+
+    def must_last(self, write: Write) -> bool:
+        return write.revision <= self.kept_until.get(write.cluster_id, write.revision)
+
+    def verify(self, node: Node, prefix: str = "small/") -> None:
+        """Fails unless the node has every acknowledged write under the prefix, with its value and revision."""
+        with self.lock:
+            writes = list(self.acknowledged.items())
+        missing = {key: write for key, write in writes if key.startswith(prefix) and self.must_last(write)}
+        for stored in self.read(node, prefix):
+            key = base64.b64decode(stored["key"]).decode()
+            write = missing.pop(key, None)
+            found = int(stored["mod_revision"]), zlib.crc32(base64.b64decode(stored["value"]))
+            # Some writes are repeated after a timeout, and the first attempt can still get a later revision.
+            is_repeated = write and stored["version"] != "1" and found[0] > write.revision
+            if write and (found[1] != write.checksum or (found[0] != write.revision and not is_repeated)):
+                raise Failure(f"{node.name} has {key} with the revision and checksum {found} instead of {write}")
+        if missing:
+            raise Failure(f"{node.name} has lost {len(missing)} acknowledged writes, such as {min(missing.items())}")
+        self.cluster.check()
+
+    def read(self, node: Node, prefix: str) -> Iterator[Json]:
+        request = {"key": encode(prefix), "range_end": encode(f"{prefix}~"), "limit": 50 if "large" in prefix else 5000}
+        while True:
+            answer = self.cluster.call(node, "kv/range", request)
+            self.see(node, answer)
+            yield from answer.get("kvs", [])
+            if not answer.get("more"):
+                return
+            request["key"] = encode(base64.b64decode(answer["kvs"][-1]["key"]) + b"\0")
