@@ -5,12 +5,14 @@
 
 use anyhow::Context;
 use quorate_server::Server;
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram as StdDatagram};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixDatagram;
 
@@ -20,6 +22,8 @@ pub(crate) struct SystemdNotifier {
     /// The longest time between two signs of life, if the supervisor wants any. It ends the process after
     /// that.
     patience: Option<Duration>,
+    /// True once the process has been ready. From then on the supervisor expects signs of life.
+    was_ready: Cell<bool>,
 }
 
 impl SystemdNotifier {
@@ -37,7 +41,12 @@ impl SystemdNotifier {
             variable("WATCHDOG_PID"),
             std::process::id(),
         );
-        Self { socket, patience }
+        let was_ready = Cell::new(false);
+        Self {
+            socket,
+            patience,
+            was_ready,
+        }
     }
 
     /// Sends one or more assignments, one on each line.
@@ -66,9 +75,30 @@ impl SystemdNotifier {
         }
     }
 
+    /// Shows why the process waits, and sends signs of life if it has served before: a managed member may wait for long.
+    pub(crate) async fn keep_alive(&self, reason: impl Fn() -> Option<Arc<str>>) -> Infallible {
+        if self.socket.is_none() {
+            return pending().await;
+        }
+        loop {
+            if let Some(reason) = reason() {
+                self.tell(&format!("STATUS={reason}")).await;
+            }
+            if self.patience.is_some() && self.was_ready.get() {
+                self.tell("WATCHDOG=1").await;
+            }
+            tokio::time::sleep(
+                self.patience
+                    .map_or(LOOK_EVERY, |patience| LOOK_EVERY.min(patience / 3)),
+            )
+            .await;
+        }
+    }
+
     /// Sends signs of life if they are wanted. Each waits until the server's loop has turned once more, so
     /// that a node that hangs sends none.
     pub(crate) async fn send_watchdog_pings(&self, server: &Server) -> Infallible {
+        self.was_ready.set(true);
         let (Some(_), Some(patience)) = (&self.socket, self.patience) else {
             return pending().await;
         };

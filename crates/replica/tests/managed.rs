@@ -10,7 +10,7 @@ use quorate::managed::{Managed, Wanted};
 use quorate::{Replica, Typed};
 use tokio::task::JoinHandle;
 
-use crate::common::{Cluster, Journal, LOG, eventually, logged};
+use crate::common::{Cluster, Journal, LOG, PATIENCE, eventually, logged};
 
 type Node = Replica<Typed<Journal>>;
 
@@ -70,7 +70,12 @@ impl Processes {
     /// Stops a process that runs a node.
     async fn stop(&mut self, number: u64) {
         self.node(number).unwrap().shutdown().await;
-        self.running.remove(&number).unwrap().task.await.unwrap();
+        self.ended(number).await;
+    }
+
+    async fn ended(&mut self, number: u64) {
+        let task = self.running.remove(&number).unwrap().task;
+        tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
     }
 
     async fn lose(&mut self, number: u64) {
@@ -150,7 +155,7 @@ async fn a_cluster_begins_only_with_all_its_members_and_then_follows_the_list() 
     processes.want(3, "");
     assert_eq!(processes.settled().await, (first, vec![1]));
     for number in [4, 5] {
-        processes.running.remove(&number).unwrap().task.await.unwrap();
+        processes.ended(number).await;
     }
     processes.end().await;
 }
@@ -175,6 +180,8 @@ async fn an_empty_a_damaged_and_an_old_directory_come_back_under_new_ids() {
 
     processes.stop(2).await;
     fs::write(processes.room.data_dir(2).join("PROGRESS"), "damaged").unwrap();
+    let notes = processes.room.data_dir(2).join("notes.txt");
+    fs::write(&notes, "a file of the user's").unwrap();
     processes.start(2);
     processes.settled().await;
     processes.write(2).await;
@@ -195,6 +202,7 @@ async fn an_empty_a_damaged_and_an_old_directory_come_back_under_new_ids() {
         (!is_kept(2) && !is_kept(3)).then_some(())
     })
     .await;
+    assert!(notes.exists());
     processes.end().await;
 }
 
@@ -228,4 +236,21 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
         "the line works once"
     );
     processes.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directory_of_another_program_is_refused_and_not_touched() {
+    let processes = Processes::of(3);
+    let foreign = processes.room.data_dir(1).join("wal");
+    fs::create_dir_all(&foreign).unwrap();
+    let (managed, config) = (
+        Managed::new("m1", processes.wanted.clone()),
+        processes.room.config(1),
+    );
+    let started = tokio::time::timeout(PATIENCE, managed.start(&config, Typed::<Journal>::default)).await;
+    let error = started.expect("it waits for a place").unwrap_err();
+    assert!(
+        error.to_string().contains("IDENTITY") && foreign.exists(),
+        "{error}"
+    );
 }

@@ -106,11 +106,15 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
     cluster.write(3, 1).await;
     cluster.stop_node(3).await;
-    cluster
-        .node(1)
-        .add_learner(NodeId(4), info(&cluster, 4))
-        .await
-        .unwrap();
+    // A change of the leader can leave the outcome of a change unknown.
+    let add = || async {
+        cluster
+            .node(1)
+            .add_learner(NodeId(4), info(&cluster, 4))
+            .await
+            .ok()
+    };
+    eventually("node 4 is added", add).await;
     cluster.node(2).read(()).await.unwrap();
     join(&mut cluster, 4);
     // Its priority brings the leadership back to it after any election.
@@ -118,7 +122,8 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
         priority: quorate::Priority(1),
         ..info(&cluster, 4)
     };
-    cluster.node(1).add_voter(NodeId(4), preferred).await.unwrap();
+    let promote = || async { cluster.node(1).add_voter(NodeId(4), preferred.clone()).await.ok() };
+    eventually("node 4 votes", promote).await;
     eventually("node 4 leads", || async {
         (cluster.leader().await == 4).then_some(())
     })

@@ -51,13 +51,18 @@ pub(crate) fn start_identity(
     match (owner, config.initial_cluster_state) {
         // The directory decides, because the flags may have changed since the first start.
         (Some(owner), ClusterState::New | ClusterState::Existing) => Ok(StartIdentity {
+            // A directory that has lost its first snapshot takes the members from the flags. If these name one of
+            // several first members alone, that one would lead a second cluster under the same id.
+            start: match told.members.keys().eq([&owner.node.0]) && told.cluster_id != owner.cluster.0 {
+                true => Start::Join,
+                false => Start::Bootstrap,
+            },
             witnesses: told.witnesses.clone(),
             identity: Identity {
                 cluster_id: owner.cluster.0,
                 member_id: owner.node.0,
                 ..told
             },
-            start: Start::Bootstrap,
         }),
         (None, ClusterState::New) => match expected_by_cluster(config, peer_tls)? {
             // Its unit may be that of the member whose place it takes.

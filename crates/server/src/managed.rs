@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use futures::future::BoxFuture;
 use http::StatusCode;
 use hyper::server::conn::http1;
@@ -20,11 +21,11 @@ use quorate::{Start, Stopped};
 use quorate_backup::{Entries, HashCheck, Losses, OfflineState};
 use tokio::task::JoinSet;
 
-use crate::config::{ClusterState, InitialCluster, ServerConfig};
+use crate::config::{ClusterState, Identity, InitialCluster, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::security::Security;
 use crate::dashboard::DashboardMode;
-use crate::identity::placed;
+use crate::identity::{StartIdentity, placed};
 use crate::pages::http::plain;
 use crate::remedy::REVISION_BUMP;
 use crate::restore::Restore;
@@ -35,6 +36,12 @@ use crate::url::Scheme;
 pub struct ManagedServer {
     managed: Managed,
     config: ServerConfig,
+}
+
+/// What the start of a managed member has beyond its configuration.
+pub(crate) struct ManagedStart<'a> {
+    pub(crate) managed: &'a Managed,
+    pub(crate) identity: StartIdentity,
 }
 
 impl ManagedServer {
@@ -82,6 +89,11 @@ impl ManagedServer {
         self.managed.comes_back(stopped)
     }
 
+    /// The sentence that says why [`Self::start`] waits and what to do, while it waits.
+    pub fn waiting(&self) -> Option<Arc<str>> {
+        self.managed.waiting()
+    }
+
     /// The box keeps the replica's loops in this crate, as for [`Server::start`].
     #[inline(never)]
     fn start_boxed(&self, mode: DashboardMode) -> BoxFuture<'_, Result<Server, StartError>> {
@@ -99,43 +111,54 @@ impl ManagedServer {
 
     /// Makes one attempt. Returns `None` if the next one has something new to try.
     async fn try_start(&self, mode: DashboardMode) -> Result<Option<Server>, StartError> {
-        let mut identity = None;
-        if !self.managed.has_data(&self.config.data_dir).await? {
-            match self.apply().await? {
-                Entrance::Retry => return Ok(None),
-                Entrance::Place(place, start) => identity = Some(placed(&place, start, &self.config)),
-                Entrance::Recover(recovering) => return self.recover(recovering).await.map(|()| None),
+        let (managed, config) = (&self.managed, self.config());
+        let told = config.check()?;
+        let identity = match managed.has_data(&config.data_dir).await? {
+            true => of_directory(&config, told)?,
+            false => {
+                // The probes are answered during a recovery too, which may take long.
+                let pages = bind_all(
+                    &config.listen_metrics_urls,
+                    "--listen-metrics-urls",
+                    config.reuse_port,
+                )?;
+                let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
+                let mut probes: JoinSet<_> = plain
+                    .map(|binding| answer_probes(binding, managed.clone()))
+                    .collect();
+                let entered = self.enter(&config).await;
+                probes.shutdown().await;
+                entered?
             }
-        }
-        Server::open_and_serve(self.config(), mode, Some((&self.managed, identity)))
+        };
+        let Some(identity) = identity else { return Ok(None) };
+        let start = ManagedStart { managed, identity };
+        Server::open_and_serve(self.config(), mode, Some(start))
             .await
             .map(Some)
     }
 
-    async fn apply(&self) -> Result<Entrance, StartError> {
-        let (config, reuse) = (self.config(), self.config.reuse_port);
-        config.check()?;
+    /// Waits for a place. Returns `None` if the directory is to be tried again.
+    async fn enter(&self, config: &ServerConfig) -> Result<Option<StartIdentity>, StartError> {
+        let reuse = config.reuse_port;
         // A port that is taken is reported now, and not after the cluster has changed its members for this one.
         drop(bind_all(
             &config.listen_client_urls,
             "--listen-client-urls",
             reuse,
         )?);
-        let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
-        waiting.tls = Security::open(&config)?.peers;
+        waiting.tls = Security::open(config)?.peers;
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
         if self.config.initial_cluster_state == ClusterState::Existing {
             waiting.start = Start::Join;
         }
-        let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
-        let mut probes: JoinSet<_> = plain
-            .map(|binding| answer_probes(binding, self.managed.clone()))
-            .collect();
-        let entrance = self.managed.apply(&waiting).await;
-        probes.shutdown().await;
-        Ok(entrance?)
+        match self.managed.apply(&waiting).await? {
+            Entrance::Retry => Ok(None),
+            Entrance::Place(place, start) => Ok(Some(placed(&place, start, config))),
+            Entrance::Recover(recovering) => self.recover(recovering).await.map(|()| None),
+        }
     }
 
     /// Restores the old data as a cluster of one member. Clients may have seen later revisions, so the revision jumps.
@@ -159,15 +182,35 @@ impl ManagedServer {
         };
         let done = tokio::task::spawn_blocking(work).await;
         let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        done.map_err(|error| StartError::Recovery(error.to_string()))?;
-        Ok(self
-            .managed
-            .adopt(self.config.data_dir.clone(), recovering)
-            .await?)
+        let restored = done.is_ok().then_some(recovering.into);
+        self.managed.end_recovery(&self.config.data_dir, restored).await?;
+        done.map_err(|error| StartError::Recovery(error.to_string()))
     }
 }
 
-/// Answers `/livez` with success, and all other pages with the reason for the wait.
+/// The ids in a data directory. The members come from the directory alone, never from the list.
+fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIdentity>, quorate::StartError> {
+    // Without an owner this reports what else is in the directory.
+    quorate::storage::inspect(&config.data_dir)?;
+    let Some(owner) = quorate::storage::owner(&config.data_dir)? else {
+        return Ok(None);
+    };
+    let (cluster_id, member_id) = (owner.cluster.0, owner.node.0);
+    let own = told.members.into_values().map(|own| (member_id, own));
+    let identity = Identity {
+        cluster_id,
+        member_id,
+        members: own.collect(),
+        witnesses: Vec::new(),
+    };
+    Ok(Some(StartIdentity {
+        identity,
+        start: Start::Join,
+        witnesses: Vec::new(),
+    }))
+}
+
+/// Answers the probes of liveness with success, and all other pages with the reason for the wait.
 async fn answer_probes(binding: Binding, managed: Managed) {
     let mut open = JoinSet::new();
     loop {
@@ -186,6 +229,14 @@ async fn answer_probes(binding: Binding, managed: Managed) {
         let answer = service_fn(move |request| {
             std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
                 "/livez" => plain(StatusCode::OK, "ok\n".to_owned()),
+                "/health"
+                    if request
+                        .uri()
+                        .query()
+                        .is_some_and(|query| query.contains("serializable=true")) =>
+                {
+                    axum::Json(serde_json::json!({ "health": "true", "reason": "" })).into_response()
+                }
                 _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
             }))
         });

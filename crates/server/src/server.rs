@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use quorate::managed::Managed;
 use quorate::{NodeId, PeerTls, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use thiserror::Error;
@@ -35,6 +34,7 @@ use crate::identity::{StartIdentity, StartIdentityError, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
+use crate::managed::ManagedStart;
 use crate::metrics::Metrics;
 use crate::node::{Node, Parts, ReplicaObserver};
 use crate::pages::http::Pages;
@@ -168,13 +168,12 @@ impl Server {
         })
     }
 
-    /// A managed member with an empty directory brings its ids along.
     pub(crate) async fn open_and_serve(
         config: ServerConfig,
         mode: DashboardMode,
-        managed: Option<(&Managed, Option<StartIdentity>)>,
+        managed: Option<ManagedStart<'_>>,
     ) -> Result<Server, StartError> {
-        let (managed, given) = managed.unzip();
+        let (managed, given) = managed.map(|start| (start.managed, start.identity)).unzip();
         let told = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -187,7 +186,7 @@ impl Server {
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let security = Security::open(&config)?;
-        let entrance = match given.flatten() {
+        let entrance = match given {
             Some(given) => given,
             None => enter(&config, told, security.peers.as_ref()).await?,
         };
@@ -200,7 +199,7 @@ impl Server {
         let metrics = Arc::new(Metrics::new(registry));
         let peer_tls = security.peers.clone();
         let replica = start_replica(&config, &entrance, peers, security.peers, &shared, &metrics).await?;
-        managed.inspect(|managed| managed.keep(&replica, &config.data_dir, peer_tls.clone()));
+        managed.inspect(|managed| managed.start_keeper(&replica, &config.data_dir, peer_tls.clone()));
         crate::etcd_guard::place(&config.data_dir);
         let (stop, stopping) = watch::channel(false);
         let (leaderless, is_leaderless) = watch::channel(false);

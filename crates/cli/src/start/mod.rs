@@ -120,7 +120,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let config = options.into_config()?;
     let (name, data_dir) = (config.name.clone(), config.data_dir.clone());
     let managed = members_file.map(|file| ManagedServer::new(config.clone(), file));
-    let managed = managed.transpose().context("--members-file")?;
+    let managed = managed.transpose()?;
     log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
     let (supervisor, mut stop) = (SystemdNotifier::from_environment(), pin!(stop));
     loop {
@@ -130,6 +130,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             Some(managed) => tokio::select! {
                 started = managed.start(dashboard) => started,
                 () = &mut stop => return Ok(()),
+                never = supervisor.keep_alive(|| managed.waiting()) => match never {},
             },
         };
         let server = started.map_err(|error| with_flag(error, &data_dir))?;
@@ -138,9 +139,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
-        let mut returning = managed.iter().zip(&reason);
-        if returning.any(|(managed, reason)| managed.comes_back(reason)) {
-            tracing::warn!(%name, "gives up its id, and comes back under a new one");
+        if let (Some(managed), Some(reason)) = (&managed, &reason)
+            && managed.comes_back(reason)
+        {
+            tracing::warn!("{name} has given up its id, and comes back by itself under a new one");
             server.shutdown().await;
             continue;
         }
@@ -148,7 +150,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
             // the node stopped.
             true => {
-                tracing::warn!("{name} stopped: {reason}");
+                match managed {
+                    Some(_) => {
+                        tracing::warn!("{name} has left the cluster, because it is not in --members-file")
+                    }
+                    None => tracing::warn!("{name} stopped: {reason}"),
+                }
                 Ok(())
             }
             false => Err(anyhow!("{name} stopped: {reason}")),
@@ -172,7 +179,10 @@ async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> 
     supervisor
         .tell("STATUS=Waits for a majority of the members")
         .await;
-    server.ready().await;
+    tokio::select! {
+        () = server.ready() => {}
+        never = supervisor.keep_alive(|| None) => match never {},
+    }
     let clients = join(server.client_urls());
     tracing::info!(%name, %clients, "ready to serve client requests");
     let status = || format!("STATUS={}", service_status(server.has_leader(), &clients));
@@ -342,8 +352,11 @@ impl flags::Cluster {
             return advertised(given, listen, "--initial-advertise-peer-urls", system::address());
         }
         ensure!(
-            self.initial_cluster.is_none() && self.initial_witnesses.is_empty(),
-            "--members-file takes the place of --initial-cluster and --initial-witnesses: leave these out"
+            self.initial_cluster.is_none()
+                && self.initial_witnesses.is_empty()
+                && self.initial_advertise_peer_urls.is_empty(),
+            "--members-file takes the place of --initial-cluster, --initial-advertise-peer-urls and --initial-witnesses: \
+             leave these out"
         );
         Ok(listen.to_vec())
     }

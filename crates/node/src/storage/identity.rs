@@ -99,14 +99,32 @@ pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
         let problem = "it is missing, though there is the data of a node beside it".to_owned();
         return Some(StorageError::Identity { directory, problem });
     }
-    let found = names.into_iter().find(|name| !is_harmless(name))?;
+    // A managed member has moved its own files away, and has left all others where they were.
+    if names.iter().any(|name| name == SET_ASIDE) {
+        return None;
+    }
+    let found = names
+        .into_iter()
+        .find(|name| !HARMLESS.contains(&name.as_str()))?;
     Some(StorageError::NotEmpty { directory, found })
 }
 
-/// True if a file of this name may exist in a directory that no node has used.
+/// True for the files and folders that hold the data of one node.
 #[must_use]
-pub fn is_harmless(name: &str) -> bool {
-    HARMLESS.contains(&name)
+pub fn is_data(name: &str) -> bool {
+    let small = [
+        FILE,
+        super::progress::FILE,
+        super::starts::FILE,
+        super::kind::FILE,
+    ];
+    OWN.contains(&name) || small.contains(&name)
+}
+
+/// True for the files that no other program has. A folder named `wal` proves nothing.
+#[must_use]
+pub fn is_proof_of_node(name: &str) -> bool {
+    name == super::progress::FILE || name == super::starts::FILE
 }
 
 /// The folder in which a managed member keeps the data of its earlier ids.
@@ -192,8 +210,7 @@ const OWN: [&str; 4] = [
 ];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
 /// interrupted. The server puts a file named `member` beside its data, which keeps etcd out.
-const HARMLESS: [&str; 7] = [
-    SET_ASIDE,
+const HARMLESS: [&str; 6] = [
     TEMPORARY,
     super::room::RESERVE,
     "LOCK",

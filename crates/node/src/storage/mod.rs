@@ -57,7 +57,7 @@ pub use error::{StorageError, disk_full_advice};
 pub use flipped::{correct_log, correct_small_files, salvaged};
 pub use healing::{Healing, Starter};
 pub use housekeeper::{Allowance, Chores, Housekeeper};
-pub use identity::{FORMAT, Identity, SET_ASIDE, is_harmless};
+pub use identity::{FORMAT, Identity, SET_ASIDE, is_data, is_proof_of_node};
 pub use peers::KnownPeers;
 pub use progress::{Loss, ProgressFile, ProgressNote};
 pub use reader::LogReader;

@@ -1,6 +1,6 @@
 //! The wait of a process without usable data: it runs an [`Applicant`] until that has a place.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::{Fate, Managed, blocking};
 use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::threads::random;
-use crate::transport::{self, Asker};
+use crate::transport::{self, Questioner};
 
 /// The end of a wait.
 #[doc(hidden)]
@@ -24,7 +24,7 @@ pub enum Entrance {
     Retry,
     /// Start in the directory, which is empty now.
     Place(Place, Start),
-    /// Make a cluster of one member from old data, and pass it to [`Managed::adopt`].
+    /// Make a cluster of one member from old data, and then call [`Managed::end_recovery`].
     Recover(Recovering),
 }
 
@@ -45,72 +45,77 @@ impl Managed {
     #[doc(hidden)]
     pub async fn apply(&self, config: &Config) -> Result<Entrance, StartError> {
         let directory = Directory(config.data_dir.clone());
-        let step = self.wait(config, &directory).await;
-        *self.shared.waiting.lock() = None;
-        let step = step?;
-        let entered = blocking(move || {
-            Ok(match step {
-                Step::Begin(place) => Entrance::Place(place, Start::Bootstrap),
-                Step::Join(place) => {
-                    directory.set_aside()?;
-                    Entrance::Place(place, Start::Join)
-                }
-                Step::Recover => {
-                    directory.set_aside()?;
-                    let (from, scratch) = (directory.newest().unwrap_or_default(), directory.scratch()?);
-                    let (backup, into) = (scratch.join("backup"), scratch.join("data"));
-                    tracing::warn!(from = %from.display(), "begins a new cluster from its data, as the survivor");
-                    Entrance::Recover(Recovering { from, backup, into })
-                }
-                Step::Wait(_) | Step::Withdraw => Entrance::Retry,
-            })
-        });
-        let entrance: Result<_, StartError> = entered.await;
+        let entrance = self.wait(config, &directory).await;
+        *self.shared.waiting.lock() = matches!(entrance, Ok(Entrance::Recover(_))).then(|| RECOVERS.into());
         *self.shared.fate.lock() = None;
         *self.shared.is_placed.lock() = matches!(entrance, Ok(Entrance::Place(..)));
+        if let Ok(Entrance::Place(place, Start::Join)) = &entrance {
+            let id = format!("{:016x}", place.node.0);
+            tracing::info!(%id, "the cluster has given this member a new id; it votes once it has caught up");
+            blocking(move || directory.set_aside()).await?;
+        }
         entrance
     }
 
-    /// Makes the result of a recovery the data of this member.
+    /// Ends a recovery. The directory that was `restored` becomes this member's data. Without one, its work is deleted.
     #[doc(hidden)]
-    pub async fn adopt(&self, data_dir: PathBuf, recovering: Recovering) -> Result<(), StartError> {
-        Ok(blocking(move || Directory(data_dir).adopt(&recovering.into)).await?)
+    pub async fn end_recovery(&self, data_dir: &Path, restored: Option<PathBuf>) -> Result<(), StartError> {
+        let directory = Directory(data_dir.to_owned());
+        let ended = blocking(move || match restored {
+            Some(restored) => directory.adopt(&restored),
+            None => directory.scratch().map(drop),
+        });
+        let ended = ended.await;
+        *self.shared.waiting.lock() = None;
+        Ok(ended?)
     }
 
-    async fn wait(&self, config: &Config, directory: &Directory) -> Result<Step, StartError> {
+    async fn wait(&self, config: &Config, directory: &Directory) -> Result<Entrance, StartError> {
         let (shared, begun) = (&self.shared, Instant::now());
-        let former = match directory.former() {
+        let found = directory.former();
+        let data = if found == Former::Nothing {
+            "no data"
+        } else {
+            "damaged or outdated data"
+        };
+        tracing::info!(
+            "{} has {data}, and asks the listed members for a place",
+            shared.name
+        );
+        let former = match found {
             Former::Nothing if config.start == Start::Join => Former::Unknown,
             former @ (Former::Nothing | Former::Unknown | Former::Cluster(_)) => former,
         };
         // 0 means "none" in etcd's messages.
         let draw = || random().map(|id| Applicant::new(&shared.name, NodeId(id.max(1)), former));
-        let (mut applicant, asker) = (draw()?, Asker::new(config.tls.clone()));
+        let (mut applicant, questioner) = (draw()?, Questioner::new(config.tls.clone()));
         let standing = watch::Sender::new(applicant.standing(&shared.list.get()));
         let mut answering = transport::answer(transport::listen(config)?, &standing.subscribe())
             .map_err(StartError::System)?;
         let said = LogThrottle::once_in(Duration::from_secs(60));
-        let step = loop {
+        let entrance = loop {
             let wanted = shared.list.refreshed().await;
-            let answers = asker.ask(applicant.questions(&wanted)).await;
+            let answers = questioner.ask(applicant.questions(&wanted)).await;
             match applicant.decide(&wanted, &answers) {
-                Step::Wait(wait) if self.is_retry_due(&wait, begun) => break Step::Wait(wait),
+                Step::Wait(wait) if self.is_retry_due(&wait, begun) => break Entrance::Retry,
                 Step::Wait(wait) => {
-                    let text = format!("{} has no usable data, and waits: {wait}", shared.name);
+                    let text = format!("{} has {data}, and waits: {wait}", shared.name);
                     if begun.elapsed() >= QUIET && said.is_due(text.clone(), Instant::now()) {
                         tracing::warn!("{text}");
                     }
                     *shared.waiting.lock() = Some(Arc::from(text));
                 }
                 Step::Withdraw => applicant = draw()?,
-                step @ (Step::Begin(_) | Step::Join(_) | Step::Recover) => break step,
+                Step::Begin(place) => break Entrance::Place(place, Start::Bootstrap),
+                Step::Join(place) => break Entrance::Place(place, Start::Join),
+                Step::Recover => break Entrance::Recover(prepare_recovery(directory.clone()).await?),
             }
             standing.send_replace(applicant.standing(&wanted));
             tokio::time::sleep(ROUND).await;
         };
         // The node needs the port next.
         answering.shutdown().await;
-        Ok(step)
+        Ok(entrance)
     }
 
     fn is_retry_due(&self, wait: &Wait, begun: Instant) -> bool {
@@ -120,6 +125,17 @@ impl Managed {
     }
 }
 
+async fn prepare_recovery(directory: Directory) -> Result<Recovering, StartError> {
+    blocking(move || {
+        let (from, scratch) = (directory.newest().unwrap_or_default(), directory.scratch()?);
+        let (backup, into) = (scratch.join("backup"), scratch.join("data"));
+        tracing::warn!(from = %from.display(), "{RECOVERS}");
+        Ok(Recovering { from, backup, into })
+    })
+    .await
+}
+
+const RECOVERS: &str = "this member is the survivor, and makes a new cluster of its data";
 /// The time for which a wait is not worth a line in the log.
 const QUIET: Duration = Duration::from_secs(3);
 /// The interval at which a damaged directory is opened again while no leader can replace it.

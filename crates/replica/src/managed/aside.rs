@@ -1,14 +1,16 @@
 //! The folder `set-aside` of a data directory, which holds the data of its earlier ids.
 //!
-//! It is inside the directory, because that is often a volume of its own.
+//! It is inside the directory, because that is often a volume of its own. Only the files that a node writes are moved.
 //!
 //! | name in it | content |
 //! |---|---|
 //! | `1`, `2`, … | a whole earlier directory; the highest number is the newest |
 //! | `leaving` | a directory on its way here, which the next start finishes |
+//! | `abandoning` | the same, for a directory that is to be deleted |
 //! | `deleting` | files that are no longer needed |
 //! | `scratch` | the work of a recovery |
-//! | `arriving` | a recovered directory on its way up, which the next start finishes |
+//! | `recovered` | its result, which waits until the old data has left |
+//! | `arriving` | the same on its way up, which the next start finishes |
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -16,7 +18,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use quorate_node::managed::Former;
-use quorate_node::storage::{SET_ASIDE, is_harmless};
+use quorate_node::storage::{SET_ASIDE, is_data, is_proof_of_node};
 use quorate_wal::DirLock;
 
 use crate::codec::frame::ClusterId;
@@ -30,6 +32,12 @@ impl Directory {
     /// True if the directory has anything of a node, usable or not.
     pub(super) fn has_data(&self) -> bool {
         storage::is_used(&self.0) || storage::examine(&self.0).is_err()
+    }
+
+    /// True if a node has run here. A wrong path can lead to another program's files with the same names.
+    pub(super) fn is_ours(&self) -> bool {
+        let is_proven = |names: Vec<String>| names.iter().any(|name| is_proof_of_node(name));
+        cluster_of(&self.0).is_some() || names(&self.0).is_ok_and(is_proven)
     }
 
     /// The newest data: that in the directory itself, or else the last that was set aside.
@@ -48,7 +56,7 @@ impl Directory {
 
     /// Finishes the moves that a crash has interrupted.
     pub(super) fn finish(&self) -> Result<(), StorageError> {
-        let is_open = [LEAVING, DELETING, ARRIVING]
+        let is_open = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING]
             .iter()
             .any(|name| self.folder(name).exists());
         match is_open {
@@ -76,19 +84,20 @@ impl Directory {
 
     /// Deletes the data of a node that has never stored an entry.
     pub(super) fn abandon(&self) -> Result<(), StorageError> {
-        self.set_aside()?;
-        self.locked(|| self.kept().last().map_or(Ok(()), |(_, path)| self.delete(path)))
+        self.locked(|| self.make(ABANDONING))
     }
 
-    /// Deletes the old data of this cluster. That of another is for a person to delete.
+    /// Deletes the old data of this cluster, and data whose identity is damaged. That of another is for a person to delete.
     pub(super) fn forget(&self, cluster: ClusterId) -> io::Result<()> {
-        let mut kept = self.kept().into_iter();
-        kept.try_for_each(
-            |(_, path)| match cluster_of(&path).is_none_or(|found| found == cluster) {
-                true => self.delete(&path),
-                false => Ok(()),
-            },
-        )?;
+        for (_, path) in self.kept() {
+            let is_spare = match storage::owner(&path) {
+                Ok(owner) => owner.is_none_or(|owner| owner.cluster == cluster),
+                Err(error) => error.damage().is_some(),
+            };
+            if is_spare {
+                self.delete(&path)?;
+            }
+        }
         // This fails while something is left.
         let _ = fs::remove_dir(self.0.join(SET_ASIDE));
         Ok(())
@@ -106,7 +115,7 @@ impl Directory {
     /// Makes a complete data directory in the [scratch](Self::scratch) folder the data of this one.
     pub(super) fn adopt(&self, recovered: &Path) -> Result<(), StorageError> {
         self.locked(|| {
-            self.rename(recovered, &self.folder(ARRIVING))?;
+            self.rename(recovered, &self.folder(RECOVERED))?;
             self.delete(&self.folder(SCRATCH))
         })
     }
@@ -124,10 +133,22 @@ impl Directory {
 
     fn carry_out(&self) -> io::Result<()> {
         let (leaving, arriving) = (self.folder(LEAVING), self.folder(ARRIVING));
+        let recovered = self.folder(RECOVERED);
+        if recovered.exists() && self.has_data() {
+            self.make(LEAVING)?;
+        }
         if leaving.exists() {
             move_data(&self.0, &leaving)?;
             let number = self.kept().last().map_or(1, |(number, _)| number + 1);
             self.rename(&leaving, &self.folder(&number.to_string()))?;
+        }
+        if recovered.exists() {
+            self.rename(&recovered, &arriving)?;
+        }
+        let abandoning = self.folder(ABANDONING);
+        if abandoning.exists() {
+            move_data(&self.0, &abandoning)?;
+            self.delete(&abandoning)?;
         }
         if arriving.exists() {
             move_data(&arriving, &self.0)?;
@@ -178,14 +199,15 @@ impl Directory {
 
 /// Moves all that belongs to a node.
 fn move_data(from: &Path, to: &Path) -> io::Result<()> {
-    let names: io::Result<Vec<_>> = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect();
-    for name in names?
-        .iter()
-        .filter(|name| !name.to_str().is_some_and(is_harmless))
-    {
+    for name in names(from)?.iter().filter(|name| is_data(name)) {
         fs::rename(from.join(name), to.join(name))?;
     }
     sync(to).and_then(|()| sync(from))
+}
+
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    fs::read_dir(folder)?.map(|entry| entry.map(name)).collect()
 }
 
 fn cluster_of(directory: &Path) -> Option<ClusterId> {
@@ -204,6 +226,8 @@ fn sync(folder: &Path) -> io::Result<()> {
 }
 
 const LEAVING: &str = "leaving";
+const ABANDONING: &str = "abandoning";
 const DELETING: &str = "deleting";
 const SCRATCH: &str = "scratch";
+const RECOVERED: &str = "recovered";
 const ARRIVING: &str = "arriving";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Action, Keeper, ROUND};
-use quorate_raft::{NodeId, Precondition, Status, Target};
+use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
 use super::aside::Directory;
@@ -16,7 +16,7 @@ use crate::driver::DriverInput;
 use crate::error::Stopped;
 use crate::machine::Machine;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::transport::Asker;
+use crate::transport::Questioner;
 
 /// The parts of a node that its keeper needs. They do not keep the node running.
 pub(super) struct Keeping<M: Machine> {
@@ -24,7 +24,7 @@ pub(super) struct Keeping<M: Machine> {
     pub(super) directory: Directory,
     pub(super) cluster: ClusterId,
     pub(super) keeper: Keeper,
-    pub(super) asker: Asker,
+    pub(super) questioner: Questioner,
     pub(super) status: watch::Receiver<Arc<Status>>,
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) stop_signal: Arc<StopSignal<M>>,
@@ -42,7 +42,7 @@ impl<M: Machine> Keeping<M> {
         while self.stop_signal.reason().is_none() {
             let wanted = self.shared.list.refreshed().await;
             let questions = self.keeper.questions(&self.status(), &wanted, origin.elapsed());
-            let answers = self.asker.ask(questions).await;
+            let answers = self.questioner.ask(questions).await;
             // The node may have stopped meanwhile, and its directory may belong to the next one.
             let Some(status) = self.stop_signal.reason().is_none().then(|| self.status()) else {
                 return;
@@ -73,13 +73,18 @@ impl<M: Machine> Keeping<M> {
 
     /// Asks for a change. If it does not begin, the next round asks again.
     fn change(&self, status: &Status, target: Target, said: &LogThrottle<String>) {
-        let named = |node: &NodeId| {
-            let info = target.info().get(node).map(MemberContext::of);
-            format!("{} ({:016x})", info.unwrap_or_default().name, node.0)
-        };
-        let voters = target.voters().iter().map(named).collect::<Vec<_>>().join(", ");
-        if said.is_due(voters.clone(), Instant::now()) {
-            tracing::info!(%voters, "changes the members to follow the list");
+        let (members, wanted) = (&status.configuration, target.info());
+        let named =
+            |node: NodeId, info: &MemberInfo| format!("{} ({:016x})", MemberContext::of(info).name, node.0);
+        let joining = wanted.iter().filter(|(node, _)| !members.is_member(**node));
+        let joining = Vec::from_iter(joining.map(|(node, info)| named(*node, info))).join(", ");
+        let leaving = members
+            .members()
+            .into_iter()
+            .filter(|node| !wanted.contains_key(node));
+        let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
+        if said.is_due(target.to_string(), Instant::now()) {
+            tracing::info!(%joining, %leaving, "changes the members to follow the list; a member without its data joins anew");
         }
         self.inbox.submit(DriverInput::Reconfigure {
             target,

@@ -15,8 +15,10 @@ use super::blocking;
 pub(super) struct List {
     wanted: Mutex<Arc<Wanted>>,
     file: Option<PathBuf>,
+    /// The last reading of the file.
+    last_read: Mutex<Option<Wanted>>,
     readings: LogThrottle<()>,
-    complaints: LogThrottle<()>,
+    complaints: LogThrottle<String>,
 }
 
 impl List {
@@ -24,6 +26,7 @@ impl List {
         Self {
             wanted: Mutex::new(Arc::new(wanted)),
             file,
+            last_read: Mutex::new(None),
             readings: LogThrottle::once_a_second(),
             complaints: LogThrottle::once_in(Duration::from_secs(60)),
         }
@@ -36,8 +39,11 @@ impl List {
     pub(super) fn set(&self, wanted: Wanted) {
         let mut present = self.wanted.lock();
         if **present != wanted {
-            let names: Vec<&str> = wanted.members().iter().map(|member| &*member.name).collect();
-            tracing::info!(members = %names.join(","), "the list of members has changed");
+            let members = wanted
+                .members()
+                .iter()
+                .map(|member| format!("{}={}", member.name, member.address));
+            tracing::info!(members = %Vec::from_iter(members).join(","), "the list of members has changed");
             *present = Arc::new(wanted);
         }
     }
@@ -50,8 +56,13 @@ impl List {
             .filter(|_| self.readings.is_due((), Instant::now()))
         {
             match blocking(move || read(&file)).await {
-                Ok(wanted) => self.set(wanted),
-                Err(problem) if self.complaints.is_due((), Instant::now()) => {
+                // A file that is being written can be a shorter list, so only two equal readings count.
+                Ok(wanted) => {
+                    if self.last_read.lock().replace(wanted.clone()).as_ref() == Some(&wanted) {
+                        self.set(wanted);
+                    }
+                }
+                Err(problem) if self.complaints.is_due(problem.clone(), Instant::now()) => {
                     tracing::warn!("the list of members stays as it was: {problem}");
                 }
                 Err(_) => {}

@@ -43,9 +43,9 @@ use crate::config::{Config, Start};
 use crate::error::{StartError, Stopped};
 use crate::machine::Machine;
 use crate::replica::Replica;
-use crate::storage::{self, Remedy};
+use crate::storage::{self, ProgressFile, Remedy};
 use crate::tls::PeerTls;
-use crate::transport::Asker;
+use crate::transport::Questioner;
 use aside::Directory;
 use keeping::Keeping;
 use list::List;
@@ -65,8 +65,8 @@ struct Shared {
     is_placed: Mutex<bool>,
     /// The sentence that says why the process waits, while it does.
     waiting: Mutex<Option<Arc<str>>>,
-    /// Says whether a peer has shown that the directory of the last node is an older copy.
-    is_outdated: Mutex<Box<dyn Fn() -> bool + Send>>,
+    /// The record of the last node's progress, which says if its directory has turned out to be an older copy.
+    progress: Mutex<Option<ProgressFile>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Managed {
             fate: Mutex::new(None),
             is_placed: Mutex::new(false),
             waiting: Mutex::new(None),
-            is_outdated: Mutex::new(Box::new(|| false)),
+            progress: Mutex::new(None),
         });
         Self { shared }
     }
@@ -141,7 +141,7 @@ impl Managed {
         loop {
             match self.try_start(config.clone(), machine()).await {
                 Ok(Some(replica)) => {
-                    self.keep(&replica, &config.data_dir, config.tls.clone());
+                    self.start_keeper(&replica, &config.data_dir, config.tls.clone());
                     return Ok(replica);
                 }
                 Ok(None) => {}
@@ -155,9 +155,13 @@ impl Managed {
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         let is_listed = self.wanted().named(&self.shared.name).is_some();
-        let has_failed = matches!(stopped, Stopped::Failed(_));
-        let comes_back =
-            is_listed && (stopped.is_removal() || has_failed && self.shared.is_outdated.lock()());
+        let is_outdated = self
+            .shared
+            .progress
+            .lock()
+            .as_ref()
+            .is_some_and(ProgressFile::is_retired);
+        let comes_back = is_listed && (stopped.is_removal() || is_outdated && *stopped != Stopped::Shutdown);
         if comes_back {
             self.shared.fate.lock().get_or_insert(Fate::Outdated);
         }
@@ -188,10 +192,13 @@ impl Managed {
             return false;
         };
         match damage.remedy {
-            // These files only guard against ids that are used twice, which no managed member does.
+            _ if !Directory(data_dir.to_owned()).is_ours() => false,
+            // What these files knew of the peers is lost either way, and a new id would cost a voter meanwhile.
             Remedy::DeleteFile { name, .. } => {
-                tracing::warn!("{}; the file is deleted", damage.problem);
-                std::fs::remove_file(data_dir.join(name)).is_ok()
+                let removed = std::fs::remove_file(data_dir.join(name));
+                removed
+                    .inspect(|()| tracing::warn!("{}; the file was deleted", damage.problem))
+                    .is_ok()
             }
             Remedy::ReplaceMember if self.wanted().members().len() == 1 => false,
             Remedy::ReplaceMember => {
@@ -204,7 +211,7 @@ impl Managed {
 
     /// Looks after the members for as long as this node runs.
     #[doc(hidden)]
-    pub fn keep<M: Machine>(&self, replica: &Replica<M>, data_dir: &Path, tls: Option<PeerTls>) {
+    pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, data_dir: &Path, tls: Option<PeerTls>) {
         let node = &replica.shared;
         let (shared, cluster, status) = (Arc::clone(&self.shared), node.cluster, node.status.clone());
         if let Some(requests) = &node.requests {
@@ -212,14 +219,13 @@ impl Managed {
                 Standing::of_member(&shared.name, cluster, &status.borrow(), &shared.list.get()).encode()
             });
         }
-        let progress = node.progress();
-        *self.shared.is_outdated.lock() = Box::new(move || progress.is_retired());
+        *self.shared.progress.lock() = Some(node.progress());
         let keeping = Keeping {
             shared: Arc::clone(&self.shared),
             directory: Directory(data_dir.to_owned()),
             cluster,
             keeper: Keeper::new(&self.shared.name, cluster, node.election_timeout),
-            asker: Asker::new(tls),
+            questioner: Questioner::new(tls),
             status: node.status.clone(),
             inbox: Arc::clone(&node.inbox),
             stop_signal: Arc::clone(&node.stop_signal),
@@ -246,6 +252,7 @@ impl Managed {
             if let Some(owner) = storage::owner(&config.data_dir)? {
                 (config.cluster, config.node) = (owner.cluster, owner.node);
             }
+            config.start = Start::Join;
         } else {
             match self.apply(&config).await? {
                 Entrance::Retry => return Ok(None),
@@ -280,11 +287,13 @@ impl Managed {
             save_directory(from, machine, Entries::All, &backup)?;
             alone.restore(backup)
         });
-        restored.await.map_err(|error| StartError::Config {
+        let restored = restored.await;
+        self.end_recovery(&config.data_dir, restored.is_ok().then_some(recovering.into))
+            .await?;
+        restored.map(drop).map_err(|error| StartError::Config {
             setting: "the survivor",
             problem: format!("no cluster can be made of its data: {error}"),
-        })?;
-        self.adopt(config.data_dir, recovering).await
+        })
     }
 }
 

@@ -57,11 +57,12 @@ pub(super) async fn keep(shared: Arc<TransportContext>, roster: watch::Sender<Ar
 /// The members that this node lacks, according to those that count it as a member.
 async fn ask(shared: &TransportContext) -> BTreeMap<NodeId, Contact> {
     let (roster, security, own) = (shared.roster(), shared.security.clone(), shared.identity);
-    let addresses: Vec<String> = roster
+    // A later member is not asked, because one that was removed would vouch for itself.
+    let known = roster
         .contacts()
-        .values()
-        .map(|contact| contact.address.clone())
-        .collect();
+        .iter()
+        .filter(|(node, _)| !roster.later().contains_key(node));
+    let addresses: Vec<String> = known.map(|(_, contact)| contact.address.clone()).collect();
     // A thread of its own, because the end of the node would wait for a task of the runtime.
     let (sender, answers) = tokio::sync::oneshot::channel();
     let asking = move || drop(sender.send(inquiry::ask_each(&addresses, "", security.as_deref())));

@@ -71,7 +71,7 @@ use peer_streams::SendQueues;
 pub(crate) use requests::Requests;
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
-pub(crate) use standing::{Asker, answer};
+pub(crate) use standing::{Questioner, answer};
 
 /// The receiver of everything that the transport brings. No method may block.
 pub(crate) trait Deliver: Send + Sync + 'static {

@@ -25,12 +25,12 @@ use quorate_connections::LogThrottle;
 
 /// Asks other processes for their standing.
 #[derive(Clone)]
-pub(crate) struct Asker {
+pub(crate) struct Questioner {
     tls: Option<PeerTls>,
     complaints: Arc<LogThrottle<String>>,
 }
 
-impl Asker {
+impl Questioner {
     pub(crate) fn new(tls: Option<PeerTls>) -> Self {
         let complaints = Arc::new(LogThrottle::once_in(Duration::from_secs(60)));
         Self { tls, complaints }

@@ -337,7 +337,7 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Unsent<T> {
 }
 
 /// The most bytes of a share with which an account may use its last quarter.
-const SMALL_HOLDING: usize = 48 << 10;
+pub(super) const SMALL_HOLDING: usize = 48 << 10;
 /// More than the buffers on the way hold, so that the client itself has read some of it.
 const PROOF_OF_SPEED: usize = 4 << 20;
 /// The memory of a frame in the queues of the HTTP library.

@@ -15,8 +15,8 @@ use super::{Account, Charge, Share};
 #[derive(Default)]
 pub(super) struct Pool {
     limit: AtomicUsize,
-    /// The limit for small holders. It is above `limit` while large ones still hold what an earlier limit allowed.
-    small_limit: AtomicUsize,
+    /// The bytes of large holders at the last review. After a fall of the limit they can exceed their three quarters.
+    large: AtomicUsize,
     used: AtomicUsize,
     /// By [`SizeClass`].
     queues: Mutex<[VecDeque<Waiter>; 2]>,
@@ -28,7 +28,7 @@ pub(super) struct Pool {
 /// The amount of a share that an account would hold. Each kind has a queue of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SizeClass {
-    /// It may use the whole share.
+    /// It may use the whole share, and always the last quarter.
     Small,
     /// It may use three quarters.
     Large,
@@ -56,10 +56,11 @@ impl Pool {
 
     pub(super) fn set_limit(&self, bytes: usize) {
         self.limit.store(bytes, Relaxed);
-        // Small holders keep their quarter when the limit falls. This only falls too, so they get no more than that.
-        let small_limit = self.small_limit.load(Relaxed).min(self.used() + bytes / 4);
-        self.small_limit.store(small_limit.max(bytes), Relaxed);
         self.grant();
+    }
+
+    pub(super) fn set_large(&self, bytes: usize) {
+        self.large.store(bytes, Relaxed);
     }
 
     /// Takes bytes if they are free and nobody has waited longer.
@@ -124,7 +125,7 @@ impl Pool {
     fn take(&self, bytes: usize, class: SizeClass) -> bool {
         let quarter = self.limit() / 4;
         let ceiling = match class {
-            SizeClass::Small => self.small_limit.load(Relaxed),
+            SizeClass::Small => quarter + self.large.load(Relaxed).max(3 * quarter),
             SizeClass::Large => 3 * quarter,
         };
         // An amount that exceeds the share is granted once the share is nearly empty.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
 
+use super::account::SMALL_HOLDING;
 use super::connections::{Admission, Closing, Connection, Connections};
 use super::overload::Overload;
 use super::{Budget, Share, WRITE_BUFFER_BYTES};
@@ -103,6 +104,9 @@ impl Budget {
     fn relieve(&self, all: &mut Connections, share: Share) {
         let pool = self.pool(share);
         let (used, limit) = (pool.used(), pool.limit());
+        let held = all.open.values().map(|open| open.account.held(share));
+        let large = (used > limit / 4 * 3).then(|| held.filter(|held| *held > SMALL_HOLDING).sum());
+        pool.set_large(large.unwrap_or(0));
         let held_if = |is_so: bool, open: &Connection| if is_so { open.account.held(share) } else { 0 };
         if used > 2 * limit {
             // Only memory that existed before it was counted gets here, or a limit that has fallen.

@@ -178,6 +178,7 @@ fn small_holders_keep_their_quarter_when_the_limit_falls() {
         let mut admitted = Vec::new();
         loop {
             budget.resize(resources(128 * MIB, 1024));
+            budget.review();
             let newcomer = connect(&budget, 2);
             match newcomer.account().try_reserve(Share::Streams, 32 << 10) {
                 Some(charge) => admitted.push(charge),

@@ -55,6 +55,25 @@ async fn what_is_said_of_the_cluster_counts_at_the_first_start_only() {
     assert_eq!(names, ["m1", "m2", "renamed"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_lost_its_first_snapshot_does_not_lead_alone() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.client(2).put("a", "1").await;
+    cluster.stop(2).await;
+    cluster.change(2, |config| {
+        std::fs::remove_dir_all(config.data_dir.join("snapshots")).unwrap();
+        // These are the settings of a start without flags about the cluster.
+        config.initial_cluster = InitialCluster::default();
+        config
+            .initial_cluster
+            .insert(&config.name, config.initial_advertise_peer_urls[0].clone());
+    });
+    cluster.restart(2).await;
+    // A lone voter leads at once, so a longer wait would show no more.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert!(!cluster.server(2).is_leader());
+}
+
 /// Starts a member like `kubeadm upgrade`: with the flags of its first start, which list the members of that
 /// time.
 #[tokio::test(flavor = "multi_thread")]
