@@ -226,7 +226,7 @@ fn parse(position: quorate_segments::Position, block: Result<Bytes, ReadError>) 
 }
 
 /// The position as the engine counts it. No record has a negative revision.
-fn stored(position: Position) -> quorate_segments::Position {
+pub(crate) fn stored(position: Position) -> quorate_segments::Position {
     quorate_segments::Position::new(position.main.0.max(0).cast_unsigned(), position.sub)
 }
 

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::index::Bookmark;
-use crate::{Keyspace, Reader, Revision};
+use crate::index::{Bookmark, Entry};
+use crate::log::stored;
+use crate::store::Store;
+use crate::{Error, Keyspace, Reader, Revision};
 
 /// A version of a key whose value is lost.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,10 +20,27 @@ impl Keyspace {
     /// The positions of the records that are lost. It is quick, unlike [`Reader::lost_versions`].
     #[must_use]
     pub fn lost_records(&self) -> Vec<quorate_segments::Position> {
-        self.store
-            .log
+        self.store.lost_records()
+    }
+}
+
+impl Store {
+    pub(crate) fn lost_records(&self) -> Vec<quorate_segments::Position> {
+        self.log
             .storage()
             .map_or_else(Vec::new, |storage| storage.segments.lost())
+    }
+
+    /// Fails as a read of this version would, if it is among the `lost`. No other version is read.
+    pub(crate) fn refuse_lost(
+        &self,
+        lost: &[quorate_segments::Position],
+        entry: &Entry,
+    ) -> Result<(), Error> {
+        match lost.binary_search(&stored(entry.position)) {
+            Ok(_) => self.value(entry).map(drop),
+            Err(_) => Ok(()),
+        }
     }
 }
 
@@ -33,9 +52,7 @@ impl Reader {
         while found.len() < lost.len()
             && let Some(entry) = cursor.advance()
         {
-            let position =
-                quorate_segments::Position::new(entry.revision().0.cast_unsigned(), entry.position.sub);
-            if lost.binary_search(&position).is_ok() {
+            if lost.binary_search(&stored(entry.position)).is_ok() {
                 found.push(LostVersion {
                     key: Bytes::copy_from_slice(cursor.key()),
                     revision: entry.revision(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::log::Found;
 use crate::store::Store;
-use crate::{Assign, Command, Compare, Error, KeyRange, Keyspace, Op, Operand, Put, Txn};
+use crate::{Assign, Command, Compare, Error, KeyRange, Keyspace, Op, Operand, Put, Revision, Txn};
 
 /// Values that are in files, and that a command will probably need.
 #[derive(Debug)]
@@ -78,9 +78,21 @@ impl ReadAhead {
     pub fn try_read(self) -> Result<(), Error> {
         let read = |found| self.store.log.read(found).map(drop);
         self.records.into_iter().try_for_each(read)?;
-        // A comparison ends at the first key that fails it, so it reads no more than applying it will.
-        let compare = |range: &Compare| range.holds(&self.store).map(drop);
-        self.ranges.iter().try_for_each(compare)
+        for range in &self.ranges {
+            // A comparison ends at the first key that fails it, so it reads no more than applying it will.
+            range.holds(&self.store)?;
+            // But another write may come first, and let it go on to a value that is known to be lost.
+            let (lost, mut keys) = (
+                self.store.lost_records(),
+                self.store.index.keys(&range.keys, Revision::NEWEST),
+            );
+            while !lost.is_empty()
+                && let Some(entry) = keys.next_alive()
+            {
+                self.store.refuse_lost(&lost, &entry)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -294,6 +294,8 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
         // Once committed, a write that needs the value would stop every member.
         let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]).err();
         ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
+        // This key fails the comparison now, but might not when it is applied.
+        eventually("a put", || client.put("m", "")).await?;
         let compare = Compare {
             key: "m".into(),
             range_end: "n".into(),

@@ -173,10 +173,18 @@ impl Listing {
     ) -> Result<ListingSummary, Error> {
         let (mut tally, mut bytes, most) = (Tally::default(), 0, self.range.most());
         let mut keys = store.index.keys_until(&self.range.keys, self.until);
+        // A response that fails in its middle cannot say why, so a value that is known to be lost fails it now.
+        let reads_values = self.sorted.is_none() && self.range.projection == Projection::KeysAndValues;
+        let lost = if reads_values {
+            store.lost_records()
+        } else {
+            Vec::new()
+        };
         while self.range.wants_more(&tally)
             && let Some(entry) = keys.next_alive()
         {
             if self.range.admits(&mut tally, &entry) && tally.passed <= most {
+                store.refuse_lost(&lost, &entry)?;
                 bytes += size(&outline(&self.range, keys.key(), &entry));
             }
         }

@@ -24,7 +24,8 @@ pub(crate) async fn name_in_log(node: Arc<Node>) {
                     revision = revision.0,
                     lost = versions.len(),
                     "the value of this key at this revision is damaged, and no other member has sent it: start the members \
-                     that are down; if none has it, put or delete the key without --prev-kv, and compact"
+                     that are down; if none has it, put or delete the key without --prev-kv, and compact. If you need the \
+                     value, first try `quorate snapshot save --partial --data-dir`, which corrects one flipped bit"
                 );
             }
             (records, named) = (now, versions.into_iter().collect());

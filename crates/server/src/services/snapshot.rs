@@ -129,7 +129,8 @@ impl BackupStream {
         let query = Query::BackupBatch(backup.clone(), LIMITS);
         let answer = self.runtime.block_on(self.node.read_local(query))?;
         let (next, batch) = answer!(answer, BackupBatch);
-        let batch = batch.map_err(|error| crate::translate::refused(&error))?;
+        // etcdctl repeats a backup for ever if the code is Unavailable.
+        let batch = batch.map_err(|error| Status::data_loss(crate::translate::refused(&error).message()))?;
         let batch = batch.ok_or_else(|| {
             Status::aborted("quorate: this member was brought up to date meanwhile; take the backup again")
         })?;
