@@ -337,6 +337,13 @@ impl Node {
         raft.configuration.is_member(raft.id) && !raft.configuration.is_voter(raft.id)
     }
 
+    /// True if this member has just got its vote, and the change that gives it has not ended. Until then the cluster
+    /// also needs a majority of the old voters.
+    pub(crate) fn is_joining(&self) -> bool {
+        let raft = self.raft.borrow();
+        raft.configuration.is_joint() && !raft.configuration.outgoing().contains(&raft.id)
+    }
+
     /// The configuration of the member.
     pub(crate) fn config(&self) -> &ServerConfig {
         &self.config

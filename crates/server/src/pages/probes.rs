@@ -290,7 +290,9 @@ impl Check {
                 read.transpose().map(drop).map_err(told)
             }
             Check::LinearizableRead => check_progress(node).await.map_err(told),
-            Check::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
+            Check::NonLearner if node.is_learner() || node.is_joining() => {
+                Err("not supported for learner".to_owned())
+            }
             Check::NonLearner => Ok(()),
         }
     }
