@@ -44,23 +44,23 @@ pub enum Step {
     Begin(Place),
     /// Set the old data aside, and start as a node that joins.
     Join(Place),
-    /// Set the old data aside, and make a cluster of one member from it.
-    Recover,
 }
 
 /// The reason why an applicant waits. `Display` says what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Its own list does not have its name.
-    NotListed,
+    /// Its own list does not have its name, but these.
+    NotListed(Vec<String>),
     /// The cluster has a leader, which has not added it yet.
     ForLeader,
     /// These members run, and have no leader.
     ForMajority(Vec<String>),
     /// No member runs, and these have not answered.
     ForAnswers(Vec<String>),
-    /// No member runs, and these know of an earlier cluster.
+    /// No member runs, and these have data of an earlier cluster.
     Lost(Vec<String>),
+    /// No member has any data, and the settings of these say that there is a cluster.
+    Declared(Vec<String>),
     /// These have another list of members.
     OtherList(Vec<String>),
     /// All are without data, and not all have agreed yet.
@@ -111,20 +111,21 @@ impl Applicant {
         };
         let running = names(&|state| matches!(state, Some(State::Member(_))));
         let silent = names(&|state| state.is_none());
-        let with_past = vacant(&|vacancy| vacancy.former != Former::Nothing);
+        let with_past = vacant(&|vacancy| matches!(vacancy.former, Former::Unknown | Former::Cluster(_)));
+        let declared = vacant(&|vacancy| vacancy.former == Former::Declared);
         let differing = vacant(&|vacancy| vacancy.wanted != wanted.digest());
         Step::Wait(if wanted.named(&self.name).is_none() {
-            Wait::NotListed
+            Wait::NotListed(names(&|_| true))
         } else if answers.members().any(|member| member.has_leader) {
             Wait::ForLeader
-        } else if self.is_survivor(wanted) {
-            return Step::Recover;
         } else if !running.is_empty() {
             Wait::ForMajority(running)
         } else if !silent.is_empty() {
             Wait::ForAnswers(silent)
         } else if !with_past.is_empty() {
             Wait::Lost(with_past)
+        } else if !declared.is_empty() {
+            Wait::Declared(declared)
         } else if !differing.is_empty() {
             Wait::OtherList(differing)
         } else {
@@ -146,13 +147,6 @@ impl Applicant {
         })
     }
 
-    fn is_survivor(&self, wanted: &Wanted) -> bool {
-        let mut named = wanted.recovery().into_iter();
-        named.any(|recovery| {
-            recovery.survivor == self.name && self.former == Former::Cluster(recovery.cluster)
-        })
-    }
-
     /// Works towards a new cluster. All wanted members are without data, and have the same list.
     fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
         let vacancy = |member| match self.state_of(member, wanted, answers)? {
@@ -160,7 +154,10 @@ impl Applicant {
             State::Member(_) => None,
         };
         let all: BTreeMap<_, _> = wanted.members().iter().filter_map(vacancy).collect();
-        let cluster = ClusterId(all.keys().fold(0, |sum, node| sum.wrapping_add(node.0)));
+        let cluster = ClusterId(
+            all.keys()
+                .fold(CLUSTER_OFFSET, |sum, node| sum.wrapping_add(node.0)),
+        );
         let agreements = || all.values().map(|(_, agreed)| *agreed);
         match &self.agreed {
             Some((place, list)) if place.cluster != cluster || *list != wanted.digest() => {
@@ -213,29 +210,38 @@ impl Applicant {
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotListed => write!(f, "its name is not in its list of members: add it there"),
+            Self::NotListed(listed) => write!(
+                f,
+                "its list of members has only the names {}: give it one of these names, or add its name to the list",
+                listed.join(", ")
+            ),
             Self::ForLeader => write!(
                 f,
                 "the leader has not added it yet. If this lasts, the leader's list of members lacks it, the leader \
-                 cannot reach it, or its old data is of another cluster"
+                 cannot reach it, another process answers at its address, or it has old data of another cluster"
             ),
             Self::ForMajority(running) => write!(
                 f,
                 "the cluster has no leader that could add it. Start the members that are down. If their data is lost, \
-                 the log of {} says how to recover",
+                 the log of {} says what to do",
                 running.join(" or ")
             ),
             Self::ForAnswers(silent) => write!(
                 f,
-                "a new cluster begins only when all listed members say that they have no data, and there is no answer \
-                 from {}: start them all",
+                "there is no answer from {}: start them, with the same list and certificates; a new cluster begins only \
+                 when all say that they have no data",
                 silent.join(", ")
             ),
             Self::Lost(with_past) => write!(
                 f,
-                "no member has usable data, and no empty cluster begins, because of the old data or the settings of {}: \
-                 restore a backup",
+                "no member has usable data, and no empty cluster begins, because of the old data of {}: restore a backup",
                 with_past.join(", ")
+            ),
+            Self::Declared(declared) => write!(
+                f,
+                "no member has data, and no empty cluster begins, because of `--initial-cluster-state existing` or \
+                 `Config::join` at {}: restore a backup, or remove that setting to begin without data",
+                declared.join(", ")
             ),
             Self::OtherList(differing) => write!(
                 f,
@@ -246,3 +252,6 @@ impl fmt::Display for Wait {
         }
     }
 }
+
+/// It keeps the id of a cluster of one member apart from the id of that member.
+const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;

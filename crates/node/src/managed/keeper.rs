@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_raft::{Configuration, Index, MemberInfo, NodeId, RoleKind, Status, Target};
+use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
 
-use super::{Answers, Former, Membership, State, Wanted, WantedMember};
+use super::leading::Round;
+use super::{Answers, Membership, State, Wanted};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
@@ -23,6 +24,8 @@ pub struct Keeper {
     /// The time since which this leader has not heard each of its silent members.
     silent_since: BTreeMap<NodeId, Duration>,
     leaderless_since: Option<Duration>,
+    /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
+    stuck_since: Option<Duration>,
 }
 
 /// What a member does after a round of questions.
@@ -35,17 +38,10 @@ pub enum Action {
     /// Stop, delete the directory, and go on as an applicant without a past. The log is empty, and no leader
     /// will ever fill it.
     Abandon,
-    /// Tell the operator that a majority has lost its data.
+    /// Tell the operator that the members that answer can elect no leader, and how to name a survivor.
     Halted,
-}
-
-/// The knowledge of a leader in one round.
-struct Round<'a> {
-    keeper: &'a Keeper,
-    status: &'a Status,
-    wanted: &'a Wanted,
-    answers: &'a Answers,
-    now: Duration,
+    /// Stop, and make a cluster of one member from the directory: a person has named this node as the survivor.
+    Recover,
 }
 
 impl Keeper {
@@ -58,6 +54,7 @@ impl Keeper {
             patience: LEAST_PATIENCE.max(5 * election_timeout),
             silent_since: BTreeMap::new(),
             leaderless_since: None,
+            stuck_since: None,
         }
     }
 
@@ -65,19 +62,23 @@ impl Keeper {
     pub fn questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         self.observe(status, now);
         let members = &status.configuration;
-        let listed = wanted.members().iter().filter(|member| member.name != self.name);
+        // A survivor asks its own address too, because another process may have its name.
+        let is_survivor = self.is_survivor(status, wanted);
+        let listed = wanted
+            .members()
+            .iter()
+            .filter(|member| member.name != self.name || is_survivor);
         let listed: BTreeSet<String> = listed.map(|member| member.address.clone()).collect();
         let others = || members.members().into_iter().filter(|node| *node != status.id);
         let known: BTreeSet<String> = others().filter_map(|node| address_of(members, node)).collect();
-        if status.role == RoleKind::Leader {
+        let is_leader = status.role == RoleKind::Leader;
+        // Before a removal, a leader needs the answers of those that remain.
+        let has_unlisted = !known.is_subset(&listed) || wanted.named(&self.name).is_none();
+        if is_leader && !has_unlisted {
             let heard = others().filter(|node| is_heard(status, *node));
             let heard = heard.filter_map(|node| address_of(members, node)).collect();
-            listed
-                .difference(&heard)
-                .chain(known.difference(&listed))
-                .cloned()
-                .collect()
-        } else if self.has_lasted(self.leaderless_since, now) {
+            listed.difference(&heard).cloned().collect()
+        } else if is_leader || self.has_lasted(self.leaderless_since, now) {
             listed.union(&known).cloned().collect()
         } else {
             Vec::new()
@@ -94,18 +95,21 @@ impl Keeper {
     ) -> Option<Action> {
         self.observe(status, now);
         if status.role == RoleKind::Leader {
-            let keeper = &*self;
-            Round {
-                keeper,
+            let gone = self
+                .silent_since
+                .iter()
+                .filter(|(_, since)| self.has_lasted(Some(**since), now));
+            let round = Round {
+                name: &self.name,
+                cluster: self.cluster,
                 status,
                 wanted,
                 answers,
-                now,
-            }
-            .target()
-            .map(Action::Change)
+                gone: gone.map(|(node, _)| *node).collect(),
+            };
+            round.target().map(Action::Change)
         } else if self.has_lasted(self.leaderless_since, now) {
-            self.without_leader(status, wanted, answers)
+            self.without_leader(status, wanted, answers, now)
         } else {
             None
         }
@@ -134,6 +138,7 @@ impl Keeper {
     fn observe(&mut self, status: &Status, now: Duration) {
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = status.leader.is_none().then_some(since);
+        self.stuck_since = self.stuck_since.filter(|_| status.leader.is_none());
         let silent = status.progress.iter().filter(|(_, peer)| !peer.active);
         let since = |node: &NodeId| self.silent_since.get(node).copied().unwrap_or(now);
         self.silent_since = silent.map(|(node, _)| (*node, since(node))).collect();
@@ -143,170 +148,99 @@ impl Keeper {
         since.is_some_and(|since| now.saturating_sub(since) >= self.patience)
     }
 
-    /// Giving up an id is always safe, because to the others it is a crash. These rules only keep it from being needless.
-    fn without_leader(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<Action> {
-        let members = &status.configuration;
-        let peers = answers.members().filter(|peer| peer.cluster == self.cluster);
-        // A member whose commits end before this node's own configuration may not have heard of this node yet.
-        let is_current =
-            |peer: &Membership| !peer.members.is_unknown() && peer.commit_index >= status.configuration_index;
-        let newest = peers
-            .clone()
-            .filter(|peer| is_current(peer))
-            .max_by_key(|peer| peer.commit_index);
-        if newest.is_some_and(|peer| !peer.members.is_member(status.id)) {
+    fn without_leader(
+        &mut self,
+        status: &Status,
+        wanted: &Wanted,
+        answers: &Answers,
+        now: Duration,
+    ) -> Option<Action> {
+        let (members, cluster, stuck_since) = (&status.configuration, self.cluster, self.stuck_since.take());
+        let peers = answers.members().filter(|peer| peer.cluster == cluster);
+        if is_left_out(status, peers.clone()) {
             return Some(Action::GiveUp("the cluster has replaced or removed it"));
         }
         if peers.clone().any(|peer| peer.has_leader) {
             return None;
         }
+        if self.has_survivor_begun(wanted, answers) {
+            return Some(Action::GiveUp("the survivor has begun a new cluster"));
+        }
         let is_there = |node| node == status.id || peers.clone().any(|peer| peer.node == node);
-        let has_answered =
-            |node| address_of(members, node).is_some_and(|address| answers.0.contains_key(&address));
+        if status.last.index == Index::ZERO {
+            return is_majority_lost(members, answers, is_there).then_some(Action::Abandon);
+        }
+        // A witness that has more entries than the members with data votes for none of them.
+        if members.has_quorum(is_there) {
+            let keeps_data = |node| is_there(node) && members.kind(node) == MemberKind::Full;
+            self.stuck_since = (!members.has_quorum(keeps_data)).then(|| stuck_since.unwrap_or(now));
+            if !self.has_lasted(self.stuck_since, now) {
+                return None;
+            }
+        }
+        Some(
+            match self.is_survivor(status, wanted) && !self.has_rival(status, wanted, answers) {
+                true => Action::Recover,
+                false => Action::Halted,
+            },
+        )
+    }
+
+    /// True if the list names this node as the survivor, with its log as it is now.
+    fn is_survivor(&self, status: &Status, wanted: &Wanted) -> bool {
+        let mut named = wanted.recovery().into_iter();
+        named.any(|it| it.survivor == self.name && it.cluster == self.cluster && it.last == status.last)
+    }
+
+    /// True if a listed address leads to a node of another cluster, or this node's own to another process.
+    fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
+        wanted.members().iter().any(|member| {
+            let is_own = member.name == self.name;
+            match answers.0.get(&member.address).map(|standing| &standing.state) {
+                Some(State::Member(peer)) => peer.cluster != self.cluster || is_own && peer.node != status.id,
+                Some(State::Vacant(_)) => is_own,
+                None => false,
+            }
+        })
+    }
+
+    fn has_survivor_begun(&self, wanted: &Wanted, answers: &Answers) -> bool {
         let recovery = wanted
             .recovery()
             .filter(|recovery| recovery.cluster == self.cluster);
-        if let Some(recovery) = recovery {
-            let survivor = wanted
-                .named(&recovery.survivor)
-                .and_then(|member| answers.of(member));
-            if recovery.survivor == self.name && !members.has_quorum(is_there) {
-                return Some(Action::GiveUp("it is named as the survivor of its cluster"));
-            }
-            if matches!(survivor, Some(State::Member(survivor)) if survivor.cluster != self.cluster) {
-                return Some(Action::GiveUp("the survivor has begun a new cluster"));
-            }
-        }
-        let is_lost =
-            !members.is_unknown() && members.cannot_have_quorum(|node| has_answered(node) && !is_there(node));
-        is_lost.then_some(match status.last.index == Index::ZERO {
-            true => Action::Abandon,
-            false => Action::Halted,
-        })
+        let survivor = recovery.and_then(|recovery| answers.of(wanted.named(&recovery.survivor)?));
+        matches!(survivor, Some(State::Member(survivor)) if survivor.cluster != self.cluster)
     }
 }
 
-impl Round<'_> {
-    /// The members that the cluster should have now, unless it has them or is changing to them.
-    fn target(&self) -> Option<Target> {
-        let members = &*self.status.configuration;
-        if members.is_joint() || self.status.configuration_index > self.status.commit_index {
-            return None;
-        }
-        let (mut voters, mut settled) = (BTreeMap::new(), BTreeSet::new());
-        for member in self.wanted.members() {
-            if let Some(node) = self.occupant(member) {
-                voters.insert(node, self.info(node, member));
-            }
-            settled.extend(self.at(member));
-        }
-        let present = Target::of(members);
-        let is_unlisted = |node: &&NodeId| !settled.contains(*node) && !voters.contains_key(*node);
-        let described = |node: &NodeId| (*node, members.info(*node));
-        let learners: Vec<_> = present
-            .learners()
-            .iter()
-            .filter(is_unlisted)
-            .map(described)
-            .collect();
-        let unlisted: Vec<NodeId> = members.voters().iter().filter(is_unlisted).copied().collect();
-        let (leaving, staying): (Vec<NodeId>, _) = unlisted.iter().partition(|node| self.may_leave(**node));
-        voters.extend(staying.iter().map(described));
-        // A change needs a majority of the new voters too. Newcomers count, because it waits until they have caught up.
-        let working = voters
-            .keys()
-            .filter(|node| is_heard(self.status, **node) || !members.is_voter(**node));
-        if 2 * working.count() <= voters.len() {
-            voters.extend(leaving.iter().map(described));
-        }
-        Target::new(voters, learners)
-            .ok()
-            .filter(|target| *target != present)
-    }
+/// True if the newest committed configuration lacks this node.
+///
+/// Giving up an id is always safe, because to the others it is a crash. This rule only keeps it from being needless.
+fn is_left_out<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>) -> bool {
+    // A member whose commits end before this node's own configuration may not have heard of this node yet.
+    let current =
+        peers.filter(|peer| !peer.members.is_unknown() && peer.commit_index >= status.configuration_index);
+    let newest = current.max_by_key(|peer| peer.commit_index);
+    newest.is_some_and(|peer| !peer.members.is_member(status.id))
+}
 
-    /// The node that should vote in the place of a wanted member.
-    fn occupant(&self, member: &WantedMember) -> Option<NodeId> {
-        let members = &self.status.configuration;
-        if member.name == self.keeper.name {
-            return Some(self.status.id);
-        }
-        let answered = match self.answers.of(member) {
-            Some(State::Vacant(vacancy)) => self.admits(vacancy.former).then_some(vacancy.candidate),
-            // A node that is no member any more may have an old copy of its directory. It has to apply again.
-            Some(State::Member(peer)) => {
-                (peer.cluster == self.keeper.cluster && members.is_member(peer.node)).then_some(peer.node)
-            }
-            None => None,
-        };
-        let (voters, newcomers): (Vec<NodeId>, _) = self.at(member).partition(|node| members.is_voter(*node));
-        let heard = voters
-            .iter()
-            .chain(&newcomers)
-            .copied()
-            .find(|node| is_heard(self.status, *node));
-        // A newcomer that is gone would hold up all others.
-        let starting = newcomers
-            .iter()
-            .copied()
-            .find(|node| !self.is_silent_for_long(*node));
-        heard.or(answered).or(starting).or(voters.first().copied())
-    }
-
-    /// The members that have the address of a wanted member.
-    fn at(&self, member: &WantedMember) -> impl Iterator<Item = NodeId> {
-        let members = &self.status.configuration;
-        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&member.address);
-        members.members().into_iter().filter(is_there)
-    }
-
-    /// False for the data of another cluster, which a wrong address must not cost.
-    fn admits(&self, former: Former) -> bool {
-        let recovered = self.wanted.recovery().map(|recovery| recovery.cluster);
-        match former {
-            Former::Nothing | Former::Unknown => true,
-            Former::Cluster(cluster) => cluster == self.keeper.cluster || Some(cluster) == recovered,
-        }
-    }
-
-    /// The description of a node in the place of a wanted member. One that has moved gets the new address.
-    fn info(&self, node: NodeId, member: &WantedMember) -> MemberInfo {
-        let members = &self.status.configuration;
-        match (
-            members.is_member(node),
-            self.at(member).any(|other| other == node),
-        ) {
-            (false, _) => member.info(),
-            (true, true) => members.info(node),
-            (true, false) => MemberInfo {
-                context: member.info().context,
-                ..members.info(node)
-            },
-        }
-    }
-
-    /// True if a voter that this leader's list lacks is gone, or agrees. Lists reach the members at different times.
-    fn may_leave(&self, node: NodeId) -> bool {
-        let agrees =
-            |peer: &Membership| peer.cluster == self.keeper.cluster && peer.node == node && !peer.is_wanted;
-        let is_leaving = !Target::of(&self.status.configuration).voters().contains(&node);
-        node == self.status.id
-            || is_leaving
-            || self.is_silent_for_long(node)
-            || self.answers.members().any(agrees)
-    }
-
-    fn is_silent_for_long(&self, node: NodeId) -> bool {
-        self.keeper
-            .has_lasted(self.keeper.silent_since.get(&node).copied(), self.now)
-    }
+/// True if other processes answer at the addresses of so many voters that the rest are no quorum.
+fn is_majority_lost(members: &Configuration, answers: &Answers, is_there: impl Fn(NodeId) -> bool) -> bool {
+    let is_lost = |node| {
+        let answer = address_of(members, node).and_then(|address| answers.0.get(&address));
+        // An applicant that has the id is about to start.
+        let is_starting = |state: &State| matches!(state, State::Vacant(it) if it.candidate == node);
+        answer.is_some_and(|answer| !is_there(node) && !is_starting(&answer.state))
+    };
+    !members.is_unknown() && members.cannot_have_quorum(is_lost)
 }
 
 /// True for the leader, and for each member that it has heard within an election timeout.
-fn is_heard(status: &Status, node: NodeId) -> bool {
+pub(super) fn is_heard(status: &Status, node: NodeId) -> bool {
     node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
 }
 
-fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
+pub(super) fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
     MemberContext::of(&members.info(node))
         .addresses
         .into_iter()

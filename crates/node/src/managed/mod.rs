@@ -8,12 +8,14 @@
 //! - A cluster begins only when all wanted members have no data and have agreed on each other's ids.
 //! - Only a leader changes the members, and only for an answer that it has fetched from a wanted address itself.
 //! - Silence replaces nobody. It removes only a member that is no longer wanted.
-//! - A directory stays where it is until a majority has given its process a new id, or a person has named a survivor.
+//! - A directory stays where it is until a majority has given its process a new id, or a person has named it as the
+//!   survivor.
 //!
 //! Left out: sockets, files and clocks. All times are durations since any one moment.
 
 mod applicant;
 mod keeper;
+mod leading;
 mod standing;
 #[cfg(test)]
 mod tests;

@@ -51,7 +51,9 @@ pub struct Vacancy {
 pub enum Former {
     /// It knows of none.
     Nothing,
-    /// There was one: its data is unreadable, or its settings say so.
+    /// It has no data, and its settings say that there is a cluster.
+    Declared,
+    /// It has data that is unreadable.
     Unknown,
     /// It has damaged or outdated data of this cluster.
     Cluster(ClusterId),
@@ -122,8 +124,9 @@ impl Standing {
                 had_cluster: vacancy.former != Former::Nothing,
                 former: match vacancy.former {
                     Former::Cluster(cluster) => Some(cluster.0),
-                    Former::Nothing | Former::Unknown => None,
+                    Former::Nothing | Former::Declared | Former::Unknown => None,
                 },
+                is_declared: vacancy.former == Former::Declared,
                 wanted: vacancy.wanted,
                 agreed: vacancy.agreed.map(|cluster| cluster.0),
             }),
@@ -157,6 +160,7 @@ impl Standing {
                 candidate: NodeId(wire.candidate),
                 former: match (wire.former, wire.had_cluster) {
                     (Some(cluster), _) => Former::Cluster(ClusterId(cluster)),
+                    (None, true) if wire.is_declared => Former::Declared,
                     (None, true) => Former::Unknown,
                     (None, false) => Former::Nothing,
                 },
@@ -204,6 +208,8 @@ struct WireVacancy {
     wanted: u32,
     #[prost(fixed64, optional, tag = "5")]
     agreed: Option<u64>,
+    #[prost(bool, tag = "6")]
+    is_declared: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -8,7 +8,7 @@ use crate::codec::frame::ClusterId;
 
 #[test]
 fn a_list_is_read_as_people_save_it() {
-    let text = "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\nrecover b 00ff";
+    let text = "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\nrecover b 00ff 12@3";
     let wanted: Wanted = text.parse().unwrap();
     let members = wanted.members().iter();
     let members: Vec<_> = members.map(|it| (&*it.name, &*it.address, it.kind)).collect();
@@ -19,7 +19,7 @@ fn a_list_is_read_as_people_save_it() {
     ];
     assert_eq!(members, expected);
     let recovery = wanted.recovery().unwrap();
-    assert_eq!((&*recovery.survivor, recovery.cluster), ("b", ClusterId(255)));
+    assert_eq!(recovery.to_string(), "recover b 00000000000000ff 12@3");
 }
 
 #[test]
@@ -35,14 +35,23 @@ fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
             "a=https://user:secret@h:1",
             "line 1: write the address as HOST:PORT",
         ),
-        ("a=h:0", "line 1: write each member"),
+        ("a=h:0", "line 1: end the address with the peer port"),
+        ("a=h", "line 1: end the address with the peer port"),
+        ("a=0.0.0.0:1", "line 1: 0.0.0.0 and [::] lead to no machine"),
+        ("a=[::]:1", "line 1: 0.0.0.0 and [::] lead to no machine"),
         ("a=::1:5", "line 1: write each member"),
         ("a=h:1,a=h:2,c=h:3", "the name a is listed twice"),
         ("a=h:1,b=H:01,c=h:3", "the address h:1 is listed twice"),
         ("a=h:1 witness", "all members are witnesses"),
-        ("a=h:1\nrecover a", "line 2: write `recover NAME CLUSTER-ID`"),
-        ("a=h:1\nrecover b 1", "the survivor b is not listed"),
-        ("a=h:1\nrecover a 1\nrecover a 2", "line 3: only one survivor"),
+        (
+            "a=h:1\nrecover a 1",
+            "line 2: write `recover NAME CLUSTER-ID INDEX@TERM`",
+        ),
+        ("a=h:1\nrecover b 1 1@1", "the survivor b is not listed"),
+        (
+            "a=h:1\nrecover a 1 1@1\nrecover a 2 1@1",
+            "line 3: only one survivor",
+        ),
     ] {
         let error = text.parse::<Wanted>().unwrap_err().to_string();
         assert!(

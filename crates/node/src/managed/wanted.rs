@@ -1,9 +1,11 @@
 //! The list of the members that a cluster should have, and its text.
 
 use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-use quorate_raft::{MemberInfo, MemberKind};
+use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
 
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
@@ -17,7 +19,8 @@ use crate::codec::frame::ClusterId;
 /// c=10.0.0.3:2380 witness
 /// ```
 ///
-/// After the loss of a majority, a line `recover NAME CLUSTER-ID` names the member from which a new cluster begins.
+/// After the loss of a majority, a line `recover NAME CLUSTER-ID INDEX@TERM` names the member from which a new cluster
+/// begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// In the order of their names.
@@ -37,7 +40,9 @@ pub struct WantedMember {
     pub kind: MemberKind,
 }
 
-/// A person's decision that a cluster has lost its majority for good. It names that cluster, so it works only once.
+/// A person's decision that a cluster has lost its majority for good. `Display` writes its line.
+///
+/// It names that cluster and the end of the survivor's log. So it works only once, and any later leader ends it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovery {
@@ -45,6 +50,8 @@ pub struct Recovery {
     pub survivor: String,
     /// The id of the cluster that is lost.
     pub cluster: ClusterId,
+    /// The last entry of the survivor's log.
+    pub last: EntryId,
 }
 
 /// The reason why a text is no list of members, as a sentence that says what to do.
@@ -84,12 +91,8 @@ impl Wanted {
         match *item.split_whitespace().collect::<Vec<_>>() {
             [] => {}
             ["recover", ..] if self.recovery.is_some() => return Err("only one survivor can be named".into()),
-            ["recover", survivor, cluster] => {
-                let cluster = u64::from_str_radix(cluster, 16)
-                    .map(ClusterId)
-                    .map_err(|_| RECOVER)?;
-                let survivor = survivor.to_owned();
-                self.recovery = Some(Recovery { survivor, cluster });
+            ["recover", survivor, cluster, last] => {
+                self.recovery = Some(Recovery::parse(survivor, cluster, last).ok_or(RECOVER)?);
             }
             ["recover", ..] => return Err(RECOVER.into()),
             [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
@@ -157,6 +160,32 @@ impl FromStr for Wanted {
     }
 }
 
+impl Recovery {
+    /// The decision for the member `survivor` of `cluster`, whose log ends with `last`.
+    #[must_use]
+    pub fn new(survivor: &str, cluster: ClusterId, last: EntryId) -> Self {
+        let survivor = survivor.to_owned();
+        Self {
+            survivor,
+            cluster,
+            last,
+        }
+    }
+
+    fn parse(survivor: &str, cluster: &str, last: &str) -> Option<Self> {
+        let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
+        let (index, term) = last.split_once('@')?;
+        let last = EntryId::new(Index(index.parse().ok()?), Term(term.parse().ok()?));
+        Some(Self::new(survivor, cluster, last))
+    }
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "recover {} {} {}", self.survivor, self.cluster, self.last)
+    }
+}
+
 impl WantedMember {
     fn parse(text: &str, kind: MemberKind) -> Result<Self, &'static str> {
         let (name, address) = text.split_once('=').ok_or(MEMBER)?;
@@ -165,16 +194,22 @@ impl WantedMember {
                 "write the address as HOST:PORT, without http:// or https://; the settings for TLS decide that",
             );
         }
-        let (host, port) = address.rsplit_once(':').ok_or(MEMBER)?;
+        let (host, port) = address.rsplit_once(':').ok_or(PORT)?;
         let is_name = |host: &str| {
             host.bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
         };
         let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_host = in_brackets.map_or(is_name(host), |host| host.parse::<std::net::Ipv6Addr>().is_ok());
-        let port = port.parse::<std::num::NonZeroU16>().map_err(|_| MEMBER)?;
+        let port = port.parse::<std::num::NonZeroU16>().map_err(|_| PORT)?;
         if name.is_empty() || name.contains(char::is_control) || host.is_empty() || !is_host {
             return Err(MEMBER);
+        }
+        let numeric = in_brackets.unwrap_or(host).parse::<IpAddr>();
+        if numeric.is_ok_and(|host| host.is_unspecified()) {
+            return Err(
+                "0.0.0.0 and [::] lead to no machine: write the address at which the others reach this member",
+            );
         }
         let (name, address) = (name.to_owned(), format!("{}:{port}", host.to_ascii_lowercase()));
         Ok(Self { name, address, kind })
@@ -192,6 +227,7 @@ impl WantedMember {
 
 const MEMBER: &str =
     "write each member as NAME=HOST:PORT, with the word witness after it if it keeps no data";
-const RECOVER: &str = "write `recover NAME CLUSTER-ID`, as the survivor's log shows it";
+const PORT: &str = "end the address with the peer port, from 1 to 65535, as in a=10.0.0.1:2380";
+const RECOVER: &str = "write `recover NAME CLUSTER-ID INDEX@TERM`, as the survivor's log shows it";
 /// As many as a report of health has room for.
 const MAX_MEMBERS: usize = 64;
