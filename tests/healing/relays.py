@@ -4,7 +4,9 @@ import os
 import socket
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
 
 from nodes import PEER_PORT, RELAY_PORT, Cluster, Node
@@ -40,31 +42,21 @@ class Relays:
                 threading.Thread(target=self.relay, args=(listener.accept()[0], target), daemon=True).start()
 
     def relay(self, incoming: socket.socket, target: Node) -> None:
+        # Finding the caller is slow, so it is done only while a node is cut off.
+        caller = cache(partial(self.caller, incoming))
+
+        def hold() -> None:
+            if (node := self.cut_off) and (node is target) != (node is caller()):
+                with self.changed:
+                    self.changed.wait_for(lambda: self.cut_off is not node)
+
         with suppress(OSError), incoming:
-            caller = self.caller(incoming)
-            if caller is None:
-                return
-            ends = (caller, target)
-            self.hold(ends)
+            hold()
             with socket.create_connection((target.host, PEER_PORT)) as outgoing:
-                back = threading.Thread(target=self.copy, args=(outgoing, incoming, ends), daemon=True)
+                back = threading.Thread(target=copy, args=(outgoing, incoming, hold), daemon=True)
                 back.start()
-                self.copy(incoming, outgoing, ends)
+                copy(incoming, outgoing, hold)
                 back.join()
-
-    def hold(self, ends: tuple[Node, Node]) -> None:
-        with self.changed:
-            self.changed.wait_for(lambda: self.cut_off not in ends or ends[0] is ends[1])
-
-    def copy(self, source: socket.socket, sink: socket.socket, ends: tuple[Node, Node]) -> None:
-        with suppress(OSError):
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 16):
-                self.hold(ends)
-                sink.sendall(data)
-        self.hold(ends)
-        with suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
 
     def caller(self, incoming: socket.socket) -> Node | None:
         """The node that has opened a connection. All call from 127.0.0.1, so only the socket's owner tells."""
@@ -72,6 +64,18 @@ class Relays:
         with open("/proc/net/tcp") as table:
             inode = next((line.split()[9] for line in table if addresses in line), None)
         return next((node for node in self.cluster.nodes if f"socket:[{inode}]" in open_files(node)), None)
+
+
+def copy(source: socket.socket, sink: socket.socket, hold: Callable[[], None]) -> None:
+    with suppress(OSError):
+        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while data := source.recv(1 << 16):
+            hold()
+            sink.sendall(data)
+    with suppress(OSError):
+        hold()
+    with suppress(OSError):
+        sink.shutdown(socket.SHUT_RDWR)
 
 
 def in_hex(host: str, port: int) -> str:

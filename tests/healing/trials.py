@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Destroys the volumes of managed clusters of real processes, and checks that no acknowledged write is lost.
 
-The seed decides the victims, the orders and the pauses of each trial. It cannot decide the timing of the processes, so a
-failure may need several runs to appear again. The trials need Linux, and keep their files under $TMPDIR.
+The seed decides the victims, the orders and the pauses of each trial. It cannot decide the timing of the processes, so
+a failure may need several runs to appear again. The trials need Linux, and keep their files under $TMPDIR.
 """
 
 import argparse
