@@ -14,6 +14,8 @@ cd "$(dirname "$0")/../.." || exit
 [ -n "${IN_MACHINE:-}" ] || exec tests/kubernetes/machine tests/kubernetes/kubeadm.sh "$program"
 # shellcheck source=tests/kubernetes/lib.sh
 . tests/kubernetes/lib.sh
+# shellcheck source=tests/kubernetes/node.sh
+. tests/kubernetes/node.sh
 # shellcheck source=tests/e2e/page.sh
 . tests/e2e/page.sh
 page=docs/kubernetes.md
@@ -23,46 +25,14 @@ mkdir "$scratch/bin"
 ln -s "$program" "$scratch/bin/quorate"
 PATH=$scratch/bin:$PATH
 
-load() { tests/kubernetes/image.py "$@" | ctr -n k8s.io images import - >/dev/null; }
-
 start_node() {
-    cat >"$LOGS/containerd.toml" <<TOML
-version = 2
-disabled_plugins = ["io.containerd.internal.v1.opt"]
-[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "localhost/pause:test"
-  restrict_oom_score_adj = true
-  disable_apparmor = true
-  cni = {bin_dir = "$TOOLS/debian/usr/lib/cni"}
-TOML
-    daemon containerd containerd --config "$LOGS/containerd.toml"
-    must "containerd starts" ctr version
-    printf '#include <unistd.h>\nint main(void) { for (;;) pause(); }\n' | cc -static -x c -o "$scratch/pause" -
-    load localhost/pause:test "$scratch/pause" pause
-    load "localhost/etcd:$etcds_version" "$(command -v etcd)" etcd
-    load "localhost/kube-apiserver:$(kubeadm version -o short | cut -d+ -f1)" "$(command -v kube-apiserver)" kube-apiserver
+    start_containerd
+    load_image "localhost/etcd:$etcds_version" "$(command -v etcd)" etcd
+    load_image "localhost/kube-apiserver:$(kubeadm version -o short | cut -d+ -f1)" "$(command -v kube-apiserver)" kube-apiserver
     tests/kubernetes/image.py "$(grep -om1 'localhost/quorate/etcd:[0-9a-z.-]*' $page)" "$program" quorate etcd \
         >"$scratch/$(grep -om1 'quorate_.*_image.tar' $page)"
-    cat >"$LOGS/kubelet.yaml" <<YAML
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-staticPodPath: /etc/kubernetes/manifests
-containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
-volumePluginDir: $LOGS/plugins
-authentication: {webhook: {enabled: false}}
-authorization: {mode: AlwaysAllow}
-enableServer: false
-cgroupDriver: cgroupfs
-failSwapOn: false
-failCgroupV1: false
-resolvConf: ""
-makeIPTablesUtilChains: false
-oomScoreAdj: 0
-imageGCHighThresholdPercent: 100
-evictionHard: {nodefs.available: 1%}
-YAML
     mkdir -p /etc/kubernetes/manifests
-    daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip=10.0.0.1
+    start_kubelet <<<$'staticPodPath: /etc/kubernetes/manifests\nenableServer: false'
 }
 
 # in_shell COMMANDS: runs them in the shell that the page sets up, for a cluster of one node. Each must succeed.

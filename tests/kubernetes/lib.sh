@@ -51,14 +51,14 @@ make_credentials() {
     kubeadm_phase kubeconfig super-admin
 }
 
-# start_api_server WHAT: starts one with the store at 127.0.0.1:2379, and waits for it. Its process is $api_server.
+# start_api_server WHAT [FLAG...]: starts one with the store at 127.0.0.1:2379, and waits for it. Its process is $api_server.
 start_api_server() {
     local started=$SECONDS pki=/etc/kubernetes/pki
     daemon api-server kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address=10.0.0.1 \
         --service-cluster-ip-range=10.96.0.0/16 --authorization-mode=RBAC --client-ca-file=$pki/ca.crt \
         --tls-cert-file=$pki/apiserver.crt --tls-private-key-file=$pki/apiserver.key --request-timeout=5m \
         --service-account-key-file=$pki/sa.pub --service-account-signing-key-file=$pki/sa.key \
-        --service-account-issuer=https://kubernetes.default.svc
+        --service-account-issuer=https://kubernetes.default.svc "${@:2}"
     # shellcheck disable=SC2034 # For the scripts that end it.
     api_server=$!
     must "$1" kubectl get --raw /readyz

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# The Helm chart on a real Kubernetes, under writes that are all checked.
+#
+#   tests/kubernetes/chart.sh target/release/quorate [SCENE...]
+#
+# chart_scenes.py has the scenes. Without a name all of them run, and `short` is the install and a lost volume.
+# IMAGE=target/packages/quorate_VERSION_image.tar runs the pods from that archive, and not from an image of QUORATE.
+#
+# It needs cc, openssl, and what `machine` needs.
+# Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
+set -uo pipefail
+
+[ $# -ge 1 ] || { echo "usage: $0 QUORATE [SCENE...]" >&2; exit 2; }
+program=$(realpath "$1")
+[ -z "${IMAGE:-}" ] || IMAGE=$(realpath "$IMAGE")
+cd "$(dirname "$0")/../.." || exit
+[ -n "${IN_MACHINE:-}" ] || exec tests/kubernetes/machine tests/kubernetes/chart.sh "$program" "${@:2}"
+# shellcheck source=tests/kubernetes/lib.sh
+. tests/kubernetes/lib.sh
+# shellcheck source=tests/kubernetes/node.sh
+. tests/kubernetes/node.sh
+export HELM_CACHE_HOME=$scratch HELM_CONFIG_HOME=$scratch HELM_DATA_HOME=$scratch KUBECACHEDIR=$scratch
+image=localhost/quorate/etcd:$(sed -n 's/^appVersion: //p' packaging/helm/quorate/Chart.yaml)
+
+start_whole_kubernetes "$program"
+if [ -n "${IMAGE:-}" ]; then ctr -n k8s.io images import "$IMAGE" >/dev/null; else load_image "$image" "$program" quorate; fi
+ctr -n k8s.io images tag "$image" localhost/quorate/etcd:next >/dev/null
+kubectl label namespace default pod-security.kubernetes.io/enforce=restricted >/dev/null
+
+tests/kubernetes/chart_scenes.py "$program" "${@:2}"
+check "the chart gets through all scenes" 0 $?
+if [ "$failed" -ne 0 ]; then
+    kubectl get pods,pvc --all-namespaces -o wide
+    kubectl get events --all-namespaces --field-selector type=Warning | tail -n 15
+    tail -n 25 /var/log/pods/*/*/*.log
+fi >&2
+summary

@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# Checks the Helm chart without a cluster. It needs helm and python3.
+#
+#   tests/kubernetes/chart_render.sh
+#
+# Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
+set -uo pipefail
+cd "$(dirname "$0")/../.." || exit
+# shellcheck source=tests/e2e/lib.sh
+. tests/e2e/lib.sh
+export KUBECONFIG=/dev/null HELM_CACHE_HOME=$scratch HELM_CONFIG_HOME=$scratch HELM_DATA_HOME=$scratch
+chart=packaging/helm/quorate
+monitoring=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,monitoring.labels.release=ours
+
+# render SETTINGS [FLAG...]
+render() { helm template quorate $chart --set "$1" "${@:2}" 2>&1; }
+
+# part FILE SETTINGS: renders one template.
+part() { render "tls.source=existing,$2" --show-only "templates/$1"; }
+
+# refused SETTINGS PATTERN
+refused() { check_like "$1 is refused" "^Error: .*$2" "$(render "$1")"; }
+
+kinds() { sed -n 's/^kind: //p' | sort -u | xargs; }
+
+for settings in size=3 size=1,networkPolicy.enabled=false "witness=true,tls.clients=true,spread=required,$monitoring" \
+    "monitoring.serviceMonitor=true,nodeSelector.a=b,podLabels.c=d,storage.className=e,image.pullSecrets={f},extraArgs={--g}"; do
+    check_like "helm lint with $settings" " 0 chart\(s\) failed" "$(helm lint --strict $chart --set "$settings" 2>&1)"
+done
+
+refused size=0 "A cluster cannot have 0 members: set size to 1, or to 3 or more\."
+refused size=2 "Two members stop if either fails: set size to 3, with witness=true"
+refused size=5,witness=true "A witness is the third of three members"
+refused "recover=quorate-3 1f" "Set recover to one of quorate-0, quorate-1, quorate-2, a space"
+refused "recover=quorate-2 1f,witness=true" "Set recover to one of quorate-0, quorate-1, a space"
+refused recover=quorate-0 "Set recover to"
+refused tls.source=cert-manager "This Kubernetes has no cert-manager"
+refused size=three "schema.*size"
+refused replicas=5 "schema.*replicas"
+refused tls.source=none "schema.*source"
+
+check_like "the whole line of the log is accepted" $'\n    recover quorate-1 1f$' "$(part members.yaml "recover=recover quorate-1 1f")"
+check "the size and a recovery restart no pod" "$(part statefulset.yaml size=3 | grep -v replicas:)" \
+    "$(part statefulset.yaml "size=5,recover=quorate-4 1f" | grep -v replicas:)"
+check "an empty list of clients admits nobody" 1 \
+    "$(render tls.source=existing --set-json 'networkPolicy.clients=[]' --show-only templates/network-policy.yaml | grep -c 'port: 2379')"
+check "cert-manager takes the place of the Secrets" \
+    "Certificate ConfigMap Issuer Job NetworkPolicy PodDisruptionBudget Service StatefulSet" \
+    "$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1 | kinds)"
+with_cert_manager=$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1)
+check "cert-manager makes the Secrets that the pods mount" \
+    "$(sed -n 's/.*{secretName: \(.*-tls\),.*/\1/p' <<<"$with_cert_manager" | sort -u | xargs)" \
+    "$(sed -n 's/^  secretName: \(.*-tls\)$/\1/p' <<<"$with_cert_manager" | sort | xargs)"
+
+check "the dashboard is JSON with all panels" "$(grep -c '^- title' $chart/panels.yaml)" \
+    "$(part dashboard.yaml "$monitoring" | sed '1,/\.json: |$/d' | python3 -c 'import json, sys; print(len(json.load(sys.stdin)["panels"]))')"
+while read -r metric; do
+    check "docs/metrics.md has $metric" 1 "$(grep -c "^| \`${metric%_bucket}\` |" docs/metrics.md)"
+done < <(grep -ohE '[a-z]+_[a-z_]+\{' $chart/{panels.yaml,templates/alerts.yaml} | tr -d '{' | sort -u)
+
+check "the chart has the version of the program" "$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)" \
+    "$(sed -n 's/^version: //p' $chart/Chart.yaml)"
+check "the chart names the image as it is called" "$(grep -o 'localhost/quorate/etcd:[0-9a-z.-]*' packaging/Containerfile)" \
+    "$(part statefulset.yaml size=3 | sed -n 's/^ *image: "\(.*\)"/\1/p')"
+check "packaging/kubernetes/generate has made the plain manifests" "" \
+    "$(packaging/kubernetes/generate 2>&1 | diff packaging/kubernetes/quorate.yaml -)"
+check "the plain manifests have no Secret" "ConfigMap NetworkPolicy PodDisruptionBudget Service StatefulSet" \
+    "$(kinds <packaging/kubernetes/quorate.yaml)"
+summary

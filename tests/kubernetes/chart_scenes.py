@@ -1,0 +1,270 @@
+#!/usr/bin/env python3
+"""chart_scenes.py QUORATE [SCENE...]: what can happen to a release of the Helm chart. chart.sh runs it."""
+
+import json
+import os
+import re
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from load import Load, encoded
+from release import Pod, Release, attempt, expect, run, wait_for
+
+PAGE = Path("docs/kubernetes.md")
+CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
+
+
+def install(release: Release) -> Load:
+    release.install()
+    release.voters(3)
+    status = Path(f"/proc/{process_of(release.ready(3)[0])}/status").read_text(encoding="utf-8")
+    expect("a member runs without root", re.search(r"^Uid:\s+65532\s", status, re.MULTILINE), status)
+    answer = release.kubectl("exec", "quorate-0", "--", *CTL, "put", "greeting", "hello")
+    expect("the command in the notes works", answer == "OK\n", answer)
+    load = Load(release)
+    load.check(3)
+    return load
+
+
+def lost_volume(release: Release, load: Load, number: int = 1) -> None:
+    before = release.voters(3)
+    release.destroy(number)
+    changed = [name for name, member in release.voters(3).items() if before[name] != member]
+    expect("the member comes back under a new id", changed == [f"{release.name}-{number}"], changed)
+    load.check(3)
+
+
+def resize(release: Release, load: Load) -> None:
+    first = release.ready(3)
+    # The second round begins with the volumes that the first has left.
+    for is_first in (True, False):
+        release.upgrade("size=5")
+        release.voters(5)
+        load.check(5)
+        if is_first:
+            release.refuses("shrinking below a majority is refused", "set size to 3 first", "size=1")
+            release.refuses("shrinking with a restart is refused", "an upgrade of its own", "size=3", "history=1h")
+            with frozen_follower(release, load, 5) as sick:
+                release.refuses("shrinking beside a sick pod is refused", f"these pods are ready: {sick.name}.", "size=3")
+        notes = release.upgrade("size=3")
+        release.voters(3)
+        load.check(3)
+    expect("the notes name the unused volumes", "delete pvc data-quorate-3 data-quorate-4" in notes, notes)
+    expect("no change of the size has restarted a pod", release.ready(3) == first, release.pods())
+
+
+def upgrade(release: Release, load: Load) -> None:
+    certificates = ["get", "secret", "quorate-peer-tls", "-o", "jsonpath={.data}"]
+    before = release.voters(3), release.kubectl(*certificates)
+    release.upgrade("image.tag=next")
+    fewest = 3
+
+    def has_rolled() -> bool:
+        nonlocal fewest
+        ready = [pod for pod in release.pods().values() if pod.is_ready]
+        fewest = min(fewest, len(ready))
+        return sum(pod.image.endswith(":next") for pod in ready) == 3
+
+    wait_for("all pods have the new image", has_rolled)
+    expect("two pods were ready throughout", fewest >= 2, fewest)
+    expect("the ids and the certificates stay", (release.voters(3), release.kubectl(*certificates)) == before)
+    load.check(3)
+
+
+def sick_pod(release: Release, load: Load) -> None:
+    with frozen_follower(release, load, 3) as sick, tempfile.NamedTemporaryFile("w") as file:
+        release.refuses("a restart beside a sick pod is refused", f"these pods are ready: {sick.name}.", "history=2h")
+        allowed = ["get", "pdb", "quorate", "-o", "jsonpath={.status.disruptionsAllowed}"]
+        wait_for("the budget allows no disruption", lambda: release.kubectl(*allowed) == "0")
+        print(json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "quorate-2"}}), file=file, flush=True)
+        done = attempt("kubectl", "create", "--raw", "/api/v1/namespaces/default/pods/quorate-2/eviction", "-f", file.name)
+        expect("so is an eviction", "disruption budget" in done.stderr, done)
+
+
+def killed_leader(release: Release, load: Load) -> None:
+    before, killed = release.voters(3), leader(release)
+    load.excused.add(killed.container)
+    os.kill(process_of(killed), signal.SIGKILL)
+    release.kubectl("delete", "pod", killed.name)
+    load.check(3)
+    release.kubectl("delete", "pod", leader(release).name)
+    expect("a killed and a deleted leader keep their ids", release.voters(3) == before)
+    load.check(3)
+
+
+def lost_majority(release: Release, load: Load) -> None:
+    survivor = release.ready(3)[0]
+    load.excused.add(survivor.container)
+    # The survivor has all writes before one that it has acknowledged. Of later ones, it may have only its own.
+    safe = len(load.writes)
+    load.flows(3)
+    release.destroy(1, 2)
+    line = wait_for("the survivor logs its line", lambda: re.search(r"`recover (.*?)`", release.kubectl("logs", survivor.name)))
+    load.may_be_lost.update(write for write in load.writes[safe:] if write.through != survivor.name)
+    wait_for("no pod is ready", lambda: not any(pod.is_ready for pod in release.pods().values()))
+    release.upgrade(f"recover={line[1]}")
+    release.voters(3)
+    expect("the survivor was not restarted", release.ready(3)[0] == survivor)
+    load.check(3)
+    release.upgrade("recover=")
+    load.excused.remove(survivor.container)
+
+
+def reinstall(release: Release, load: Load) -> None:
+    before = release.voters(3)
+    load.stop()
+    run("helm", "uninstall", release.name)
+    wait_for("the pods are gone", lambda: not release.pods())
+    release.install()
+    expect("a new release goes on with the old volumes", release.voters(3) == before)
+    load.start()
+    load.check(3)
+
+
+def all_lost(release: Release, load: Load) -> None:
+    load.stop()
+    with tempfile.TemporaryDirectory() as folder:
+        backup = Path(folder, "backup.db")
+        run(sys.argv[1], "snapshot", "save", str(backup), "--endpoints", f"{release.ready(3)[0].address}:2379")
+        release.destroy(0, 1, 2)
+        waits_for_a_backup(release)
+        (release.volume(0) / "backup.db").write_bytes(backup.read_bytes())
+    follow("All volumes are lost")
+    release.voters(3)
+    load.start()
+    load.check(3)
+
+
+def witness() -> None:
+    release = Release("quorate-witness")
+    release.install("witness=true")
+    status, text = release.ready(3)[2].ask(2379, "/v3/kv/range", {"key": encoded("any")})
+    expect("the third member is a witness", status != 200 and "is a witness" in text, text)
+    load = Load(release, witnesses=(2,))
+    load.check(3)
+    for number in (0, 2):
+        lost_volume(release, load, number)
+    no_call_has_failed(load)
+    load.stop()
+    release.uninstall()
+
+
+def client_certificates() -> None:
+    release = Release("quorate-tls")
+    release.install("tls.clients=true", "size=1")
+    release.upgrade("size=3")
+    release.ready(3)
+    answer = release.kubectl("exec", "quorate-tls-2", "--", *CTL, "put", "a", "b")
+    expect("a client with the certificate is served", answer == "OK\n", answer)
+    with tempfile.NamedTemporaryFile("w") as authority:
+        template = '{{index .data "ca.crt" | base64decode}}'
+        print(release.kubectl("get", "secret", "quorate-tls-client-tls", "--template", template), file=authority, flush=True)
+        route = f"localhost:2379:{release.ready(3)[2].address}"
+        done = attempt("curl", "-sS", "--cacert", authority.name, "--resolve", route, "https://localhost:2379/version")
+    wait_for("the member logs the refusal", lambda: "no certificate" in release.kubectl("logs", "quorate-tls-2"))
+    expect("a client without one is refused", done.returncode != 0, done)
+    release.uninstall()
+    left = release.kubectl("get", "configmaps,secrets", "--selector", "app.kubernetes.io/instance=quorate-tls", "-o", "name")
+    expect("nothing is left that would keep a new release from beginning", not left, left)
+
+
+def plain_manifests() -> None:
+    release = Release("quorate", namespace="quorate")
+    follow("Without Helm")
+    load = Load(release)
+    load.check(3)
+    lost_volume(release, load)
+    load.stop()
+    release.destroy(0, 1, 2)
+    waits_for_a_backup(release)
+
+
+def waits_for_a_backup(release: Release) -> None:
+    def refusing() -> int:
+        return sum("no empty cluster begins" in pod.ask(2381, "/readyz")[1] for pod in release.pods().values())
+
+    wait_for("all members refuse to begin an empty cluster", lambda: refusing() == 3)
+    expect("no empty cluster begins", not any(pod.is_ready for pod in release.pods().values()))
+
+
+def no_call_has_failed(load: Load) -> None:
+    expect("no call to a living member has failed", not load.failures, load.failures)
+
+
+@contextmanager
+def frozen_follower(release: Release, load: Load, size: int) -> Iterator[Pod]:
+    """Freezes one of the first two pods, which Kubernetes would restart last."""
+    pods = release.ready(size)
+    sick = pods[1] if pods[0] == leader(release, size) else pods[0]
+    load.excused.add(sick.container)
+    os.kill(process_of(sick), signal.SIGSTOP)
+    wait_for("the frozen pod is not ready", lambda: sick not in release.pods().values())
+    yield sick
+    os.kill(process_of(sick), signal.SIGCONT)
+    load.check(size)
+    load.excused.remove(sick.container)
+
+
+def leader(release: Release, size: int = 3) -> Pod:
+    def leads(pod: Pod) -> bool:
+        return "\netcd_server_is_leader 1" in pod.ask(2381, "/metrics")[1]
+
+    return wait_for("a member leads", lambda: next(filter(leads, release.ready(size).values()), None))
+
+
+def process_of(pod: Pod) -> int:
+    tasks = [line.split() for line in run("ctr", "-n", "k8s.io", "tasks", "list").splitlines()]
+    return next(int(task[1]) for task in tasks if task[0] == pod.container)
+
+
+def follow(heading: str) -> None:
+    """Runs the first shell commands below a heading of the manual, in an empty folder."""
+    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+    if not commands:
+        sys.exit(f"{PAGE} has no commands below {heading!r}")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "packaging").symlink_to(Path("packaging").resolve())
+        run("env", "--chdir", folder, "timeout", "600", "bash", "-ec", commands[1])
+
+
+OF_ONE_RELEASE: dict[str, Callable[[Release, Load], None]] = {
+    scene.__name__: scene
+    for scene in (lost_volume, resize, upgrade, sick_pod, killed_leader, lost_majority, reinstall, all_lost)
+}
+APART: dict[str, Callable[[], None]] = {scene.__name__: scene for scene in (witness, client_certificates, plain_manifests)}
+
+
+def announce(scene: str) -> None:
+    print(f"{time.strftime('%T')} {scene}", flush=True)
+
+
+def main(names: list[str]) -> None:
+    # A stall of the machine can fail a call, so the short form asks only that no write is lost.
+    is_short = names == ["short"]
+    names = ["lost_volume"] if is_short else names or [*OF_ONE_RELEASE, *APART]
+    if unknown := set(names) - {*OF_ONE_RELEASE, *APART}:
+        sys.exit(f"there is no scene {min(unknown)}: name short, or some of {', '.join([*OF_ONE_RELEASE, *APART])}")
+    if first := [name for name in names if name in OF_ONE_RELEASE]:
+        announce("install")
+        release = Release("quorate")
+        load = install(release)
+        for name in first:
+            announce(name)
+            OF_ONE_RELEASE[name](release, load)
+            if not is_short:
+                no_call_has_failed(load)
+        load.stop()
+        release.uninstall()
+    for name in names:
+        if name in APART:
+            announce(name)
+            APART[name]()
+
+
+if __name__ == "__main__":
+    main(sys.argv[2:])

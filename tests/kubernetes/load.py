@@ -1,0 +1,97 @@
+"""A steady load of writes through all ready members, and the check that none of them is lost."""
+
+import base64
+import itertools
+import threading
+from collections import Counter
+from dataclasses import dataclass
+
+from release import CallFailed, Pod, Release, expect, wait_for
+
+PAUSE_SECONDS = 0.05
+
+
+@dataclass(frozen=True)
+class Write:
+    """An acknowledged put. Its value is its key."""
+
+    key: str
+    revision: str
+    through: str
+
+
+def encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+class Load:
+    """Writes new keys through each ready pod, except through the witnesses."""
+
+    def __init__(self, release: Release, witnesses: tuple[int, ...] = ()) -> None:
+        self.release, self.witnesses = release, witnesses
+        self.writes: list[Write] = []
+        self.may_be_lost: set[Write] = set()
+        # The errors of members that were neither being deleted nor in `excused`, which has ids of containers.
+        self.failures: list[str] = []
+        self.excused: set[str] = set()
+        self.numbers = itertools.count()
+        self.stopping = threading.Event()
+        self.start()
+
+    def start(self) -> None:
+        self.stopping.clear()
+        self.thread = threading.Thread(target=self.follow_pods, daemon=True)
+        self.thread.start()
+
+    def stop(self) -> None:
+        self.stopping.set()
+        self.thread.join()
+
+    def follow_pods(self) -> None:
+        writers: dict[str, threading.Thread] = {}
+        while not self.stopping.wait(1):
+            for pod in self.with_data(self.release.pods()):
+                if pod.is_ready and not (pod.container in writers and writers[pod.container].is_alive()):
+                    writers[pod.container] = threading.Thread(target=self.write_until_error, args=[pod], daemon=True)
+                    writers[pod.container].start()
+        for writer in writers.values():
+            writer.join()
+
+    def with_data(self, pods: dict[int, Pod]) -> list[Pod]:
+        return [pod for number, pod in pods.items() if number not in self.witnesses]
+
+    def write_until_error(self, pod: Pod) -> None:
+        while not self.stopping.wait(PAUSE_SECONDS):
+            key = encoded(f"load/{next(self.numbers)}")
+            try:
+                revision = pod.call("kv/put", key=key, value=key)["header"]["revision"]
+            except CallFailed as error:
+                living = [other.container for other in self.release.pods().values() if not other.is_leaving]
+                if pod.container in living and pod.container not in self.excused:
+                    self.failures.append(str(error))
+                return
+            self.writes.append(Write(key, revision, pod.name))
+
+    def flows(self, size: int) -> None:
+        """Waits until each member has acknowledged ten more writes."""
+        start, names = len(self.writes), [pod.name for pod in self.with_data(self.release.ready(size))]
+
+        def has_flowed() -> bool:
+            counts = Counter(write.through for write in self.writes[start:])
+            return all(counts[name] >= 10 for name in names)
+
+        wait_for("all members take writes", has_flowed)
+
+    def check(self, size: int) -> None:
+        """Each member has each acknowledged write, at the revision of its acknowledgement."""
+        self.flows(size)
+        writes = [write for write in list(self.writes) if write not in self.may_be_lost]
+        pods = self.with_data(self.release.ready(size))
+        lost = [(pod.name, write) for pod in pods for write in missing(pod, writes)]
+        expect(f"{len(pods)} members have all {len(writes)} acknowledged writes", not lost, lost[:5])
+
+
+def missing(pod: Pod, writes: list[Write]) -> list[Write]:
+    answer = wait_for(f"{pod.name} answers", lambda: pod.call("kv/range", key=encoded("load/"), range_end=encoded("load0")))
+    stored = {kv["key"]: (kv["value"], kv["mod_revision"]) for kv in answer.get("kvs", [])}
+    return [write for write in writes if stored.get(write.key) != (write.key, write.revision)]

@@ -1,0 +1,152 @@
+"""An installed release of the Helm chart, as its operator and its clients see it."""
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any, TypeVar
+
+Json = dict[str, Any]
+T = TypeVar("T")
+
+CHART = "packaging/helm/quorate"
+PATIENCE_SECONDS = 300
+
+
+class CallFailed(Exception):
+    """A member has not answered, or has answered with an error."""
+
+
+def attempt(*words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+
+
+def run(*words: str) -> str:
+    done = attempt(*words)
+    if done.returncode != 0:
+        sys.exit(f"FAIL  {' '.join(words)}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def wait_for(what: str, look: Callable[[], T | None]) -> T:
+    """Returns the first result that is true."""
+    end = time.monotonic() + PATIENCE_SECONDS
+    while time.monotonic() < end:
+        try:
+            if found := look():
+                return found
+        except CallFailed:
+            pass
+        time.sleep(1)
+    sys.exit(f"FAIL  not within {PATIENCE_SECONDS} s: {what}")
+
+
+def expect(what: str, is_true: object, found: object = "") -> None:
+    if not is_true:
+        sys.exit(f"FAIL  {what}: {found}")
+    print(f"ok    {what}", flush=True)
+
+
+@dataclass(frozen=True)
+class Pod:
+    """One run of a member's container."""
+
+    name: str
+    address: str
+    container: str
+    image: str
+    is_ready: bool
+    is_leaving: bool
+
+    def ask(self, port: int, path: str, body: Json | None = None) -> tuple[int, str]:
+        connection = HTTPConnection(self.address, port, timeout=60)
+        try:
+            connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body))
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        except (OSError, HTTPException) as error:
+            raise CallFailed(f"{self.name}: {error!r}") from error
+        finally:
+            connection.close()
+
+    def call(self, method: str, **request: object) -> Json:
+        status, text = self.ask(2379, f"/v3/{method}", request)
+        if status != 200:
+            raise CallFailed(f"{self.name}: {status} {text}")
+        answer: Json = json.loads(text)
+        return answer
+
+
+@dataclass(frozen=True)
+class Release:
+    """A release whose name has `quorate` in it, and is therefore the name of its StatefulSet."""
+
+    name: str
+    namespace: str = "default"
+
+    def kubectl(self, *words: str) -> str:
+        return run("kubectl", "--namespace", self.namespace, *words)
+
+    def install(self, *settings: str) -> str:
+        return run("helm", "install", self.name, CHART, *(f"--set={setting}" for setting in settings))
+
+    def upgrade(self, *settings: str) -> str:
+        return run(*self.upgrade_command(settings))
+
+    def refuses(self, what: str, sentence: str, *settings: str) -> None:
+        done = attempt(*self.upgrade_command(settings))
+        expect(what, done.returncode != 0 and sentence in done.stderr, done.stdout + done.stderr)
+
+    def upgrade_command(self, settings: tuple[str, ...]) -> list[str]:
+        return ["helm", "upgrade", self.name, CHART, "--reuse-values", *(f"--set={setting}" for setting in settings)]
+
+    def uninstall(self) -> None:
+        run("helm", "uninstall", self.name)
+        self.kubectl("delete", "pvc", "--selector", f"app.kubernetes.io/instance={self.name}")
+
+    def pods(self) -> dict[int, Pod]:
+        """The pods whose containers run, by their numbers."""
+        selector = f"app.kubernetes.io/instance={self.name},app.kubernetes.io/component=member"
+        pods = {}
+        for pod in json.loads(self.kubectl("get", "pods", "--selector", selector, "-o", "json"))["items"]:
+            name, is_leaving = pod["metadata"]["name"], "deletionTimestamp" in pod["metadata"]
+            for container in pod["status"].get("containerStatuses", []):
+                if "running" in container["state"] and "podIP" in pod["status"]:
+                    address, image = pod["status"]["podIP"], pod["spec"]["containers"][0]["image"]
+                    identity, is_ready = container["containerID"].partition("://")[2], container["ready"] and not is_leaving
+                    pods[int(name.rpartition("-")[2])] = Pod(name, address, identity, image, is_ready, is_leaving)
+        return pods
+
+    def ready(self, size: int) -> dict[int, Pod]:
+        """Waits until there are exactly this many pods, all ready."""
+
+        def look() -> dict[int, Pod] | None:
+            pods = self.pods()
+            return pods if sorted(pods) == list(range(size)) and all(pod.is_ready for pod in pods.values()) else None
+
+        return wait_for(f"{size} pods are ready", look)
+
+    def voters(self, size: int) -> dict[str, str]:
+        """Waits until the ready pods are exactly the cluster's voters, and returns their ids by name."""
+
+        def look() -> dict[str, str] | None:
+            pods = self.ready(size)
+            members = pods[0].call("cluster/member/list", linearizable=True)["members"]
+            are_pods = sorted(member.get("name", "") for member in members) == sorted(pod.name for pod in pods.values())
+            all_vote = not any(member.get("isLearner") for member in members)
+            return {member["name"]: member["ID"] for member in members} if are_pods and all_vote else None
+
+        return wait_for(f"{size} members vote", look)
+
+    def destroy(self, *numbers: int) -> None:
+        """Deletes these pods with their volumes, and waits until they are gone."""
+        pods = [f"{self.name}-{number}" for number in numbers]
+        self.kubectl("delete", *(f"pvc/data-{pod}" for pod in pods), *(f"pod/{pod}" for pod in pods))
+
+    def volume(self, number: int) -> Path:
+        name = self.kubectl("get", "pvc", f"data-{self.name}-{number}", "-o", "jsonpath={.spec.volumeName}")
+        return Path("/var/lib/volumes", name)
