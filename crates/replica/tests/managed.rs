@@ -216,9 +216,11 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
     processes.lose(3).await;
     processes.start(2);
     processes.start(3);
-    let advice = format!("recover m1 {cluster}");
-    logged(&[&advice]).await;
-    processes.waits(2, "the log of m1 says how").await;
+    logged(&[&format!("recover m1 {cluster} ")]).await;
+    processes.waits(2, "the log of m1 says what to do").await;
+    // Without a leader the log stays as it is.
+    let last = processes.node(1).unwrap().status().await.unwrap().last;
+    let advice = format!("recover m1 {cluster} {last}");
     processes.want(3, &advice);
     let (ids, values) = processes.settled().await;
     assert_eq!(values, [1]);

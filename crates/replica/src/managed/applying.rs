@@ -45,8 +45,12 @@ impl Managed {
     #[doc(hidden)]
     pub async fn apply(&self, config: &Config) -> Result<Entrance, StartError> {
         let directory = Directory(config.data_dir.clone());
-        let entrance = self.wait(config, &directory).await;
-        *self.shared.waiting.lock() = matches!(entrance, Ok(Entrance::Recover(_))).then(|| RECOVERS.into());
+        let is_survivor = *self.shared.fate.lock() == Some(Fate::Survivor);
+        let entrance = match is_survivor {
+            true => prepare_recovery(directory.clone()).await.map(Entrance::Recover),
+            false => self.wait(config, &directory).await,
+        };
+        *self.shared.waiting.lock() = is_survivor.then(|| RECOVERS.into());
         *self.shared.fate.lock() = None;
         *self.shared.is_placed.lock() = matches!(entrance, Ok(Entrance::Place(..)));
         if let Ok(Entrance::Place(place, Start::Join)) = &entrance {
@@ -82,10 +86,8 @@ impl Managed {
             "{} has {data}, and asks the listed members for a place",
             shared.name
         );
-        let former = match found {
-            Former::Nothing if config.start == Start::Join => Former::Unknown,
-            former @ (Former::Nothing | Former::Unknown | Former::Cluster(_)) => former,
-        };
+        let is_declared = found == Former::Nothing && config.start == Start::Join;
+        let former = if is_declared { Former::Declared } else { found };
         // 0 means "none" in etcd's messages.
         let draw = || random().map(|id| Applicant::new(&shared.name, NodeId(id.max(1)), former));
         let (mut applicant, questioner) = (draw()?, Questioner::new(config.tls.clone()));
@@ -108,7 +110,6 @@ impl Managed {
                 Step::Withdraw => applicant = draw()?,
                 Step::Begin(place) => break Entrance::Place(place, Start::Bootstrap),
                 Step::Join(place) => break Entrance::Place(place, Start::Join),
-                Step::Recover => break Entrance::Recover(prepare_recovery(directory.clone()).await?),
             }
             standing.send_replace(applicant.standing(&wanted));
             tokio::time::sleep(ROUND).await;
@@ -127,7 +128,7 @@ impl Managed {
 
 async fn prepare_recovery(directory: Directory) -> Result<Recovering, StartError> {
     blocking(move || {
-        let (from, scratch) = (directory.newest().unwrap_or_default(), directory.scratch()?);
+        let (scratch, from) = (directory.scratch()?, directory.0);
         let (backup, into) = (scratch.join("backup"), scratch.join("data"));
         tracing::warn!(from = %from.display(), "{RECOVERS}");
         Ok(Recovering { from, backup, into })

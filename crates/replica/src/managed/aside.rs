@@ -41,7 +41,7 @@ impl Directory {
     }
 
     /// The newest data: that in the directory itself, or else the last that was set aside.
-    pub(super) fn newest(&self) -> Option<PathBuf> {
+    fn newest(&self) -> Option<PathBuf> {
         let last = || self.kept().pop().map(|(_, path)| path);
         self.has_data().then(|| self.0.clone()).or_else(last)
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Action, Keeper, ROUND};
-use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
+use quorate_node::managed::{Action, Answers, Keeper, ROUND, Recovery, State};
+use quorate_raft::{MemberInfo, MemberKind, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
 use super::aside::Directory;
@@ -37,7 +37,12 @@ impl<M: Machine> Keeping<M> {
         let said = LogThrottle::once_in(Duration::from_secs(60));
         if !std::mem::take(&mut *self.shared.is_placed.lock()) {
             let status = self.status();
-            self.act(Keeper::after_restart(&status), &status, &said);
+            self.act(
+                Keeper::after_restart(&status),
+                &status,
+                &Answers::default(),
+                &said,
+            );
         }
         while self.stop_signal.reason().is_none() {
             let wanted = self.shared.list.refreshed().await;
@@ -48,7 +53,7 @@ impl<M: Machine> Keeping<M> {
                 return;
             };
             let action = self.keeper.decide(&status, &wanted, &answers, origin.elapsed());
-            self.act(action, &status, &said);
+            self.act(action, &status, &answers, &said);
             if has_old_data && Keeper::is_established(&status) {
                 has_old_data = false;
                 self.forget().await;
@@ -57,12 +62,18 @@ impl<M: Machine> Keeping<M> {
         }
     }
 
-    fn act(&self, action: Option<Action>, status: &Status, said: &LogThrottle<String>) {
+    fn act(&self, action: Option<Action>, status: &Status, answers: &Answers, said: &LogThrottle<String>) {
         match action {
             Some(Action::Change(target)) => self.change(status, target, said),
             Some(Action::GiveUp(reason)) => self.stop(Fate::Outdated, reason),
             Some(Action::Abandon) => self.stop(Fate::Abandoned, ABANDONED),
-            Some(Action::Halted) => self.report_halt(status, said),
+            Some(Action::Recover) => self.stop(Fate::Survivor, "it is named as the survivor of its cluster"),
+            Some(Action::Halted) => {
+                let advice = self.advice(status, answers);
+                if said.is_due(advice.clone(), Instant::now()) {
+                    tracing::error!("too few members answer, so the cluster has stopped. {advice}");
+                }
+            }
             None => {}
         }
     }
@@ -98,16 +109,22 @@ impl<M: Machine> Keeping<M> {
         self.stop_signal.seal(Stopped::Removed(reason.into()));
     }
 
-    fn report_halt(&self, status: &Status, said: &LogThrottle<String>) {
-        let (name, cluster) = (&self.shared.name, self.cluster);
-        if said.is_due(String::new(), Instant::now()) {
-            tracing::error!(
-                term = status.last.term.0,
-                entry = status.last.index.0,
-                "a majority of the members has lost its data, so the cluster has stopped. If that data cannot be put back, \
-                 choose the member with the highest term and entry in this message. If it is this one, add the line \
-                 `recover {name} {cluster}` to the list of members of all. Writes that only the lost members had are then gone"
-            );
+    /// What the operator of a halted member can do.
+    fn advice(&self, status: &Status, answers: &Answers) -> String {
+        let is_foreign =
+            |state: &State| matches!(state, State::Member(it) if it.cluster != self.cluster && it.has_leader);
+        let line = Recovery::new(&self.shared.name, self.cluster, status.last);
+        if answers.0.values().any(|standing| is_foreign(&standing.state)) {
+            "The listed members run another cluster. To join it, stop this member and move its directory away"
+                .to_owned()
+        } else if status.configuration.kind(status.id) == MemberKind::Witness {
+            "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()
+        } else {
+            format!(
+                "Start the missing members. Only if their data is lost for good, add one line to the list of members on all \
+                 machines. Each remaining member logs its own: take the one with the highest term (after the @), and then \
+                 the highest index. Writes that only the lost members had are then gone. This member's line is `{line}`"
+            )
         }
     }
 

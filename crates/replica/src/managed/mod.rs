@@ -77,6 +77,8 @@ enum Fate {
     Outdated,
     /// Its log is empty, and stays so.
     Abandoned,
+    /// A new cluster is to be made of it.
+    Survivor,
 }
 
 impl Managed {
