@@ -31,17 +31,17 @@ done
 refused size=0 "A cluster cannot have 0 members: set size to 1, or to 3 or more\."
 refused size=2 "Two members stop if either fails: set size to 3, with witness=true"
 refused size=5,witness=true "A witness is the third of three members"
-refused "recover=quorate-3 1f" "Set recover to one of quorate-0, quorate-1, quorate-2, a space"
-refused "recover=quorate-2 1f,witness=true" "Set recover to one of quorate-0, quorate-1, a space"
-refused recover=quorate-0 "Set recover to"
+refused "recover=quorate-3 1f 9@2" "NAME is one of quorate-0, quorate-1, quorate-2\."
+refused "recover=quorate-2 1f 9@2,witness=true" "NAME is one of quorate-0, quorate-1\."
+refused "recover=quorate-0 1f" "Set recover to NAME CLUSTER-ID INDEX@TERM"
 refused tls.source=cert-manager "This Kubernetes has no cert-manager"
 refused size=three "schema.*size"
 refused replicas=5 "schema.*replicas"
 refused tls.source=none "schema.*source"
 
-check_like "the whole line of the log is accepted" $'\n    recover quorate-1 1f$' "$(part members.yaml "recover=recover quorate-1 1f")"
+check_like "the whole line of the log is accepted" $'\n    recover quorate-1 1f 9@2$' "$(part members.yaml "recover=recover quorate-1 1f 9@2")"
 check "the size and a recovery restart no pod" "$(part statefulset.yaml size=3 | grep -v replicas:)" \
-    "$(part statefulset.yaml "size=5,recover=quorate-4 1f" | grep -v replicas:)"
+    "$(part statefulset.yaml "size=5,recover=quorate-4 1f 9@2" | grep -v replicas:)"
 check "an empty list of clients admits nobody" 1 \
     "$(render tls.source=existing --set-json 'networkPolicy.clients=[]' --show-only templates/network-policy.yaml | grep -c 'port: 2379')"
 check "cert-manager takes the place of the Secrets" \

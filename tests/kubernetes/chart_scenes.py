@@ -16,6 +16,7 @@ from load import Load, encoded
 from release import Pod, Release, attempt, expect, run, wait_for
 
 PAGE = Path("docs/kubernetes.md")
+RECOVER = re.compile(r"`recover (.*?)`")
 CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
 
 
@@ -103,8 +104,9 @@ def lost_majority(release: Release, load: Load) -> None:
     # The survivor has all writes before one that it has acknowledged. Of later ones, it may have only its own.
     safe = len(load.writes)
     load.flows(3)
+    earlier = len(release.kubectl("logs", survivor.name))
     release.destroy(1, 2)
-    line = wait_for("the survivor logs its line", lambda: re.search(r"`recover (.*?)`", release.kubectl("logs", survivor.name)))
+    line = wait_for("the survivor logs its line", lambda: RECOVER.search(release.kubectl("logs", survivor.name), earlier))
     load.may_be_lost.update(write for write in load.writes[safe:] if write.through != survivor.name)
     wait_for("no pod is ready", lambda: not any(pod.is_ready for pod in release.pods().values()))
     release.upgrade(f"recover={line[1]}")

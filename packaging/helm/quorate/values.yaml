@@ -4,8 +4,8 @@ size: 3
 # With a size of 3, this makes the third member a witness, which votes and keeps no data.
 witness: false
 
-# After a majority has lost its data: the name of the survivor and the id of the cluster, as the survivor's log shows
-# them. An example is "quorate-0 88969dbf9c292978". Setting it restarts no pod.
+# After a majority has lost its data: the line from the survivor's log, such as "quorate-0 88969dbf9c292978 5120@3".
+# Setting it restarts no pod.
 recover: ""
 
 # Once the cluster has begun, members whose volumes are all empty wait instead of beginning an empty cluster.

@@ -20,8 +20,8 @@
   {{- range until (ternary 2 $size $.Values.witness) -}}
     {{- $survivors = append $survivors (printf "%s-%d" $name .) -}}
   {{- end -}}
-  {{- if not (regexMatch (printf "^(%s) [0-9a-fA-F]{1,16}$" (join "|" $survivors)) .) -}}
-    {{- fail (printf "Set recover to one of %s, a space and the cluster's id, as the survivor's log shows them." (join ", " $survivors)) -}}
+  {{- if not (regexMatch (printf "^(%s) [0-9a-fA-F]{1,16} [0-9]+@[0-9]+$" (join "|" $survivors)) .) -}}
+    {{- fail (printf "Set recover to NAME CLUSTER-ID INDEX@TERM as the survivor's log shows it, where NAME is one of %s." (join ", " $survivors)) -}}
   {{- end -}}
 {{- end -}}
 {{- end }}
