@@ -51,6 +51,8 @@ pub enum Step {
 pub enum Wait {
     /// Its own list does not have its name, but these.
     NotListed(Vec<String>),
+    /// It is the only listed member, and another process answers at its address.
+    Displaced,
     /// The cluster has a leader, which has not added it yet.
     ForLeader,
     /// These members run, and have no leader.
@@ -90,8 +92,13 @@ impl Applicant {
     /// The addresses to ask in a round.
     #[must_use]
     pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
-        let others = wanted.members().iter().filter(|member| member.name != self.name);
-        others.map(|member| member.address.clone()).collect()
+        // The only listed member asks itself, because no other would notice a second process with its name.
+        let is_alone = wanted.members().len() == 1;
+        let asked = wanted
+            .members()
+            .iter()
+            .filter(|member| member.name != self.name || is_alone);
+        asked.map(|member| member.address.clone()).collect()
     }
 
     /// Decides from the answers of one round.
@@ -116,6 +123,8 @@ impl Applicant {
         let differing = vacant(&|vacancy| vacancy.wanted != wanted.digest());
         Step::Wait(if wanted.named(&self.name).is_none() {
             Wait::NotListed(names(&|_| true))
+        } else if self.is_displaced(wanted, answers) {
+            Wait::Displaced
         } else if answers.members().any(|member| member.has_leader) {
             Wait::ForLeader
         } else if !running.is_empty() {
@@ -145,6 +154,11 @@ impl Applicant {
                 })
             }),
         })
+    }
+
+    fn is_displaced(&self, wanted: &Wanted, answers: &Answers) -> bool {
+        let own = wanted.named(&self.name).and_then(|own| answers.of(own));
+        own.is_some_and(|state| !matches!(state, State::Vacant(it) if it.candidate == self.candidate))
     }
 
     /// Works towards a new cluster. All wanted members are without data, and have the same list.
@@ -214,6 +228,10 @@ impl fmt::Display for Wait {
                 f,
                 "its list of members has only the names {}: give it one of these names, or add its name to the list",
                 listed.join(", ")
+            ),
+            Self::Displaced => write!(
+                f,
+                "another process with its name answers at its address: stop one of the two"
             ),
             Self::ForLeader => write!(
                 f,

@@ -208,8 +208,16 @@ impl Keeper {
         let recovery = wanted
             .recovery()
             .filter(|recovery| recovery.cluster == self.cluster);
-        let survivor = recovery.and_then(|recovery| answers.of(wanted.named(&recovery.survivor)?));
-        matches!(survivor, Some(State::Member(survivor)) if survivor.cluster != self.cluster)
+        let Some(survivor) = recovery.and_then(|recovery| wanted.named(&recovery.survivor)) else {
+            return false;
+        };
+        // The survivor's own address says nothing if an old copy has been put back there. The new cluster lists it.
+        let lists_survivor = |peer: &Membership| {
+            let is_there = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
+            peer.cluster != self.cluster && peer.members.members().into_iter().any(is_there)
+        };
+        matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != self.cluster)
+            || answers.members().any(lists_survivor)
     }
 }
 

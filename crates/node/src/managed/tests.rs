@@ -61,6 +61,17 @@ fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
     }
 }
 
+#[test]
+fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
+    let wanted: Wanted = "a=h:1".parse().unwrap();
+    let [mut found, mut other] = [1, 2].map(|id| Applicant::new("a", NodeId(id), Former::Nothing));
+    let asked = other.questions(&wanted).into_iter();
+    let answers = Answers(asked.map(|address| (address, found.standing(&wanted))).collect());
+    assert_eq!(other.decide(&wanted, &answers), Step::Wait(Wait::Displaced));
+    assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
+    assert!(matches!(found.decide(&wanted, &answers), Step::Begin(place) if place.cluster.0 != place.node.0));
+}
+
 fn examples() -> [Standing; 2] {
     let vacancy = Vacancy {
         candidate: NodeId(7),
