@@ -1,7 +1,10 @@
 //! The list of members, and the encoding of standings. The simulator's profile `healing` tests the decisions.
 
 use proptest::prelude::*;
-use quorate_raft::{Configuration, Index, MemberKind, NodeId};
+use quorate_raft::{
+    Config, Configuration, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
+    Stored, Term,
+};
 
 use super::*;
 use crate::codec::frame::ClusterId;
@@ -70,6 +73,39 @@ fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
     assert_eq!(other.decide(&wanted, &answers), Step::Wait(Wait::Displaced));
     assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
     assert!(matches!(found.decide(&wanted, &answers), Step::Begin(place) if place.cluster.0 != place.node.0));
+}
+
+#[test]
+fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
+    let config = Config {
+        id: NodeId(1),
+        group: GroupId(0),
+        kind: MemberKind::Full,
+        session: Session(1),
+        seed: 1,
+        election_ticks: 10,
+        heartbeat_ticks: 1,
+        leases: None,
+        limits: Limits::default(),
+    };
+    let members = Configuration::new([1, 2, 3].map(NodeId), []).unwrap();
+    let status = Status {
+        last: EntryId::new(Index(12), Term(3)),
+        ..Node::new(config, Stored::new(members)).unwrap().status()
+    };
+    for (line, expected) in [
+        ("a 8 12@3", Action::Recover),
+        ("b 8 12@3", Action::Halted),
+        ("a 9 12@3", Action::Halted),
+        ("a 8 11@3", Action::Halted),
+        ("a 8 12@2", Action::Halted),
+    ] {
+        let wanted = format!("a=h:1,b=h:2,c=h:3,recover {line}").parse().unwrap();
+        let mut keeper = Keeper::new("a", ClusterId(8), Duration::from_secs(1));
+        let decide =
+            |second| keeper.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
+        assert_eq!([0, 4, 5].map(decide), [None, None, Some(expected)], "{line}");
+    }
 }
 
 fn examples() -> [Standing; 2] {
