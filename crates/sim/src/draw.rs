@@ -30,7 +30,7 @@ impl Profile {
 
     pub(crate) fn draw_in(scenario: Scenario, seed: u64, options: &Options) -> Self {
         let kind = match scenario {
-            Scenario::Ordinary => options.kind,
+            Scenario::Ordinary | Scenario::Healing => options.kind,
             Scenario::Limping => Kind::Swarm,
             Scenario::Filling => Kind::Keyspace,
         };
@@ -41,7 +41,7 @@ impl Profile {
         let rng = &mut Rng::new(seed, Stream::Config);
         let nodes = draw_nodes(rng, options);
         let mut faults = match scenario {
-            Scenario::Ordinary => draw_faults(rng, options.kind),
+            Scenario::Ordinary | Scenario::Healing => draw_faults(rng, options.kind),
             Scenario::Limping => half_and(rng, &LIMPING, &BESIDE_LIMPING),
             Scenario::Filling => half_and(rng, &FILLING, &[]),
         };
@@ -94,7 +94,7 @@ impl Profile {
             profile.favor_storage(rng);
         }
         match scenario {
-            Scenario::Ordinary => {}
+            Scenario::Ordinary | Scenario::Healing => {}
             Scenario::Limping => profile.limp(rng),
             Scenario::Filling => profile.keep_long_logs(),
         }

@@ -27,6 +27,7 @@
 //!   instead.
 //! - In two [`Scenario`]s nothing dies for good, but time, bandwidth or space are short. There the members must keep
 //!   the promises of [`ServiceRule`].
+//! - [`Scenario::Healing`] has a smaller world of its own, in which the processes manage their members.
 //!
 //! [`model`] needs no seed: it explores every state of a small cluster.
 //!
@@ -45,6 +46,7 @@ mod draw;
 mod executions;
 mod expected_log;
 mod fault;
+mod healing;
 pub mod history;
 mod incident;
 mod invariant;

@@ -9,6 +9,8 @@ use quorate_node::driver::Failure;
 use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
 
+use crate::healing::HealingMark;
+
 /// An event that must happen in some runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mark {
@@ -156,7 +158,10 @@ pub enum Mark {
 
 /// The number of times that each mark was reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marks([u64; Mark::ALL.len() + Mark::KEYSPACE.len()]);
+pub struct Marks(
+    [u64; Mark::ALL.len() + Mark::KEYSPACE.len()],
+    [u64; HealingMark::NAMES.len()],
+);
 
 impl Mark {
     /// All but those of [`Self::KEYSPACE`], in the order of their declaration.
@@ -312,7 +317,10 @@ impl Marks {
     /// Counts of zero for all marks.
     #[must_use]
     pub fn new() -> Self {
-        Self([0; Mark::ALL.len() + Mark::KEYSPACE.len()])
+        Self(
+            [0; Mark::ALL.len() + Mark::KEYSPACE.len()],
+            [0; HealingMark::NAMES.len()],
+        )
     }
 
     /// Counts a mark once more.
@@ -320,9 +328,30 @@ impl Marks {
         self.0[mark as usize] += 1;
     }
 
+    /// Counts a mark of managed members once more.
+    pub(crate) fn reach_healing(&mut self, mark: HealingMark) {
+        self.1[mark as usize] += 1;
+    }
+
+    /// The name of each mark of [`Scenario::Healing`](crate::Scenario::Healing), and the number of times that it was
+    /// reached. There are none if that scenario has not run.
+    pub fn of_healing(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let has_run = self.1.iter().any(|count| *count > 0);
+        HealingMark::NAMES
+            .iter()
+            .copied()
+            .zip(self.1)
+            .filter(move |_| has_run)
+    }
+
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        for (mine, theirs) in self.0.iter_mut().zip(other.0) {
+        for (mine, theirs) in self
+            .0
+            .iter_mut()
+            .zip(other.0)
+            .chain(self.1.iter_mut().zip(other.1))
+        {
             *mine += theirs;
         }
     }

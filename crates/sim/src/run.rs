@@ -108,6 +108,9 @@ pub(crate) fn run_wired(
     options: &Options,
     wiring: (Scenario, Wiring),
 ) -> Result<Report, Box<Failure>> {
+    if wiring.0 == Scenario::Healing {
+        return crate::healing::run(seed, options);
+    }
     run_world(&mut World::new(seed, options, wiring), seed, options)
 }
 
@@ -169,7 +172,7 @@ fn check_history(world: &World) -> Result<(), Violation> {
 }
 
 /// The command that runs `seed` again with the same options.
-fn replay(seed: u64, options: &Options, scenario: Scenario) -> String {
+pub(crate) fn replay(seed: u64, options: &Options, scenario: Scenario) -> String {
     let mut command = format!(
         "quorate sim replay {seed} --profile {}",
         scenario.profile(options.kind)

@@ -1,4 +1,4 @@
-//! The scenarios of runs: the ordinary one, and those in which time, bandwidth or space are short.
+//! The scenarios of runs: the ordinary one, those in which time, bandwidth or space are short, and managed members.
 
 use crate::fault::UnknownName;
 use crate::profile::{Kind, Options};
@@ -26,10 +26,18 @@ pub enum Scenario {
     Limping,
     /// The keyspace is on small disks, which large values fill. Deleting and compacting must free them.
     Filling,
+    /// The processes manage their members from a list, while volumes are lost and lists change. The time of the faults
+    /// is four times [`Options::duration`]. Three faults have a meaning of their own:
+    ///
+    /// - [`Duplicate`](crate::Fault::Duplicate): a second process has the name of a member.
+    /// - [`Reconfigure`](crate::Fault::Reconfigure): the list changes, and reaches the processes at different times.
+    /// - [`Rot`](crate::Fault::Rot): a directory is damaged beyond repair.
+    Healing,
 }
 
 impl Scenario {
-    /// The scenario of a seed when they take turns: one seed in twenty limps. [`Self::Filling`] takes no turn.
+    /// The scenario of a seed when they take turns: one seed in twenty limps. [`Self::Filling`] and
+    /// [`Self::Healing`] take no turn.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         match seed % 20 {
@@ -63,7 +71,8 @@ impl Scenario {
     /// If there is no such profile.
     pub fn of_profile(name: &str) -> Result<(Self, Kind), UnknownName> {
         let ordinary = Kind::ALL.map(|kind| (Self::Ordinary, kind));
-        let others = [Self::Limping, Self::Filling].map(|scenario| (scenario, Kind::default()));
+        let others =
+            [Self::Limping, Self::Filling, Self::Healing].map(|scenario| (scenario, Kind::default()));
         let all = || ordinary.into_iter().chain(others);
         let names: Vec<String> = all().map(|(scenario, kind)| scenario.profile(kind)).collect();
         let found = all().zip(&names).find(|(_, known)| *known == name);
@@ -78,6 +87,7 @@ impl Scenario {
             Self::Ordinary => kind.to_string(),
             Self::Limping => "limping".to_owned(),
             Self::Filling => "filling".to_owned(),
+            Self::Healing => "healing".to_owned(),
         }
     }
 }

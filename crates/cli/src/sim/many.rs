@@ -46,7 +46,20 @@ impl Totals {
     }
 
     fn marks_reached(&self) -> usize {
-        self.marks.iter().filter(|(_, count)| *count > 0).count()
+        self.marks().filter(|(_, count)| *count > 0).count()
+    }
+
+    /// The name and the count of each mark. Runs of managed members show their own marks only.
+    fn marks(&self) -> impl Iterator<Item = (String, u64)> {
+        let is_ordinary = self.marks.of_healing().next().is_none();
+        let ordinary = self.marks.iter().filter(move |_| is_ordinary);
+        let healing = self
+            .marks
+            .of_healing()
+            .map(|(name, count)| (name.to_owned(), count));
+        ordinary
+            .map(|(mark, count)| (mark.to_string(), count))
+            .chain(healing)
     }
 
     /// The progress of the runs, in one line.
@@ -68,7 +81,7 @@ impl Totals {
             .faults
             .iter()
             .map(|(fault, count)| format!("{fault} {count}"));
-        let marks = self.marks.iter().map(|(mark, count)| format!("{mark} {count}"));
+        let marks = self.marks().map(|(mark, count)| format!("{mark} {count}"));
         format!(
             "{} {noun} from {first}: nothing wrong. {simulated:.0} s of virtual time ({:.0} a second), {} events \
              ({:.0} a second), {} operations answered, {} faults, in {seconds:.1} s\nfaults: {}\nmarks: {}\n",
@@ -88,10 +101,7 @@ impl Totals {
             .faults
             .iter()
             .map(|(fault, count)| (fault.to_string(), json!(count)));
-        let marks = self
-            .marks
-            .iter()
-            .map(|(mark, count)| (mark.to_string(), json!(count)));
+        let marks = self.marks().map(|(mark, count)| (mark, json!(count)));
         json!({
             "first_seed": first,
             "seeds": self.seeds,

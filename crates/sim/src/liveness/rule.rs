@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::invariant::{Invariant, Violation};
 
-/// A promise of service within a stated time. A run that breaks one fails with [`Invariant::Progress`], and
-/// [`Failure::rule`](crate::Failure::rule) names the promise.
+/// A promise of service within a stated time, or of managed members. [`Failure::rule`](crate::Failure::rule) names
+/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5 the nearest one of safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServiceRule {
@@ -25,12 +25,32 @@ pub enum ServiceRule {
     SpaceComesBack,
     /// S4: no member has to be replaced because of a damaged record while the others are sound.
     DamageHeals,
+    /// G1: no cluster commits while another does or could.
+    OneCluster,
+    /// G2: no empty cluster begins while a listed directory has an acknowledged write.
+    NeverEmpty,
+    /// G3: a cluster never commits another entry in the place of one that it has committed.
+    WritesAreKept,
+    /// G4: no id starts in an empty directory twice.
+    IdsAreUsedOnce,
+    /// G5: data moves only for a committed new id, and is deleted only when that id has its writes.
+    LastCopyStays,
+    /// G6: no voter is replaced while it answers its leader, and the members come to rest.
+    NoTurns,
+    /// G7: a leader leaves out a listed voter only for a new id of the same name.
+    SilenceRemovesNobody,
+    /// G8: once faults end, the cluster has the wanted members within forty seconds, unless it needs a backup.
+    MembersHeal,
+    /// G9: a removal leaves a majority that runs, and takes no working voter while listed ones are missing.
+    RemovalsKeepEnough,
 }
 
 impl ServiceRule {
     /// Fails with `detail` unless `holds`.
     pub(crate) fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<(), Violation> {
-        crate::invariant::require(holds, Invariant::Progress, || format!("{self}: {}", detail()))
+        let of_safety = OF_SAFETY.into_iter().find(|(rule, _)| *rule == self);
+        let invariant = of_safety.map_or(Invariant::Progress, |(_, invariant)| invariant);
+        crate::invariant::require(holds, invariant, || format!("{self}: {}", detail()))
     }
 
     /// The rule that the details of a failure begin with, and the rest of them.
@@ -47,7 +67,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 8] = [
+const NAMES: [(ServiceRule, &str); 17] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -56,6 +76,23 @@ const NAMES: [(ServiceRule, &str); 8] = [
     (ServiceRule::WellAgain, "V3 all is well again"),
     (ServiceRule::SpaceComesBack, "S3 space comes back"),
     (ServiceRule::DamageHeals, "S4 damage costs no member"),
+    (ServiceRule::OneCluster, "G1 one cluster"),
+    (ServiceRule::NeverEmpty, "G2 never an empty cluster"),
+    (ServiceRule::WritesAreKept, "G3 writes are kept"),
+    (ServiceRule::IdsAreUsedOnce, "G4 a lost id never votes"),
+    (ServiceRule::LastCopyStays, "G5 the last copy stays"),
+    (ServiceRule::NoTurns, "G6 twins take no turns"),
+    (ServiceRule::SilenceRemovesNobody, "G7 silence removes nobody"),
+    (ServiceRule::MembersHeal, "G8 the members heal"),
+    (ServiceRule::RemovalsKeepEnough, "G9 removals leave enough"),
+];
+
+const OF_SAFETY: [(ServiceRule, Invariant); 5] = [
+    (ServiceRule::OneCluster, Invariant::ElectionSafety),
+    (ServiceRule::NeverEmpty, Invariant::SilentLoss),
+    (ServiceRule::WritesAreKept, Invariant::StateMachineSafety),
+    (ServiceRule::IdsAreUsedOnce, Invariant::DurablePromise),
+    (ServiceRule::LastCopyStays, Invariant::DurableOnQuorum),
 ];
 
 #[cfg(test)]

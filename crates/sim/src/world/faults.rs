@@ -69,7 +69,9 @@ impl World {
         let every = self.profile.strike_every;
         let after = match self.scenario {
             Scenario::Limping => self.limping_pause(),
-            Scenario::Ordinary | Scenario::Filling => self.faults_rng.tail(every / 4, every / 2),
+            Scenario::Ordinary | Scenario::Filling | Scenario::Healing => {
+                self.faults_rng.tail(every / 4, every / 2)
+            }
         };
         self.schedule.after(after, ScheduledEvent::Strike);
     }

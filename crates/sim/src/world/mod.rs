@@ -148,7 +148,7 @@ impl World {
         let (mut servers, safety) = first_members(seed, &profile);
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
-            Scenario::Limping => false,
+            Scenario::Limping | Scenario::Healing => false,
             Scenario::Filling => {
                 servers
                     .values_mut()
