@@ -4,7 +4,7 @@
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
 //! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
 //!   so that no bug is easier to find than another. Bugs of the keyspace are looked for in the one kind that runs it,
-//!   and those of limping and of space in their scenarios.
+//!   and those of limping, of space and of managed members in their scenarios.
 
 #![forbid(unsafe_code)]
 
@@ -103,6 +103,7 @@ fn scenario(area: Area) -> Scenario {
     match area {
         Area::Limping => Scenario::Limping,
         Area::Space => Scenario::Filling,
+        Area::Healing => Scenario::Healing,
         Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client | Area::Keyspace => {
             Scenario::Ordinary
         }

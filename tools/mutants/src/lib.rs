@@ -38,6 +38,8 @@ pub enum Area {
     Limping,
     /// The room on the disk.
     Space,
+    /// Clusters that manage their members.
+    Healing,
 }
 
 macro_rules! mutants {
@@ -161,6 +163,19 @@ mutants! {
     M111 Keyspace "A member stops if a command needs a damaged value that the others have compacted.";
     M112 Snapshot "A transfer that broke off is resumed with another snapshot of the same sender.";
     M113 Limping "The verdict of health ignores how long work has been waiting.";
+    M114 Healing "A cluster begins without the members that do not answer.";
+    M115 Healing "A cluster begins before all its members have agreed on their ids.";
+    M116 Healing "A member with damaged data counts as empty.";
+    M117 Healing "An empty member takes the id that its name has in the cluster.";
+    M118 Healing "A member offers a place that is not committed.";
+    M119 Healing "Old data is deleted as soon as the new id knows a leader.";
+    M120 Healing "A leader gives a place to whichever process answers, though it hears the voter.";
+    M121 Healing "A leader removes a listed member that has been silent for long.";
+    M122 Healing "An applicant keeps to a cluster that cannot begin any more.";
+    M123 Healing "A member whose majority is lost deletes its directory, whatever its log holds.";
+    M124 Healing "A removal counts on members that were heard a moment ago.";
+    M125 Healing "Working voters are removed while the listed ones are missing.";
+    M126 Healing "A quorum counts as able to elect, though only its witness has the newest entries.";
 }
 
 impl fmt::Display for Mutant {
