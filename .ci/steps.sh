@@ -38,13 +38,13 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{migration,page}.sh tests/{kubernetes,released}/*.sh \
-            tests/kubernetes/machine
+            tests/kubernetes/machine packaging/kubernetes/generate
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"
@@ -107,6 +107,7 @@ step_simulator() {
     simulate keyspace 300
     simulate limping 60
     simulate filling 40
+    simulate healing 300
 }
 
 # The simulator finds a sample of the deliberate bugs.
@@ -168,6 +169,9 @@ step_etcdctl() { needs curl etcdctl:etcd-client && build_release && script etcdc
 
 # Members are added, replaced and removed.
 step_members() { needs etcdctl:etcd-client && build_release && script members; }
+
+# Managed members lose their directories in several ways, and the cluster heals.
+step_healing() { build_release && check "managed members" timeout 900 tests/healing/trials.py "$quorate"; }
 
 # TLS, with certificates that openssl has made.
 step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
@@ -322,6 +326,17 @@ step_packages() {
         check "packages are used" env MOST_BYTES=28000000 timeout 600 tests/e2e/packages.sh "$target/packages"
 }
 
+# The Helm chart renders and refuses bad values, and the plain manifests are current.
+step_chart() { { have helm || needs_conda kubernetes-helm=4.2.0; } && check "the chart" tests/kubernetes/chart_render.sh; }
+
+# The chart installs on a real Kubernetes, and a lost volume heals.
+step_chart_heals() {
+    { [ "$(id -u)" -eq 0 ] && [ -d /sys/fs/cgroup/memory ] && have micromamba ||
+        skip "it needs root, control groups of version 1, and micromamba"; } &&
+        needs ip:iproute2 && build_release &&
+        check "a lost volume under the chart" timeout 900 tests/kubernetes/chart.sh "$quorate" short
+}
+
 ## Fuzzing
 
 # Builds the fuzz targets.
@@ -338,6 +353,7 @@ step_many_seeds() {
     simulate all 100000
     simulate keyspace 10000
     simulate filling 2000
+    simulate healing 100000
 }
 
 # A lone member serves again after each of a few hundred flipped bits.
@@ -350,10 +366,11 @@ step_long_crowd() {
     check "ten minutes in ten times the crowd" "$rig" crowd --times 10
 }
 
-# A real Kubernetes with 1 GB of Secrets, an undo, and kubeadm. It needs root and control groups of version 1.
+# A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.
 step_kubernetes() {
     build_release || return
     check "1 GB of Secrets in 512 MiB" tests/kubernetes/secrets.sh "$quorate"
     check "a deleted namespace comes back" tests/kubernetes/undo.sh "$quorate"
     check "kubeadm" tests/kubernetes/kubeadm.sh "$quorate"
+    check "the Helm chart" tests/kubernetes/chart.sh "$quorate"
 }

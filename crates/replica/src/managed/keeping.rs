@@ -71,7 +71,7 @@ impl<M: Machine> Keeping<M> {
             Some(Action::Halted) => {
                 let advice = self.advice(status, answers);
                 if said.is_due(advice.clone(), Instant::now()) {
-                    tracing::error!("too few members answer, so the cluster has stopped. {advice}");
+                    tracing::warn!("too few members answer, so the cluster has stopped. {advice}");
                 }
             }
             None => {}
@@ -95,7 +95,7 @@ impl<M: Machine> Keeping<M> {
             .filter(|node| !wanted.contains_key(node));
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
         if said.is_due(target.to_string(), Instant::now()) {
-            tracing::info!(%joining, %leaving, "changes the members to follow the list; a member without its data joins anew");
+            tracing::info!(%joining, %leaving, "changes the members to follow the list");
         }
         self.inbox.submit(DriverInput::Reconfigure {
             target,
@@ -113,12 +113,18 @@ impl<M: Machine> Keeping<M> {
     fn advice(&self, status: &Status, answers: &Answers) -> String {
         let is_foreign =
             |state: &State| matches!(state, State::Member(it) if it.cluster != self.cluster && it.has_leader);
+        let wanted = self.shared.list.get();
         let line = Recovery::new(&self.shared.name, self.cluster, status.last);
         if answers.0.values().any(|standing| is_foreign(&standing.state)) {
             "The listed members run another cluster. To join it, stop this member and move its directory away"
                 .to_owned()
         } else if status.configuration.kind(status.id) == MemberKind::Witness {
             "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()
+        } else if let Some(other) = wanted
+            .recovery()
+            .filter(|it| it.survivor == line.survivor && **it != line)
+        {
+            format!("The line `{other}` has no effect, because this member's line is `{line}`")
         } else {
             format!(
                 "Start the missing members. Only if their data is lost for good, add one line to the list of members on all \
