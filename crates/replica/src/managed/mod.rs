@@ -45,7 +45,7 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, ProgressFile, Remedy};
 use crate::tls::PeerTls;
-use crate::transport::Questioner;
+use crate::transport::{Listed, Questioner};
 use aside::Directory;
 use keeping::Keeping;
 use list::List;
@@ -217,9 +217,14 @@ impl Managed {
         let node = &replica.shared;
         let (shared, cluster, status) = (Arc::clone(&self.shared), node.cluster, node.status.clone());
         if let Some(requests) = &node.requests {
-            requests.tell_standing(move || {
+            let same = Arc::clone(&shared);
+            let standing = move || {
                 Standing::of_member(&shared.name, cluster, &status.borrow(), &shared.list.get()).encode()
-            });
+            };
+            let addresses =
+                move || Vec::from_iter(same.list.get().members().iter().map(|it| it.address.clone()));
+            let (standing, addresses) = (Box::new(standing), Box::new(addresses));
+            requests.set_listed(Listed { standing, addresses });
         }
         *self.shared.progress.lock() = Some(node.progress());
         let keeping = Keeping {

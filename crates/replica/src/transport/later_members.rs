@@ -4,7 +4,7 @@
 //! entries that name it. So a node that may be behind, and is called by a stranger, asks the addresses that it knows for
 //! their members. It lets these in until it has caught up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -62,7 +62,10 @@ async fn ask(shared: &TransportContext) -> BTreeMap<NodeId, Contact> {
         .contacts()
         .iter()
         .filter(|(node, _)| !roster.later().contains_key(node));
-    let addresses: Vec<String> = known.map(|(_, contact)| contact.address.clone()).collect();
+    let mut addresses: BTreeSet<String> = known.map(|(_, contact)| contact.address.clone()).collect();
+    // All that the log knows may have lost their data since.
+    addresses.extend(shared.requests.listed_addresses());
+    let addresses = Vec::from_iter(addresses);
     // A thread of its own, because the end of the node would wait for a task of the runtime.
     let (sender, answers) = tokio::sync::oneshot::channel();
     let asking = move || drop(sender.send(inquiry::ask_each(&addresses, "", security.as_deref())));

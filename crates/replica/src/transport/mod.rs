@@ -68,7 +68,7 @@ pub(crate) use memory::Memory;
 use memory::StartChecks;
 use off_loop::OffLoop;
 use peer_streams::SendQueues;
-pub(crate) use requests::Requests;
+pub(crate) use requests::{Listed, Requests};
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
 pub(crate) use standing::{Questioner, answer};

@@ -53,7 +53,15 @@ pub(crate) struct Requests {
     outgoing: mpsc::Sender<Outgoing>,
     handler: OnceLock<Handler>,
     /// Set if the member is managed.
-    standing: OnceLock<Box<dyn Fn() -> Bytes + Send + Sync>>,
+    listed: OnceLock<Listed>,
+}
+
+/// What the transport of a managed member may ask. Both run on the loop's thread.
+pub(crate) struct Listed {
+    /// Encodes the member's standing.
+    pub(crate) standing: Box<dyn Fn() -> Bytes + Send + Sync>,
+    /// Returns the addresses in its list of members.
+    pub(crate) addresses: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 type Handler = Box<dyn Fn(Bytes, oneshot::Sender<Bytes>) + Send + Sync>;
@@ -75,26 +83,33 @@ struct Pool {
 impl Requests {
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
-        let (handler, standing) = (OnceLock::new(), OnceLock::new());
+        let (handler, listed) = (OnceLock::new(), OnceLock::new());
         (
             Arc::new(Self {
                 outgoing,
                 handler,
-                standing,
+                listed,
             }),
             receiver,
         )
     }
 
-    /// Sets the function that encodes this member's standing. It runs on the loop's thread.
-    pub(crate) fn tell_standing(&self, standing: impl Fn() -> Bytes + Send + Sync + 'static) {
-        self.standing.get_or_init(|| Box::new(standing));
+    /// Makes the member a managed one.
+    pub(crate) fn set_listed(&self, listed: Listed) {
+        self.listed.get_or_init(|| listed);
+    }
+
+    /// The addresses in the list of members, if there is one.
+    pub(super) fn listed_addresses(&self) -> Vec<String> {
+        self.listed
+            .get()
+            .map_or_else(Vec::new, |listed| (listed.addresses)())
     }
 
     /// The frame that answers the question for this member's standing.
     pub(super) fn standing(&self) -> Frame {
-        match self.standing.get() {
-            Some(standing) => Frame::Response(standing()),
+        match self.listed.get() {
+            Some(listed) => Frame::Response((listed.standing)()),
             None => Frame::Refusal(Refusal::because(
                 "it is starting, or was started without a list of members",
             )),
