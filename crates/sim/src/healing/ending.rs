@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Former, Recovery};
-use quorate_raft::{EntryId, Index, MemberKind, RoleKind, Stage, Status};
+use quorate_raft::{Configuration, EntryId, Index, MemberKind, RoleKind, Stage, Status};
 
 use super::HealingMark;
 use super::faults::Askers;
@@ -62,9 +62,17 @@ impl World {
         };
         self.ending.healed = None;
         // Applicants ask only the listed addresses, so they cannot find a cluster that has no member at any of these.
+        let leader = self.leader();
+        let is_left_out = |node| {
+            leader
+                .as_ref()
+                .is_some_and(|(_, status)| !status.configuration.is_member(node))
+        };
         let is_member = |host: usize| {
-            self.member(host)
-                .is_some_and(|member| Some(member.cluster) == intact)
+            let member = self
+                .member(host)
+                .filter(|member| !is_left_out(member.node.view().id));
+            member.is_some_and(|member| Some(member.cluster) == intact)
         };
         if intact.is_some() && waited >= LIMIT / 2 && !self.listed_hosts().any(is_member) {
             self.end(HealingMark::DataUnlisted);
@@ -229,13 +237,18 @@ impl World {
 
     /// True if there has been a cluster, and no survivor can be named for it.
     fn needs_backup(&self, subject: Option<ClusterId>) -> bool {
+        let are_listed = |members: &Configuration| {
+            let mut names = members.voters().iter().map(|node| name_of(members, *node));
+            !members.is_unknown() && names.all(|name| self.faults.listed.contains(&name))
+        };
         let has_past = |host: usize| {
             let Volume { data, aside } = &self.hosts[host].volume;
-            // A member of the first ones that has no entry must give way to a new cluster.
+            // A first member that runs and has no entry must give way to a new cluster, once the others answer.
             let is_blank = |data: &Data| {
-                data.condition == Condition::Sound && data.entries.is_empty() && !data.members().is_unknown()
+                data.condition == Condition::Sound && data.entries.is_empty() && are_listed(data.members())
             };
-            !aside.is_empty() || data.as_ref().is_some_and(|data| !is_blank(data))
+            let runs = self.member(host).is_some();
+            !aside.is_empty() || data.as_ref().is_some_and(|data| !(runs && is_blank(data)))
         };
         let has_survivor = subject.and_then(|cluster| self.survivor(cluster)).is_some();
         !has_survivor && (self.says_existing() || self.listed_hosts().any(has_past))

@@ -72,7 +72,12 @@ impl World {
     /// True if the sound directories of the chosen hosts could elect a leader of this cluster.
     pub(super) fn can_go_on(&self, cluster: ClusterId, is_chosen: impl Fn(usize) -> bool) -> bool {
         let chosen = self.hosts.iter().enumerate().filter(|(host, _)| is_chosen(*host));
-        let sound = chosen.filter_map(|(_, host)| host.volume.data.as_ref());
+        // After the faults, nothing starts a removed node that has stopped, so nobody can fetch its log.
+        let is_gone = |host: usize, data: &Data| {
+            self.faults.have_ended && self.member(host).is_none() && !data.members().is_member(data.node)
+        };
+        let sound =
+            chosen.filter_map(|(at, host)| host.volume.data.as_ref().filter(|data| !is_gone(at, data)));
         let sound: Vec<&Data> = sound
             .filter(|data| data.cluster == cluster && data.condition == Condition::Sound)
             .collect();
@@ -116,12 +121,10 @@ impl World {
             }
             for data in other.volume.all() {
                 let is_apart = self.ledger.of(data.cluster).founders.is_disjoint(&founders);
-                // An old copy may have been put back after its host had agreed.
-                is_unlisted |= (!is_asked || data.condition == Condition::Stale) && is_apart;
-                let write = self
-                    .ledger
-                    .last_write_in(data)
-                    .filter(|_| is_asked && data.condition != Condition::Stale);
+                // After its host has agreed, an old copy may be put back, or a leader that no list has may add it.
+                let is_later = data.condition == Condition::Stale || founders.contains(&data.node);
+                is_unlisted |= (!is_asked || is_later || other.list.named(name).is_none()) && is_apart;
+                let write = self.ledger.last_write_in(data).filter(|_| is_asked && !is_later);
                 ServiceRule::NeverEmpty.require(write.is_none(), || {
                     let (holder, write) = (letter(other.name), write.unwrap_or_default());
                     format!("{name} begins an empty cluster, and {holder} has the acknowledged write {write}")
