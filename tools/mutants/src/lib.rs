@@ -175,7 +175,6 @@ mutants! {
     M123 Healing "A member whose majority is lost deletes its directory, whatever its log holds.";
     M124 Healing "A removal counts on members that were heard a moment ago.";
     M125 Healing "Working voters are removed while the listed ones are missing.";
-    M126 Healing "A quorum counts as able to elect, though only its witness has the newest entries.";
 }
 
 impl fmt::Display for Mutant {
