@@ -41,3 +41,10 @@ fn an_old_copy_of_a_survivor_joins_the_recovered_cluster() {
     let report = run(3545, 0);
     assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
 }
+
+/// All that a returning member knew had lost their volumes, and it refused the newer members for ever.
+#[test]
+fn a_member_that_is_behind_learns_of_the_others_from_its_list() {
+    let report = run(28_688, 0);
+    assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
+}

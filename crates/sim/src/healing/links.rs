@@ -10,7 +10,7 @@ use quorate_raft::{Configuration, Envelope, NodeId};
 use super::HealingMark;
 use super::member::Member;
 use super::volume::Condition;
-use super::world::{Event, Life, Local, World, name_of};
+use super::world::{Event, Life, Local, World, letter, name_of};
 
 impl World {
     pub(super) fn send(&mut self, host: usize, envelope: Envelope) {
@@ -118,13 +118,15 @@ impl World {
         false
     }
 
-    /// Lets a node that may be behind learn of the members that its contacts know.
+    /// Lets a node that may be behind learn of the members that its contacts and the listed hosts know.
     fn ask_for_later_members(&mut self, host: usize) {
         let Some((member, data)) = self.running(host) else {
             return;
         };
         let (cluster, id) = (data.cluster, data.node);
-        let names: BTreeSet<usize> = member.contacts.values().copied().collect();
+        let mut names: BTreeSet<usize> = member.contacts.values().copied().collect();
+        let list = &self.hosts[host].list;
+        names.extend((0..self.faults.names).filter(|name| list.named(letter(*name)).is_some()));
         let mut later = BTreeMap::new();
         for name in names {
             let peer = self.resolve(host, name);
