@@ -21,6 +21,8 @@ pub(super) struct Timers {
     unapplied: Lag,
     losses: Losses,
     leaderless_since: Option<Duration>,
+    /// The beginning of the election that this member has won, and its commit index then, until it commits more.
+    elected_after: Option<(Duration, Index)>,
 }
 
 /// The ages of the oldest work of each kind.
@@ -58,16 +60,26 @@ impl Timers {
     ) -> Waits {
         let status = sample.status;
         let committed = committed.max(status.commit_index);
+        let election = self.leaderless_since.map(|since| (since, status.commit_index));
+        let is_unproven = |(_, index): &(Duration, Index)| {
+            status.role == RoleKind::Leader && status.commit_index == *index && *index < status.last.index
+        };
+        self.elected_after = election.or(self.elected_after).filter(is_unproven);
         self.leaderless_since = status
             .leader
             .is_none()
             .then(|| self.leaderless_since.unwrap_or(now));
         let lag = |lag: &mut Lag, reached, target| lag.measure(reached, target, now).min(awake);
+        let mut uncommitted = lag(&mut self.uncommitted, status.commit_index, status.last.index);
+        // Writes have waited for the election too. A slow disk can make both waits long, and neither too long.
+        if let Some((since, _)) = self.elected_after.filter(|_| !uncommitted.is_zero()) {
+            uncommitted = now.saturating_sub(since).min(awake);
+        }
         Waits {
             log: sample.disk.log_wait.min(awake),
             other_disk: sample.disk.other_wait.min(awake),
             unstored: lag(&mut self.unstored, status.durable_index, status.last.index),
-            uncommitted: lag(&mut self.uncommitted, status.commit_index, status.last.index),
+            uncommitted,
             missing: lag(&mut self.missing, status.durable_index, committed),
             unapplied: lag(&mut self.unapplied, status.applied_index, committed),
             losing: self
