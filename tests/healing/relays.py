@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 
-from nodes import PEER_PORT, RELAY_PORT, Cluster, Node
+from processes import PEER_PORT, RELAY_PORT, Cluster, Node
 
 
 class Relays:

@@ -6,7 +6,7 @@ import signal
 import time
 from collections.abc import Callable
 
-from nodes import RELAY_PORT, Failure, Node
+from processes import RELAY_PORT, Failure, Node
 from steps import WATCH_SECONDS, Trial, damage_log, mark_log, return_volume, take_volume
 
 RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from nodes import RELAY_PORT, Cluster, Failure, Node, Unanswered
+from processes import RELAY_PORT, Cluster, Failure, Node, Unanswered
 from relays import Relays
 from writer import Writer
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from nodes import Cluster, Failure, interrupted
+from processes import Cluster, Failure, interrupted
 from relays import Relays
 from scenarios import SCENARIOS
 from steps import Trial

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from nodes import Cluster, Failure, Json, Node, Unanswered, encode
+from processes import Cluster, Failure, Json, Node, Unanswered, encode
 
 PAUSE_SECONDS = 0.15
 BALLAST_BYTES = 100_000
