@@ -4,12 +4,14 @@
 //! - [`Backup`] is a backup file of Quorate or etcd, and [`Status`] its summary. [`import`] reads the state in it.
 //! - [`export`] writes a state as a backup, which etcd's own tools can restore.
 //! - [`OfflineState`] is the state in the data directory of a stopped member, which can be exported.
+//! - [`Archived`] is a state from a continuous backup, which can be exported too.
 //!
 //! It works on files only, and knows neither a running member nor its settings. The contents of the buckets are
 //! described in `format` and in docs/internals/formats/backup.md.
 //!
 //! This crate is a part of `quorate-server`. What that crate does not re-export may change in any release.
 
+mod archived;
 mod etcd_log;
 pub mod export;
 mod file;
@@ -18,6 +20,7 @@ pub mod import;
 mod offline;
 mod remains;
 
+pub use archived::Archived;
 pub use file::{Backup, BackupError, HashCheck, Status};
 pub use offline::{Entries, Losses, OfflineState, OfflineStateError, members};
 pub use remains::Remains;

@@ -125,6 +125,18 @@ impl OfflineState {
         replay.run(take)
     }
 
+    /// A state that has lost nothing, after the entry `last`.
+    pub(crate) fn whole(keyspace: Keyspace, configuration: &Configuration, last: EntryId) -> OfflineState {
+        OfflineState {
+            members: members(configuration, keyspace.members(), None),
+            keyspace,
+            last,
+            uncommitted: 0,
+            losses: Losses::Refused,
+            notes: Vec::new(),
+        }
+    }
+
     /// The latest revision.
     #[must_use]
     pub fn revision(&self) -> i64 {

@@ -15,7 +15,7 @@ mod go_flags;
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{called, dev, lab, learn, man, member, sim, snapshot, start, utl};
+use crate::{backup, called, dev, lab, learn, man, member, sim, snapshot, start, utl};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -46,6 +46,7 @@ Examples:
   quorate start --name a --data-dir /var/lib/a    one real node
   quorate member list                             list the members
   quorate snapshot save backup.db                 a backup in etcd's format
+  quorate backup list s3://bucket/folder          what a continuous backup can restore
   quorate ctl put hello world                     write a key, as etcdctl does
   quorate dashboard                               look at a cluster, in a browser
   quorate bench put --clients 100 --total 100000  measure a running cluster
@@ -63,6 +64,8 @@ pub(crate) enum Command {
     Member(member::Options),
     /// Save, check and restore backups
     Snapshot(snapshot::Options),
+    /// List, verify and restore a continuous backup
+    Backup(Box<backup::Options>),
     /// Read and change the data of a cluster, with etcdctl's commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
     /// Serve the dashboard of a cluster on this machine, with the certificates and the login of `ctl`

@@ -1,5 +1,5 @@
 //! The `quorate` command: a cluster to try (`dev`), a real node (`start`), changes of members
-//! (`member`), etcdctl's commands (`ctl`), backups (`snapshot`), a load generator (`bench`) and the simulator
+//! (`member`), etcdctl's commands (`ctl`), backups (`snapshot`, `backup`), a load generator (`bench`) and the simulator
 //! (`sim`).
 //!
 //! - What people asked for goes to standard output; logs, progress and errors go to standard error.
@@ -8,6 +8,7 @@
 //! - It decides nothing about the cluster: it turns flags into configurations and hands them on.
 
 mod args;
+mod backup;
 mod called;
 mod dev;
 mod lab;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
         Command::Start(options) => block_on(start::run(*options)),
         Command::Member(options) => block_on(member::run(options)),
         Command::Snapshot(options) => block_on(snapshot::run(options)),
+        Command::Backup(options) => block_on(backup::run(*options)),
         Command::Ctl(options) => match block_on(async { Ok(quorate_ctl::run(*options).await) }) {
             Ok(code) => return code,
             Err(error) => Err(error),

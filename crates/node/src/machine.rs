@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, Event};
+use quorate_raft::{EntryId, Event, Index};
 use quorate_segments::Segments;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -228,6 +228,12 @@ pub trait Machine: Send + 'static {
     /// kind. `None`: any directory is opened.
     fn kind(&self) -> Option<String> {
         None
+    }
+
+    /// The number by which a continuous backup names the state after the entry `applied`. It never falls.
+    #[doc(hidden)]
+    fn archived_revision(&self, applied: Index) -> u64 {
+        applied.0
     }
 
     /// The [supervisor](crate::supervisor) of a typed machine. A machine around one passes this call on, and implements

@@ -25,6 +25,8 @@ pub const LOG_FILE_BYTES: u64 = 64 << 20;
 const SEGMENT_BYTES: u64 = Options::DEFAULT.segment_bytes;
 /// The most disk space that the storage engine needs to go on: the records that wait, and one rewritten segment.
 pub const SEGMENTS_UNDER_WAY: u64 = Options::DEFAULT.waiting_limit as u64 + SEGMENT_BYTES;
+/// The most bytes of the log that wait for a continuous backup.
+pub(crate) const HELD_LOG_BYTES: u64 = 256 << 20;
 /// Disk space is scarce if less is free than this many files of the log and this many snapshots.
 pub(crate) const SCARCE_BELOW: u64 = 4;
 

@@ -14,6 +14,7 @@ pub use quorate_raft::{DriftBound, Limits};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::archive::ArchiveConfig;
 use crate::cluster_id;
 use crate::codec::MemberContext;
 use crate::codec::frame;
@@ -72,6 +73,8 @@ pub struct Config {
     /// TLS between peers. Unless set, connections are plain TCP. Nodes of a `LocalNetwork` ignore it. Without the
     /// feature `tls` there is nothing to set.
     pub tls: Option<PeerTls>,
+    /// The continuous backup, if there is one. Without the feature `archive` there is nothing to set.
+    pub archive: Option<ArchiveConfig>,
     /// The directory for the node's data. It is created if it does not exist. One process at a time can use it.
     pub data_dir: PathBuf,
     /// The unit of time for `election_ticks` and `heartbeat_ticks`; 50 ms by default.
@@ -195,6 +198,7 @@ impl Config {
             listener: None,
             listeners: Vec::new(),
             tls: None,
+            archive: None,
             data_dir: PathBuf::new(),
             tick: Duration::from_millis(50),
             election_ticks: 10,

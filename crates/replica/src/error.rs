@@ -204,6 +204,12 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// The error for settings of the continuous backup that cannot be used.
+    pub(crate) fn of_archive(problem: impl ToString) -> Self {
+        let (setting, problem) = ("the backup", problem.to_string());
+        Self::Config { setting, problem }
+    }
+
     /// The damage that keeps the node from starting, if that is the reason.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {

@@ -51,6 +51,7 @@
 //! - [`Context`]: the time, timers and published [`Changes`] in `apply`.
 //! - [`sessions`] and [`client`]: commands that are applied once, from a member or from another program.
 //! - [`backup`]: saving the state to a file, and making a new cluster of it.
+//! - `archive`, with the feature of that name: a continuous backup to a folder or a bucket.
 //! - [`health`]: whether writes go on, and which member has which trouble.
 //! - [`LocalNetwork`]: a cluster in one process without sockets or files, for tests.
 //! - [`LargeStateMachine`]: a state whose values stay on disk.
@@ -78,6 +79,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "archive")]
+pub mod archive;
 pub mod backup;
 pub mod client;
 #[doc(hidden)]
@@ -97,6 +100,9 @@ pub mod sessions;
 #[doc(hidden)]
 pub mod storage;
 
+#[cfg(not(feature = "archive"))]
+#[path = "no_archive.rs"]
+mod archive;
 mod changes;
 mod cluster_id;
 mod compat;

@@ -76,6 +76,9 @@ impl Metrics {
         ] {
             gauge!(name, self.own()).set(value as f64);
         }
+        if let Some(lag) = verdict.backup_lag {
+            gauge!("quorate_backup_lag_seconds", self.own()).set(lag);
+        }
     }
 
     /// Sets the gauges that must not keep their last value when the node has stopped.
@@ -189,7 +192,7 @@ fn describe() {
 }
 
 #[rustfmt::skip]
-const GAUGES: [(&str, &str); 13] = [
+const GAUGES: [(&str, &str); 14] = [
     ("quorate_has_leader", "1 if the node knows a leader."),
     ("quorate_is_leader", "1 if the node leads."),
     ("quorate_serves", "0 while writes through the node fail."),
@@ -201,6 +204,7 @@ const GAUGES: [(&str, &str); 13] = [
     ("quorate_commit_index", "The highest index known to be committed."),
     ("quorate_applied_index", "The highest index applied."),
     ("quorate_snapshot_index", "The index of the newest snapshot."),
+    ("quorate_backup_lag_seconds", "The age of the oldest write that is not in the continuous backup."),
     ("quorate_peer_connected", "1 if the node has a connection to the peer."),
     ("quorate_client_connections", "The open connections of clients that are no members."),
 ];

@@ -124,6 +124,11 @@ impl<M: Machine> Replica<M> {
     /// If a setting is wrong, or a node of this id still runs on the network.
     pub fn start_local(config: Config, machine: M, network: &LocalNetwork) -> Result<Self, StartError> {
         config.check_limits()?;
+        if config.archive.is_some() {
+            return Err(StartError::of_archive(
+                "a node of a `LocalNetwork` has no files to copy",
+            ));
+        }
         Self::start_at(config, machine, Backend::Memory(network.clone()))
     }
 
@@ -435,6 +440,14 @@ impl<M: Machine> Replica<M> {
     /// A [`StateMachine`](crate::StateMachine) is saved in a snapshot, so that the next program replays no command.
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
+        if let Some(archiving) = self
+            .shared
+            .archiving
+            .as_ref()
+            .filter(|_| self.failure().is_none())
+        {
+            archiving.flush().await;
+        }
         self.shared.stop_in_good_order();
         self.closed().await
     }

@@ -54,6 +54,26 @@ impl Segments {
         self.pack(gap, budget, &mut |place| place.read().map(Some))
     }
 
+    /// All records of `list`, in the pieces that a [`Receiver`] without any segments takes, of about `budget` bytes each.
+    pub fn all_packed(
+        &self,
+        list: &SegmentList,
+        budget: usize,
+    ) -> impl Iterator<Item = Result<Packed, ReadError>> + use<'_> {
+        let mut living = list.living();
+        std::iter::from_fn(move || {
+            let gap = Gap {
+                from: living.next()?,
+                before: None,
+                can_unpack: true,
+            };
+            Some(self.packed(gap, budget).inspect(|packed| {
+                let further = count_records(&packed.records).saturating_sub(1);
+                living.by_ref().take(further).for_each(drop);
+            }))
+        })
+    }
+
     /// As [`Self::packed`], but a record that this member needs and cannot get is included as lost, and counted in
     /// `lost`. After the first such record no other is fetched, since each attempt may take seconds.
     pub fn packed_despite_losses(
@@ -128,6 +148,12 @@ impl Segments {
             records: records.into(),
         })
     }
+}
+
+/// The number of records that lie one after the other, as they are stored.
+fn count_records(records: &[u8]) -> usize {
+    let rests = std::iter::successors(Some(records), |rest| Some(&rest[split_record(rest)?.2.len()..]));
+    rests.count() - 1
 }
 
 /// The bytes that stand for a lost record: an empty one with an inverted checksum.

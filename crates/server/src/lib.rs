@@ -60,15 +60,17 @@ pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
 pub use managed::ManagedServer;
 pub use pages::web::Web;
+pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
 pub use quorate_backup::{
-    Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Status as BackupStatus,
+    Archived, Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError,
+    Status as BackupStatus,
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
 pub use remedy::RepairSteps;
-pub use restore::{CheckedRestore, Restore, RestoreError, Restored};
-pub use server::{Server, StartError};
+pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
+pub use server::{Server, StartError, StartOptions};
 pub use url::{Scheme, Url, UrlError};
 
 /// The version of etcd whose API this server implements, as reported to clients. Some clients refuse old

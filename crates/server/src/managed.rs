@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
@@ -16,7 +17,8 @@ use http::StatusCode;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use quorate::managed::{Entrance, Managed, Recovering};
+use quorate::archive::Goal;
+use quorate::managed::{Entrance, Managed, Recovering, Restoring};
 use quorate::{Start, Stopped};
 use quorate_backup::{Entries, HashCheck, Losses, OfflineState};
 use tokio::task::JoinSet;
@@ -24,18 +26,18 @@ use tokio::task::JoinSet;
 use crate::config::{ClusterState, Identity, InitialCluster, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::security::Security;
-use crate::dashboard::DashboardMode;
 use crate::identity::{StartIdentity, placed};
 use crate::pages::http::plain;
 use crate::remedy::REVISION_BUMP;
-use crate::restore::Restore;
-use crate::server::{Server, StartError};
+use crate::restore::{ArchiveRestore, Bump, Restore};
+use crate::server::{Server, StartError, StartOptions};
 use crate::url::Scheme;
 
 /// One process of a cluster that manages its members. It starts a [`Server`] for each id that it gets.
 pub struct ManagedServer {
     managed: Managed,
     config: ServerConfig,
+    options: StartOptions,
 }
 
 /// What the start of a managed member has beyond its configuration.
@@ -50,9 +52,17 @@ impl ManagedServer {
     ///
     /// # Errors
     /// If the file cannot be read, or is no list of members.
-    pub fn new(config: ServerConfig, members_file: impl Into<PathBuf>) -> Result<ManagedServer, StartError> {
+    pub fn new(
+        config: ServerConfig,
+        options: StartOptions,
+        members_file: impl Into<PathBuf>,
+    ) -> Result<ManagedServer, StartError> {
         let managed = Managed::from_file(&config.name, members_file)?;
-        Ok(ManagedServer { managed, config })
+        Ok(ManagedServer {
+            managed,
+            config,
+            options,
+        })
     }
 
     /// The configuration by the present list.
@@ -80,8 +90,8 @@ impl ManagedServer {
     ///
     /// # Errors
     /// As [`Server::start`]. Damage is an error only in a cluster of one member.
-    pub async fn start(&self, mode: DashboardMode) -> Result<Server, StartError> {
-        self.start_boxed(mode).await
+    pub async fn start(&self) -> Result<Server, StartError> {
+        self.start_boxed().await
     }
 
     /// True if a member has stopped because it needs a new id, which the next [`Self::start`] gets for it.
@@ -96,10 +106,10 @@ impl ManagedServer {
 
     /// The box keeps the replica's loops in this crate, as for [`Server::start`].
     #[inline(never)]
-    fn start_boxed(&self, mode: DashboardMode) -> BoxFuture<'_, Result<Server, StartError>> {
+    fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
             loop {
-                match self.try_start(mode).await {
+                match self.try_start().await {
                     Ok(Some(server)) => return Ok(server),
                     Ok(None) => {}
                     Err(StartError::Replica(error)) if self.managed.heals(&error, &self.config.data_dir) => {}
@@ -110,7 +120,7 @@ impl ManagedServer {
     }
 
     /// Makes one attempt. Returns `None` if the next one has something new to try.
-    async fn try_start(&self, mode: DashboardMode) -> Result<Option<Server>, StartError> {
+    async fn try_start(&self) -> Result<Option<Server>, StartError> {
         let (managed, config) = (&self.managed, self.config());
         let told = config.check()?;
         let identity = match managed.has_data(&config.data_dir).await? {
@@ -133,7 +143,7 @@ impl ManagedServer {
         };
         let Some(identity) = identity else { return Ok(None) };
         let start = ManagedStart { managed, identity };
-        Server::open_and_serve(self.config(), mode, Some(start))
+        Server::open_and_serve(self.config(), self.options.clone(), Some(start))
             .await
             .map(Some)
     }
@@ -150,6 +160,7 @@ impl ManagedServer {
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
         waiting.tls = Security::open(config)?.peers;
+        waiting.archive = self.options.backup.clone();
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
         if self.config.initial_cluster_state == ClusterState::Existing {
             waiting.start = Start::Join;
@@ -158,7 +169,31 @@ impl ManagedServer {
             Entrance::Retry => Ok(None),
             Entrance::Place(place, start) => Ok(Some(placed(&place, start, config))),
             Entrance::Recover(recovering) => self.recover(recovering).await.map(|()| None),
+            Entrance::Restore(restoring) => self.restore(restoring).await.map(|()| None),
         }
+    }
+
+    /// Restores the latest state of the continuous backup as a cluster of one member.
+    async fn restore(&self, restoring: Restoring) -> Result<(), StartError> {
+        let Some(archive) = self.options.backup.clone() else {
+            return Ok(());
+        };
+        let member = ServerConfig {
+            data_dir: restoring.into.clone(),
+            // Two restores of one state must not give the same ids.
+            initial_cluster_token: getrandom::u64().unwrap_or_default().to_string(),
+            ..self.config()
+        };
+        let restore = ArchiveRestore::new(archive, Goal::default(), Bump::BeyondClients, member);
+        let progress = restoring.progress(&self.managed);
+        let work = move || restore.run(&mut |it| progress(it.done, it.total), &AtomicBool::new(false));
+        let done = tokio::task::spawn_blocking(work).await;
+        let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let outcome = done.map(drop).map_err(|error| error.to_string());
+        Ok(self
+            .managed
+            .end_restore(&self.config.data_dir, restoring, outcome)
+            .await?)
     }
 
     /// Restores the old data as a cluster of one member. Clients may have seen later revisions, so the revision jumps.
@@ -178,7 +213,11 @@ impl ManagedServer {
             let state = OfflineState::read(&from, Entries::All, Losses::Refused)?;
             state.write(BufWriter::new(File::create(&restore.file)?))?;
             drop(state);
-            Ok(restore.run().map(drop)?)
+            Ok(restore
+                .check()?
+                .after(recovering.predecessor)
+                .write(&AtomicBool::new(false))
+                .map(drop)?)
         };
         let done = tokio::task::spawn_blocking(work).await;
         let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
+use quorate::archive::ArchiveConfig;
 use quorate::{NodeId, PeerTls, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use thiserror::Error;
@@ -55,6 +56,16 @@ pub struct Server {
     ready: watch::Receiver<bool>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
+}
+
+/// The settings of a member beside its [`ServerConfig`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StartOptions {
+    /// The setting of the dashboard.
+    pub dashboard: DashboardMode,
+    /// The continuous backup, if there is one.
+    pub backup: Option<ArchiveConfig>,
 }
 
 /// An error that kept a member from starting, in one line that says what to do. Nothing has been changed.
@@ -150,7 +161,19 @@ impl Server {
         config: ServerConfig,
         mode: DashboardMode,
     ) -> Result<Server, StartError> {
-        Self::start_boxed(config, mode).await
+        Self::start_with(
+            config,
+            StartOptions {
+                dashboard: mode,
+                backup: None,
+            },
+        )
+        .await
+    }
+
+    /// Like [`Server::start`], with further settings.
+    pub async fn start_with(config: ServerConfig, options: StartOptions) -> Result<Server, StartError> {
+        Self::start_boxed(config, options).await
     }
 
     /// An `async fn` is compiled in the crate that awaits it, with all the generic code that it calls. The box keeps
@@ -158,10 +181,10 @@ impl Server {
     #[inline(never)]
     fn start_boxed(
         config: ServerConfig,
-        mode: DashboardMode,
+        options: StartOptions,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
-            match Self::open_and_serve(config.clone(), mode, None).await {
+            match Self::open_and_serve(config.clone(), options, None).await {
                 Ok(server) => Ok(server),
                 Err(error) => Err(error.with_remedy(&config).await),
             }
@@ -170,7 +193,7 @@ impl Server {
 
     pub(crate) async fn open_and_serve(
         config: ServerConfig,
-        mode: DashboardMode,
+        options: StartOptions,
         managed: Option<ManagedStart<'_>>,
     ) -> Result<Server, StartError> {
         let (managed, given) = managed.map(|start| (start.managed, start.identity)).unzip();
@@ -190,15 +213,15 @@ impl Server {
             Some(given) => given,
             None => enter(&config, told, security.peers.as_ref()).await?,
         };
-        let peers = peers.listen()?;
-        let identity = entrance.identity.clone();
         let mut registry = Registry::default();
         let methods = Methods::new(&mut registry, config.warn_after.unary);
         let shared = Arc::new(shared(&config));
         registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
         let metrics = Arc::new(Metrics::new(registry));
         let peer_tls = security.peers.clone();
-        let replica = start_replica(&config, &entrance, peers, security.peers, &shared, &metrics).await?;
+        let mut settings = replica_config(&config, &entrance, peers.listen()?, &metrics, &shared.announced);
+        (settings.tls, settings.archive) = (security.peers, options.backup);
+        let replica = start_replica(&config, settings, &shared, &metrics).await?;
         managed.inspect(|managed| managed.start_keeper(&replica, &config.data_dir, peer_tls.clone()));
         crate::etcd_guard::place(&config.data_dir);
         let (stop, stopping) = watch::channel(false);
@@ -207,7 +230,7 @@ impl Server {
         let node = Arc::new(Node::new(Parts {
             usage: Usage::open(Arc::clone(&methods.traffic), &config.data_dir),
             config,
-            identity,
+            identity: entrance.identity,
             peer_tls,
             replica,
             shared,
@@ -221,7 +244,7 @@ impl Server {
         let own_pages = Pages::new(&node, &metrics);
         let recorder = Recorder::new();
         let service = HealthService::from_health_reporter(health.clone());
-        let dashboard = Dashboard::new(&node, mode, &recorder);
+        let dashboard = Dashboard::new(&node, options.dashboard, &recorder);
         let surface = RequestRouter::new(&node, methods, service, own_pages.clone(), dashboard);
         let mut server = Server {
             node,
@@ -473,14 +496,10 @@ async fn enter(
 
 async fn start_replica(
     config: &ServerConfig,
-    entrance: &StartIdentity,
-    peers: Vec<std::net::TcpListener>,
-    peer_tls: Option<PeerTls>,
+    mut replica_config: quorate::Config,
     shared: &Arc<Shared>,
     metrics: &Arc<Metrics>,
 ) -> Result<Replica<KvMachine>, StartError> {
-    let mut replica_config = replica_config(config, entrance, peers, metrics, &shared.announced);
-    replica_config.tls = peer_tls;
     shared.memory.fit(&mut replica_config);
     let machine = KvMachine::new(Arc::clone(shared), Meter::new(metrics, config.warn_after.apply));
     let start = move || Replica::start(replica_config, machine);

@@ -9,7 +9,9 @@ mod restore;
 mod save;
 mod show;
 
-pub(crate) use restore::{Options as RestoreOptions, run as restore};
+pub(crate) use restore::{NewMember, Options as RestoreOptions, interruptible, run as restore, shown};
+pub(crate) use save::{TemporaryFile, progress};
+pub(crate) use show::size;
 
 use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
@@ -75,7 +77,7 @@ release also prints 0.1.0 as its version. You can recognize 0.1.1 by its command
 
 /// The format of the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
+pub(crate) enum Output {
     /// For people
     Text,
     /// One JSON object

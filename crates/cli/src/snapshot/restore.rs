@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
 use quorate_ctl::{interrupt, output};
-use quorate_server::{CheckedRestore, HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
+use quorate_server::{HashCheck, InitialCluster, Restore, Restored, ServerConfig, Url};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +28,25 @@ the old cluster cannot join.";
 pub(crate) struct Options {
     /// The backup, of Quorate or etcd
     file: PathBuf,
+    #[command(flatten)]
+    member: NewMember,
+    /// Accept a file with a wrong hash or none, such as member/snap/db of an etcd that was shut down cleanly
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Accepted for compatibility with etcdctl, without effect: the log is in the data directory
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Accepted for compatibility with etcdutl, without effect
+    #[arg(long, value_name = "BYTES", hide = true)]
+    initial_memory_map_size: Option<u64>,
+    /// Format of the result
+    #[arg(long, value_enum, default_value = "text")]
+    output: Output,
+}
+
+/// The flags that describe the member and its new cluster.
+#[derive(Args)]
+pub(crate) struct NewMember {
     /// Name of the member
     #[arg(long, value_name = "NAME", default_value = "default")]
     name: String,
@@ -59,24 +78,12 @@ pub(crate) struct Options {
     /// Distinguishes clusters that are restored from the same backup with the same members
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Accept a file with a wrong hash or none, such as member/snap/db of an etcd that was shut down cleanly
-    #[arg(long)]
-    skip_hash_check: bool,
     /// Raise the revision by this number, so that clients do not see it go backward
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
-    bump_revision: u64,
+    pub(crate) bump_revision: u64,
     /// Mark all revisions before the raised one as compacted, so that watchers read the keys again
     #[arg(long, requires = "bump_revision")]
-    mark_compacted: bool,
-    /// Accepted for compatibility with etcdctl, without effect: the log is in the data directory
-    #[arg(long, value_name = "DIR")]
-    wal_dir: Option<PathBuf>,
-    /// Accepted for compatibility with etcdutl, without effect
-    #[arg(long, value_name = "BYTES", hide = true)]
-    initial_memory_map_size: Option<u64>,
-    /// Format of the result
-    #[arg(long, value_enum, default_value = "text")]
-    output: Output,
+    pub(crate) mark_compacted: bool,
 }
 
 /// Restores a backup.
@@ -96,16 +103,20 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(warning) = checked.warning() {
         output::print_error(warning);
     }
-    output::print(&shown(&write(checked).await?, &member, output))
+    let restored = interruptible(move |stop| Ok(checked.write(stop)?)).await?;
+    output::print(&shown(&restored, &member, output))
 }
 
-/// Writes the directory. A signal ends the process only after what was written has been removed.
-async fn write(checked: CheckedRestore) -> anyhow::Result<Restored> {
+/// Runs a restore, which gives up once its flag is set. A signal ends the process only after what was written has been
+/// removed.
+pub(crate) async fn interruptible<T: Send + 'static>(
+    restore: impl FnOnce(&AtomicBool) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
     static STOP: AtomicBool = AtomicBool::new(false);
     let caught = interrupt::catch();
-    let mut writing = tokio::task::spawn_blocking(move || checked.write(&STOP));
+    let mut writing = tokio::task::spawn_blocking(move || restore(&STOP));
     let code = tokio::select! {
-        written = &mut writing => return Ok(written.context("cannot wait for the directory")??),
+        written = &mut writing => return written.context("cannot wait for the restore")?,
         code = caught => code,
     };
     STOP.store(true, Ordering::Relaxed);
@@ -123,6 +134,21 @@ async fn write(checked: CheckedRestore) -> anyhow::Result<Restored> {
 
 impl Options {
     fn into_restore(self) -> Restore {
+        Restore {
+            file: self.file,
+            check: match self.skip_hash_check {
+                true => HashCheck::Skipped,
+                false => HashCheck::Required,
+            },
+            bump_revision: self.member.bump_revision,
+            mark_compacted: self.member.mark_compacted,
+            member: self.member.into_config(),
+        }
+    }
+}
+
+impl NewMember {
+    pub(crate) fn into_config(self) -> ServerConfig {
         let data_dir = self
             .data_dir
             .unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
@@ -133,26 +159,18 @@ impl Options {
             }
             alone
         });
-        Restore {
-            file: self.file,
-            check: match self.skip_hash_check {
-                true => HashCheck::Skipped,
-                false => HashCheck::Required,
-            },
-            bump_revision: self.bump_revision,
-            mark_compacted: self.mark_compacted,
-            member: ServerConfig {
-                initial_cluster,
-                initial_cluster_token: self.initial_cluster_token,
-                initial_advertise_peer_urls: self.initial_advertise_peer_urls,
-                initial_witnesses: self.initial_witnesses.into_iter().collect(),
-                ..ServerConfig::new(self.name, data_dir)
-            },
+        ServerConfig {
+            initial_cluster,
+            initial_cluster_token: self.initial_cluster_token,
+            initial_advertise_peer_urls: self.initial_advertise_peer_urls,
+            initial_witnesses: self.initial_witnesses.into_iter().collect(),
+            ..ServerConfig::new(self.name, data_dir)
         }
     }
 }
 
-fn shown(restored: &Restored, member: &ServerConfig, output: Output) -> String {
+/// The text about a restored member.
+pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) -> String {
     let identity = &restored.identity;
     let directory = member.data_dir.display();
     if output == Output::Json {
@@ -203,7 +221,7 @@ fn next(member: &ServerConfig) -> String {
         1 => format!("Start it:\n\n{start}\n"),
         // A member that has lost its directory finds out from the others, if it is told where they are.
         count => format!(
-            "Restore all {count} members from this very file; then start each, and keep --initial-cluster for later starts:\n\n{start} --initial-cluster {}\n",
+            "Restore all {count} members from this very backup; then start each, and keep --initial-cluster for later starts:\n\n{start} --initial-cluster {}\n",
             member.initial_cluster
         ),
     }

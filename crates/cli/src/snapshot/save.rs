@@ -138,7 +138,7 @@ async fn receive(
 }
 
 /// A progress bar, which is shown on a terminal only.
-fn progress(total: u64) -> ProgressBar {
+pub(crate) fn progress(total: u64) -> ProgressBar {
     let bar = ProgressBar::new(total);
     let style =
         ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
@@ -167,7 +167,7 @@ fn shown(options: &Options, status: &BackupStatus, address: &str) -> String {
 }
 
 /// A file that is being written under a temporary name. It is removed unless it is finished, also by Ctrl-C.
-pub(super) struct TemporaryFile {
+pub(crate) struct TemporaryFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
@@ -181,7 +181,7 @@ impl TemporaryFile {
     /// # Errors
     ///
     /// If it cannot be made, or another process writes it.
-    pub(super) fn begin(target: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn begin(target: &Path) -> anyhow::Result<Self> {
         let mut name = target.as_os_str().to_os_string();
         name.push(".part");
         let path = PathBuf::from(name);
@@ -231,7 +231,7 @@ impl TemporaryFile {
     /// # Errors
     ///
     /// If that fails.
-    pub(super) fn write_with(
+    pub(crate) fn write_with(
         &mut self,
         fill: impl FnOnce(&mut BufWriter<&File>) -> io::Result<()>,
     ) -> anyhow::Result<()> {
@@ -245,7 +245,7 @@ impl TemporaryFile {
     /// # Errors
     ///
     /// If it is not what was written, or cannot be made durable.
-    pub(super) fn finish(mut self) -> anyhow::Result<BackupStatus> {
+    pub(crate) fn finish(mut self) -> anyhow::Result<BackupStatus> {
         let status = Backup::open(&self.path, HashCheck::Required)?.status()?;
         self.file.sync_all().with_context(|| self.cannot_write())?;
         fs::rename(&self.path, &self.target)

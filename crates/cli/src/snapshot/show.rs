@@ -30,7 +30,7 @@ pub(super) fn status(status: &BackupStatus, output: StatusOutput) -> String {
 }
 
 /// A number of bytes for people, as etcd's tools round it.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }

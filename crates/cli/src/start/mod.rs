@@ -4,6 +4,7 @@
 //! to `NAME.quorate`, since it does not hold etcd's files, and what a node advertises defaults to
 //! where it listens.
 
+mod backup;
 mod config_blocks;
 pub(crate) mod config_file;
 mod config_value;
@@ -27,7 +28,7 @@ use clap::{Arg, Args, ValueEnum};
 use etcd_flags::unserved;
 use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion,
-    ManagedServer, MemberTls, Scheme, Server, ServerConfig, StartError, Url,
+    ManagedServer, MemberTls, Scheme, Server, ServerConfig, StartError, StartOptions, Url,
 };
 use std::convert::Infallible;
 use std::env;
@@ -67,6 +68,8 @@ pub(crate) struct Options {
     pace: flags::RaftFlags,
     #[command(flatten)]
     history: flags::History,
+    #[command(flatten)]
+    backup: backup::Flags,
     #[command(flatten)]
     limits: flags::Limits,
     #[command(flatten)]
@@ -115,20 +118,19 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         tracing::warn!("{note}");
     }
     warn_of_unread_variables();
-    let dashboard = options.connections.dashboard();
-    let members_file = options.cluster.members_file.clone();
+    let (members_file, beside) = (options.cluster.members_file.clone(), options.start_options()?);
     let config = options.into_config()?;
     let (name, data_dir) = (config.name.clone(), config.data_dir.clone());
-    let managed = members_file.map(|file| ManagedServer::new(config.clone(), file));
+    let managed = members_file.map(|file| ManagedServer::new(config.clone(), beside.clone(), file));
     let managed = managed.transpose()?;
     log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
     let (supervisor, mut stop) = (SystemdNotifier::from_environment(), pin!(stop));
     loop {
         let started = match &managed {
-            None => Server::start_with_dashboard(config.clone(), dashboard).await,
+            None => Server::start_with(config.clone(), beside.clone()).await,
             // It may wait for ever.
             Some(managed) => tokio::select! {
-                started = managed.start(dashboard) => started,
+                started = managed.start() => started,
                 () = &mut stop => return Ok(()),
                 never = supervisor.keep_alive(|| managed.waiting()) => match never {},
             },
@@ -271,6 +273,13 @@ impl Options {
     #[cfg(test)]
     pub(crate) fn log_outputs(&self) -> &[logging::Output] {
         &self.log.log_outputs
+    }
+
+    fn start_options(&self) -> anyhow::Result<StartOptions> {
+        let mut options = StartOptions::default();
+        options.dashboard = self.connections.dashboard();
+        options.backup = self.backup.archive(self.cluster.members_file.is_some())?;
+        Ok(options)
     }
 
     /// The server's configuration, with defaults for what was left out.

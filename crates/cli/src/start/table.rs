@@ -12,6 +12,10 @@ use std::path::Path;
 /// The flags that etcd does not have.
 const OWN: &[&str] = &[
     "auto-promote-learners",
+    "backup-auto-restore",
+    "backup-key-file",
+    "backup-retention",
+    "backup-url",
     "initial-witnesses",
     "max-connections-per-address",
     "max-failed-logins",

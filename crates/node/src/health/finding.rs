@@ -127,6 +127,8 @@ causes! {
     Uncommitted = "uncommitted", "Check the disks of the members and the bandwidth between them.";
     /// A library's state machine cannot be saved, or the members' states differ.
     StateMachine = "state_machine", "Correct the state machine, and restart the members one after the other.";
+    /// Committed entries do not reach the continuous backup.
+    BackupBehind = "backup_behind", "Writes go on, and the backup catches up by itself once the cause is gone.";
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
 }
@@ -198,7 +200,8 @@ impl fmt::Display for Finding {
 }
 
 /// A duration in the words of a finding.
-pub(super) struct Span(pub(super) Duration);
+#[derive(Clone, Copy, Debug)]
+pub struct Span(pub Duration);
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

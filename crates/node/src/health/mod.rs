@@ -37,7 +37,7 @@ mod verdict;
 use std::time::Duration;
 
 pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
-pub use finding::{Cause, Effect, Finding};
+pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};
 pub use report::{Hearing, Report};

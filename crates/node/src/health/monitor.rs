@@ -52,6 +52,8 @@ pub struct Sample<'a> {
     pub findings: &'a [Finding],
     /// The program that this member runs, if its machine has a supervisor.
     pub program: Option<Program>,
+    /// The highest index that it knows to be in the continuous backup.
+    pub archived_index: Index,
 }
 
 impl<'a> Sample<'a> {
@@ -69,6 +71,7 @@ impl<'a> Sample<'a> {
             lost_proposals: 0,
             findings: &[],
             program: None,
+            archived_index: Index::ZERO,
         }
     }
 }
@@ -225,6 +228,7 @@ impl Monitor {
             is_in_doubt: was_paused || waits.raise_doubt(self.patience / 2),
             findings,
             program: sample.program,
+            archived_index: sample.archived_index,
             hearing: peers()
                 .filter_map(|(node, peer)| Some((*node, self.hearing(*node, peer, status, now)?)))
                 .collect(),
@@ -285,6 +289,7 @@ impl Monitor {
             state: if is_known { State::Well } else { State::Unknown },
             findings: self.findings(&reports, sample, now),
             members,
+            backup_lag: None,
         };
         verdict.conclude();
         verdict

@@ -42,6 +42,8 @@ pub struct Report {
     pub clocks_ahead: BTreeMap<NodeId, Duration>,
     /// The program that it runs, if its machine has a supervisor.
     pub program: Option<Program>,
+    /// The highest index that it knows to be in the continuous backup.
+    pub archived_index: Index,
 }
 
 /// What a member hears of another.
@@ -78,6 +80,7 @@ impl Report {
             version: self.program.map_or(0, |program| program.version),
             commands: self.program.map_or(0, |program| program.commands),
             state: self.program.map_or(0, |program| program.state),
+            archived_index: self.archived_index.0,
         };
         while wire.encoded_len() >= MAX_BYTES && wire.findings.pop().is_some() {}
         [&[VERSION][..], &wire.encode_to_vec()].concat().into()
@@ -128,6 +131,7 @@ impl Report {
                 commands: wire.commands,
                 state: wire.state,
             }),
+            archived_index: Index(wire.archived_index),
         })
     }
 }
@@ -165,6 +169,8 @@ struct WireReport {
     commands: u64,
     #[prost(fixed64, tag = "15")]
     state: u64,
+    #[prost(uint64, tag = "16")]
+    archived_index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -500,6 +500,7 @@ fn example() -> Report {
             commands: 77,
             state: 78,
         }),
+        archived_index: Index::ZERO,
     }
 }
 

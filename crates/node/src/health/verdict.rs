@@ -21,6 +21,8 @@ pub struct Verdict {
     pub findings: Vec<Finding>,
     /// All members, this one included.
     pub members: BTreeMap<NodeId, MemberHealth>,
+    /// The age of the oldest write that is not in the continuous backup, or zero if all are. `None` without such a backup.
+    pub backup_lag: Option<Duration>,
 }
 
 /// The health of a cluster or of a member in one word.
@@ -49,6 +51,8 @@ pub struct MemberHealth {
     pub uptime: Duration,
     /// The highest index that it has applied.
     pub applied_index: Index,
+    /// The highest index that it knows to be in the continuous backup.
+    pub archived_index: Index,
     /// The age of its oldest unfinished disk operation.
     pub disk_wait: Duration,
     /// The time that a sync of its log usually takes at present.
@@ -69,6 +73,7 @@ impl Verdict {
             state: State::Unknown,
             findings: Vec::new(),
             members: BTreeMap::new(),
+            backup_lag: None,
         }
     }
 
@@ -129,6 +134,7 @@ impl MemberHealth {
             has_report: report.is_some(),
             uptime: figures.uptime,
             applied_index: figures.applied_index,
+            archived_index: figures.archived_index,
             disk_wait: figures.disk_wait,
             sync: figures.sync,
             commit_wait: figures.commit_wait,

@@ -3,11 +3,14 @@
 //! A cluster begins in two steps. A process that sees all wanted members without data agrees to the cluster of their
 //! ids, and it begins that cluster once it sees that all have agreed. An id agrees only once, so two clusters never
 //! share one, however late or divided the answers are.
+//!
+//! No empty cluster begins while a backup exists or may exist. If it may be restored, the first member with data does
+//! that alone, and the others join it.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_raft::{Configuration, NodeId};
+use quorate_raft::{Configuration, MemberKind, NodeId};
 
 use super::{Answers, Former, Standing, State, Vacancy, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
@@ -18,8 +21,22 @@ pub struct Applicant {
     name: String,
     candidate: NodeId,
     former: Former,
+    backup: Backup,
     /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
     agreed: Option<(Place, u32)>,
+}
+
+/// What an applicant knows of the continuous backup in its settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Backup {
+    /// There is none, or it is empty.
+    Absent,
+    /// It could not be read, for this reason.
+    Unknown(String),
+    /// It has the data of a cluster, and the settings do not allow a restore.
+    Kept,
+    /// It has the data of a cluster, and the settings allow a restore.
+    Restorable,
 }
 
 /// The ids and the members with which a node starts in an empty directory.
@@ -44,6 +61,8 @@ pub enum Step {
     Begin(Place),
     /// Set the old data aside, and start as a node that joins.
     Join(Place),
+    /// Restore the backup as a cluster of this member alone.
+    Restore,
 }
 
 /// The reason why an applicant waits. `Display` says what to do about it.
@@ -63,6 +82,12 @@ pub enum Wait {
     Lost(Vec<String>),
     /// No member has any data, and the settings of these say that there is a cluster.
     Declared(Vec<String>),
+    /// No member has any data, and the backup cannot be read, for this reason.
+    ForBackup(String),
+    /// No member has any data, and the settings do not allow a restore of the backup.
+    ForPermission,
+    /// No member has any data, and this one is to restore the backup.
+    ForRestore(String),
     /// These have another list of members.
     OtherList(Vec<String>),
     /// All are without data, and not all have agreed yet.
@@ -78,8 +103,14 @@ impl Applicant {
             name,
             candidate,
             former,
+            backup: Backup::Absent,
             agreed,
         }
+    }
+
+    /// Takes the latest look at the backup. With a backup in the settings, call it before any other method.
+    pub fn set_backup(&mut self, backup: Backup) {
+        self.backup = backup;
     }
 
     /// The answer to others. It may change with each call of [`Self::decide`].
@@ -92,8 +123,8 @@ impl Applicant {
     /// The addresses to ask in a round.
     #[must_use]
     pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
-        // The only listed member asks itself, because no other would notice a second process with its name.
-        let is_alone = wanted.members().len() == 1;
+        // One that would begin a cluster alone asks itself, because no other would notice a second process with its name.
+        let is_alone = wanted.members().len() == 1 || self.backup == Backup::Restorable;
         let asked = wanted
             .members()
             .iter()
@@ -133,13 +164,34 @@ impl Applicant {
             Wait::ForAnswers(silent)
         } else if !with_past.is_empty() {
             Wait::Lost(with_past)
-        } else if !declared.is_empty() {
-            Wait::Declared(declared)
         } else if !differing.is_empty() {
             Wait::OtherList(differing)
         } else {
-            return self.agree(wanted, answers);
+            match &self.backup {
+                Backup::Unknown(reason) => Wait::ForBackup(reason.clone()),
+                Backup::Kept => Wait::ForPermission,
+                Backup::Restorable => return self.restore(wanted, answers),
+                Backup::Absent if !declared.is_empty() => Wait::Declared(declared),
+                Backup::Absent => return self.agree(wanted, answers),
+            }
         })
+    }
+
+    /// Works towards a restored cluster. All wanted members are without data, and have the same list.
+    fn restore(&self, wanted: &Wanted, answers: &Answers) -> Step {
+        let has_agreed =
+            |member| matches!(answers.of(member), Some(State::Vacant(it)) if it.agreed.is_some());
+        let mut members = wanted.members().iter();
+        match members.find(|member| member.kind == MemberKind::Full) {
+            // An empty cluster that was agreed on before the backup was seen must not begin beside the restored one.
+            _ if self.agreed.is_some() => Step::Withdraw,
+            Some(first) if first.name != self.name => Step::Wait(Wait::ForRestore(first.name.clone())),
+            Some(first) if answers.of(first).is_none() => {
+                Step::Wait(Wait::ForAnswers(vec![self.name.clone()]))
+            }
+            Some(_) if !wanted.members().iter().any(has_agreed) => Step::Restore,
+            Some(_) | None => Step::Wait(Wait::ForAgreement),
+        }
     }
 
     /// The place that a running node has for this applicant.
@@ -214,7 +266,12 @@ impl Applicant {
     fn vacancy(&self, wanted: &Wanted) -> Vacancy {
         Vacancy {
             candidate: self.candidate,
-            former: self.former,
+            former: match self.former {
+                Former::Nothing if self.backup != Backup::Absent => Former::Declared,
+                former @ (Former::Nothing | Former::Declared | Former::Unknown | Former::Cluster(_)) => {
+                    former
+                }
+            },
             wanted: wanted.digest(),
             agreed: self.agreed.as_ref().map(|(place, _)| place.cluster),
         }
@@ -257,10 +314,21 @@ impl fmt::Display for Wait {
             ),
             Self::Declared(declared) => write!(
                 f,
-                "no member has data, and no empty cluster begins, because of `--initial-cluster-state existing` or \
-                 `Config::join` at {}: restore a backup, or remove that setting to begin without data",
+                "no member has data, and no empty cluster begins, because of `--initial-cluster-state existing`, \
+                 `Config::join` or the backup at {}: restore a backup, or remove that setting to begin without data",
                 declared.join(", ")
             ),
+            Self::ForBackup(reason) => write!(
+                f,
+                "no member has data, and no empty cluster begins while the backup cannot be read: {reason}"
+            ),
+            Self::ForPermission => write!(
+                f,
+                "no member has data, and no empty cluster begins, because there is a backup: to restore it, set \
+                 `--backup-auto-restore` or `ArchiveConfig::auto_restore`; to begin without data, name another folder \
+                 for the backup"
+            ),
+            Self::ForRestore(first) => write!(f, "no member has data, so {first} restores the backup"),
             Self::OtherList(differing) => write!(
                 f,
                 "the list of members is different at {}: give all the same one",

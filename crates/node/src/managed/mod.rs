@@ -23,7 +23,7 @@ mod wanted;
 
 use std::time::Duration;
 
-pub use applicant::{Applicant, Place, Step, Wait};
+pub use applicant::{Applicant, Backup, Place, Step, Wait};
 pub use keeper::{Action, Keeper};
 pub use standing::{Answers, Former, Membership, QUESTION, Standing, State, Vacancy};
 pub use wanted::{Recovery, Wanted, WantedError, WantedMember};

@@ -51,7 +51,7 @@ pub struct Vacancy {
 pub enum Former {
     /// It knows of none.
     Nothing,
-    /// It has no data, and its settings say that there is a cluster.
+    /// It has no data, and its settings say that there is a cluster, or name a backup that may have one.
     Declared,
     /// It has data that is unreadable.
     Unknown,

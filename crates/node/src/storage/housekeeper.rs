@@ -2,19 +2,23 @@
 //!
 //! - Before the snapshot, the log keeps about [`Allowance::retained_bytes`] at most, however few entries that are.
 //! - The only member with data keeps its log back to its older snapshot, because nobody can send it another one.
-//! - Where room is scarce, neither holds. Each finished file of the log goes, after a snapshot if it needs one, and so
+//! - The entries that a continuous backup still needs stay, up to [`Allowance::held_bytes`].
+//! - Where room is scarce, none of this holds. Each finished file of the log goes, after a snapshot if it needs one, and so
 //!   do spare files and the dead bytes of segments.
 //! - Only a snapshot frees room, and it needs some. So a little is kept in a file of its own, for the case that
 //!   another program takes all the rest.
 //!
 //! The [`Saver`](crate::saver::Saver) calls [`Housekeeper::look`] regularly, and before it reports a snapshot as saved.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{EntryId, Index, MemberKind};
 use quorate_wal::LogFile;
 
 use super::{LogReader, Snapshots, StorageError};
-use crate::tuning::{LOG_FILE_BYTES, SCARCE_BELOW};
+use crate::tuning::{HELD_LOG_BYTES, LOG_FILE_BYTES, SCARCE_BELOW};
 
 /// The room that a node allows itself, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +26,8 @@ use crate::tuning::{LOG_FILE_BYTES, SCARCE_BELOW};
 pub struct Allowance {
     /// The entries before the snapshot that stay for followers. The log deletes whole files, so one more may stay.
     pub retained_bytes: u64,
+    /// The entries that stay for a [`LogHold`]. If it needs more, the usual bounds apply.
+    pub held_bytes: u64,
     /// Room is scarce if less is free than this and four snapshots.
     pub scarce_below: u64,
     /// The size of the file that [`Snapshots::release_reserve`] gives up.
@@ -34,6 +40,7 @@ impl Allowance {
     pub fn of(log_file_bytes: u64) -> Self {
         Self {
             retained_bytes: LOG_FILE_BYTES,
+            held_bytes: HELD_LOG_BYTES,
             scarce_below: SCARCE_BELOW * log_file_bytes,
             reserve_bytes: log_file_bytes / 8,
         }
@@ -44,6 +51,21 @@ impl Allowance {
     pub fn wanted_free(&self, snapshot_bytes: u64) -> u64 {
         self.scarce_below
             .saturating_add(snapshot_bytes.saturating_mul(SCARCE_BELOW))
+    }
+}
+
+/// The index after which a reader of the log still needs all entries. It begins at 0. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct LogHold(Arc<AtomicU64>);
+
+impl LogHold {
+    /// Lets the entries up to `index` go.
+    pub fn keep_after(&self, index: Index) {
+        self.0.store(index.0, Ordering::Relaxed);
+    }
+
+    fn index(&self) -> Index {
+        Index(self.0.load(Ordering::Relaxed))
     }
 }
 
@@ -65,6 +87,7 @@ pub struct Housekeeper {
     log: LogReader,
     snapshots: Snapshots,
     allowance: Allowance,
+    hold: Option<LogHold>,
     /// The newest snapshot, and whether it names only one member with data.
     is_alone: Option<(EntryId, bool)>,
     /// The newest snapshot when room was last reserved.
@@ -79,9 +102,16 @@ impl Housekeeper {
             log,
             snapshots,
             allowance,
+            hold: None,
             is_alone: None,
             reserved_at: None,
         }
+    }
+
+    /// Keeps the entries that `hold` asks for, as long as there is room.
+    #[must_use]
+    pub fn with_hold(self, hold: Option<LogHold>) -> Self {
+        Self { hold, ..self }
     }
 
     /// Measures the room, and says what is to be done by a node that has applied this entry. The segments learn
@@ -110,18 +140,28 @@ impl Housekeeper {
             records.set_scarce(is_scarce);
         }
         let fallback = older.last().filter(|_| !is_scarce && self.is_alone(newest));
-        let keep_after = fallback.map(|id| id.index);
+        let files = self.log.finished_files();
+        // A quarter of the free room, so that the hold ends long before writes are refused.
+        let most = room
+            .map_or(u64::MAX, |room| room.free / 4)
+            .min(self.allowance.held_bytes);
+        let held = self.hold.as_ref().map(LogHold::index);
+        let affordable = held.filter(|held| !is_scarce && bytes_after(&files, *held) <= most);
+        let fallback = fallback.map(|id| id.index);
         let retained = if is_scarce {
             0
         } else {
             self.allowance.retained_bytes
         };
-        let files = self.log.finished_files();
         let delete_through = beyond(&files, newest.index, retained);
         Ok(Chores {
             log: LogBounds {
-                delete_through: keep_after.map_or(delete_through, |kept| kept.min(delete_through)),
-                keep_after,
+                delete_through: fallback
+                    .into_iter()
+                    .chain(affordable)
+                    .fold(delete_through, Index::min),
+                // This takes no room, because it keeps no finished file.
+                keep_after: fallback.into_iter().chain(held).min(),
             },
             is_scarce,
             wants_snapshot: is_scarce && frees_a_file(&files, newest.index, applied),
@@ -160,6 +200,12 @@ fn beyond(files: &[LogFile], snapshot: Index, retained: u64) -> Index {
         !fits
     });
     file.map_or(Index::ZERO, |file| Index(file.last))
+}
+
+/// The bytes of the files that have entries after `index`.
+fn bytes_after(files: &[LogFile], index: Index) -> u64 {
+    let later = files.iter().filter(|file| file.last > index.0);
+    later.map(|file| file.bytes).sum()
 }
 
 /// True if a new snapshot would cover a finished file that the newest one does not.

@@ -117,6 +117,7 @@ pub fn is_data(name: &str) -> bool {
         super::progress::FILE,
         super::starts::FILE,
         super::kind::FILE,
+        super::predecessor::FILE,
     ];
     OWN.contains(&name) || small.contains(&name)
 }

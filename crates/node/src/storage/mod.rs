@@ -4,6 +4,7 @@
 //! IDENTITY       the owner of the directory, written once
 //! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with
+//! PREDECESSOR    the cluster from whose data this one was restored, if it may continue that one's backup
 //! PROGRESS       the state that the log must have reached, kept apart from the log
 //! RESERVE        room for a snapshot on a disk that is full
 //! STARTS         the last start of each peer, and the entry that its log must have reached
@@ -31,6 +32,7 @@ pub mod identity;
 pub mod invariants;
 pub mod kind;
 mod peers;
+pub mod predecessor;
 mod progress;
 mod reader;
 mod records;
@@ -56,7 +58,7 @@ pub use damage::{Damage, Remedy};
 pub use error::{StorageError, disk_full_advice};
 pub use flipped::{correct_log, correct_small_files, salvaged};
 pub use healing::{Healing, Starter};
-pub use housekeeper::{Allowance, Chores, Housekeeper};
+pub use housekeeper::{Allowance, Chores, Housekeeper, LogHold};
 pub use identity::{FORMAT, Identity, SET_ASIDE, is_data, is_proof_of_node};
 pub use peers::KnownPeers;
 pub use progress::{Loss, ProgressFile, ProgressNote};

@@ -63,6 +63,11 @@ impl KnownPeers {
         self.known.keys().copied().collect()
     }
 
+    /// The incarnation with which `node` was first seen.
+    pub fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
+        self.known.get(&node).copied()
+    }
+
     /// The name of the data directory.
     pub fn directory(&self) -> &str {
         &self.directory

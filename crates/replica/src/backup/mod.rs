@@ -28,7 +28,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_raft::EntryId;
 
+#[cfg(feature = "archive")]
+pub(crate) use offline::save_state;
 pub use offline::{Entries, describe_entry, save_directory};
+pub(crate) use restore::Succession;
 pub use restore::verify;
 
 use crate::error::{ReadError, StartError};
@@ -89,6 +92,10 @@ pub enum BackupError {
     /// The settings are wrong, or the new data directory cannot be written.
     #[error(transparent)]
     Prepare(#[from] StartError),
+    /// The continuous backup cannot be read, or does not have what was asked for.
+    #[cfg(feature = "archive")]
+    #[error(transparent)]
+    Archive(#[from] crate::archive::ArchiveError),
 }
 
 impl Backup {
@@ -104,7 +111,7 @@ impl Backup {
 }
 
 impl BackupError {
-    fn file(path: &Path, source: io::Error) -> Self {
+    pub(crate) fn file(path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         Self::File { path, source }
     }

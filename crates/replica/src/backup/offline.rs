@@ -13,7 +13,7 @@ use super::file::Header;
 use super::restore::chunks_of;
 use super::{Backup, BackupError, save};
 use crate::apply::{Applier, ApplyTask, Respond};
-use crate::config::Config;
+use crate::config::{ClusterId, Config};
 use crate::machine::{Machine, StateMachine, Typed};
 use crate::sessions::{Command, SessionLimits, Sessions};
 use crate::storage::{self, OfflineDirectory, OfflineError};
@@ -91,8 +91,7 @@ pub fn save_directory<M: Machine>(
         Entries::Committed => committed.min(end),
         Entries::All => end,
     };
-    let kind = machine.kind();
-    if let Some(kind) = &kind {
+    if let Some(kind) = &machine.kind() {
         directory
             .check_kind(kind, snapshot, end)
             .map_err(|error| failed(&error))?;
@@ -113,18 +112,39 @@ pub fn save_directory<M: Machine>(
     }
     // The backup does not depend on the identity, which may be what is damaged.
     let owner = storage::owner(path).ok().flatten();
-    let header = Header {
-        cluster: owner.map_or(cluster_id::DEFAULT, |owner| owner.cluster),
-        last: applier.applied(),
-        last_position: segments.as_ref().map(Segments::last),
-        kind,
-    };
-    let chunks = chunks_of(applier.machine_mut()).map_err(|error| failed(&error))?;
-    let backup = save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?;
+    let (cluster, applied) = (
+        owner.map_or(cluster_id::DEFAULT, |owner| owner.cluster),
+        applier.applied(),
+    );
+    let backup = save_state(
+        file.as_ref(),
+        (cluster, applied),
+        applier.machine_mut(),
+        segments.as_ref(),
+        &failed,
+    )?;
     Ok(Backup {
         left_out: end.0 - last.0,
         ..backup
     })
+}
+
+/// Saves the state of a machine that is not used afterwards. `failed` makes the error if the state cannot be read.
+pub(crate) fn save_state<M: Machine>(
+    file: &Path,
+    (cluster, last): (ClusterId, EntryId),
+    machine: &mut M,
+    segments: Option<&Segments>,
+    failed: &dyn Fn(&dyn std::fmt::Display) -> BackupError,
+) -> Result<Backup, BackupError> {
+    let header = Header {
+        cluster,
+        last,
+        last_position: segments.map(Segments::last),
+        kind: machine.kind(),
+    };
+    let chunks = chunks_of(machine).map_err(|error| failed(&error))?;
+    save::write(file, header, segments, chunks, failed)
 }
 
 /// Returns the entry at `index` in the log of a stopped node as text, such as the one at which `apply` has panicked.

@@ -17,8 +17,20 @@ use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::machine::{Machine, StateMachine, Typed};
 use crate::sessions::{SessionLimits, Sessions};
+use crate::storage::predecessor::{self, Predecessor};
 use crate::storage::{self, Beginning, RESTORED, StateChunks, kind};
 use crate::{Large, LargeStateMachine, Values, cluster_id, threads};
+
+/// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Succession {
+    /// The number from which its id is derived, if not from the checksum of the file.
+    pub(crate) checksum: Option<u32>,
+    /// The cluster whose continuous backup it may continue.
+    pub(crate) predecessor: Option<Predecessor>,
+    /// The number of clusters that may have been restored from the same state before. It begins above their indexes.
+    pub(crate) skipped: u64,
+}
 
 /// Reads a whole backup, checks its checksums, and describes it.
 ///
@@ -43,28 +55,36 @@ impl Config {
     /// # Errors
     /// If the file is damaged, the directory is in use, a setting is wrong, or something cannot be written.
     pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        let path = file.as_ref();
-        if storage::is_used(&self.data_dir) {
-            let problem =
-                "it holds the data of a node already; move it away, or restore into a new directory";
-            return Err(BackupError::directory(&self.data_dir, problem));
+        self.restore_as(file.as_ref(), Succession::default())
+    }
+
+    pub(crate) fn refuse_used(&self) -> Result<(), BackupError> {
+        let problem = "it holds the data of a node already; move it away, or restore into a new directory";
+        match storage::is_used(&self.data_dir) {
+            true => Err(BackupError::directory(&self.data_dir, problem)),
+            false => Ok(()),
         }
+    }
+
+    pub(crate) fn restore_as(&self, path: &Path, succession: Succession) -> Result<Backup, BackupError> {
+        self.refuse_used()?;
         let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
         let (backup, checksum) = check(&file).map_err(|error| unreadable(path, error))?;
         file.rewind().map_err(|error| BackupError::file(path, error))?;
         let (reader, header) =
             Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
         let mut config = self.clone();
-        config.cluster = cluster_id::restored(self.cluster, checksum);
+        config.cluster = cluster_id::restored(self.cluster, succession.checksum.unwrap_or(checksum));
+        let gaps = succession.skipped.min(MOST_SKIPPED) + 1;
         let beginning = Beginning {
             id: EntryId::new(
-                Index(header.last.index.0 + crate::tuning::RESTORE_GAP),
-                Term(header.last.term.0 + TERM_GAP),
+                Index(header.last.index.0 + gaps * crate::tuning::RESTORE_GAP),
+                Term(header.last.term.0 + gaps * TERM_GAP),
             ),
             segments: header.last_position.map(|_| quorate_segments::Options::default()),
         };
         let last_position = header.last_position.unwrap_or_default();
-        config.prepare(header.kind, beginning, |segments| {
+        config.prepare(header.kind, succession.predecessor, beginning, |segments| {
             fill(reader, &segments, last_position)
         })?;
         Ok(backup)
@@ -125,9 +145,9 @@ impl Config {
                 setting: "state",
                 problem: error.to_string(),
             })?;
-            return self.prepare(kind, beginning, |_| Ok(Box::new(chunks)));
+            return self.prepare(kind, None, beginning, |_| Ok(Box::new(chunks)));
         }
-        self.prepare(machine.kind(), beginning, |segments| {
+        self.prepare(machine.kind(), None, beginning, |segments| {
             machine.attach(segments);
             fill(&mut machine)?;
             Ok(Box::new(chunks_of(&mut machine)?))
@@ -137,6 +157,7 @@ impl Config {
     fn prepare<'a>(
         &self,
         kind: Option<String>,
+        predecessor: Option<Predecessor>,
         beginning: Beginning,
         fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
     ) -> Result<(), StartError> {
@@ -147,8 +168,13 @@ impl Config {
                     .to_owned(),
             });
         }
-        let kind = kind.as_deref().map(kind::format);
-        let files = Vec::from_iter(kind.iter().map(|text| (kind::FILE, text.as_bytes())));
+        let kind = kind.map(|kind| (kind::FILE, kind::format(&kind)));
+        let predecessor = predecessor.map(|predecessor| (predecessor::FILE, predecessor.format()));
+        let files = Vec::from_iter(
+            kind.iter()
+                .chain(&predecessor)
+                .map(|(name, text)| (*name, text.as_bytes())),
+        );
         threads::bootstrap_at(self, &files, beginning.id, |disk, options| {
             storage::bootstrap_at(disk, options, &files, beginning, fill)
         })
@@ -219,3 +245,5 @@ fn unreadable(path: &Path, error: ReadError) -> BackupError {
 
 /// More terms than the old cluster can have had after a backup: 11 days of one election a second.
 const TERM_GAP: u64 = 1_000_000;
+/// A bound that keeps the indexes from overflowing.
+const MOST_SKIPPED: u64 = 1000;

@@ -16,6 +16,7 @@ use quorate_raft::{Index, NodeId, Status};
 use tokio::sync::watch;
 
 use super::{Board, DiskActivity};
+use crate::archive::Archiving;
 use crate::clock::read_clocks;
 use crate::codec::MemberContext;
 use crate::config::{Config, Observer};
@@ -46,6 +47,7 @@ pub(crate) struct Sources<W> {
     /// Grows with each tick of the main loop.
     pub(crate) ticks: Arc<AtomicU64>,
     pub(crate) supervision: Option<Arc<Supervision>>,
+    pub(crate) archiving: Option<Arc<Archiving>>,
     /// Asks the main loop to transfer the leadership, and does not wait for it.
     pub(crate) hand_over: Box<dyn Fn(NodeId) + Send>,
 }
@@ -156,16 +158,26 @@ impl<W> Watcher<W> {
             apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
             loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
             lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
-            findings: &self.findings(status.id, clocks.real),
+            findings: &self.findings(status, clocks.real),
+            archived_index: self
+                .sources
+                .archiving
+                .as_ref()
+                .map_or(Index::ZERO, |it| it.safe()),
             program: self.sources.supervision.as_ref().map(|own| own.notices.program()),
             ..Sample::new(status, clocks.real)
         };
-        self.monitor.tick(now, &sample)
+        let mut verdict = self.monitor.tick(now, &sample);
+        if let Some(archiving) = &self.sources.archiving {
+            archiving.tick(&mut verdict);
+        }
+        verdict
     }
 
     /// The troubles that are not waits.
-    fn findings(&self, node: NodeId, time_of_day: Duration) -> Vec<Finding> {
-        let mut findings = self.board.given();
+    fn findings(&self, status: &Status, time_of_day: Duration) -> Vec<Finding> {
+        let (node, mut findings) = (status.id, self.board.given());
+        findings.extend(self.sources.archiving.iter().filter_map(|it| it.finding(status)));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
         let records = self.sources.snapshots.records();
         let damaged = records.map_or(0, |records| records.segments().usage().damaged_records);

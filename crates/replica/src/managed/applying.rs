@@ -10,15 +10,16 @@ use quorate_raft::NodeId;
 use tokio::sync::watch;
 
 use super::aside::Directory;
+use super::restoring::{Restoring, follow_backup};
 use super::{Fate, Managed, blocking};
 use crate::config::{Config, Start};
 use crate::error::StartError;
+use crate::storage::predecessor::Predecessor;
 use crate::threads::random;
 use crate::transport::{self, Questioner};
 
 /// The end of a wait.
 #[doc(hidden)]
-#[derive(Debug)]
 pub enum Entrance {
     /// Try the directory again: other members may have come that can repair it.
     Retry,
@@ -26,6 +27,8 @@ pub enum Entrance {
     Place(Place, Start),
     /// Make a cluster of one member from old data, and then call [`Managed::end_recovery`].
     Recover(Recovering),
+    /// Make a cluster of one member from the continuous backup, and then call [`Managed::end_restore`].
+    Restore(Restoring),
 }
 
 /// The paths of a recovery.
@@ -38,6 +41,8 @@ pub struct Recovering {
     pub backup: PathBuf,
     /// The path for the new data directory.
     pub into: PathBuf,
+    /// The cluster of the old data, whose continuous backup the new one may continue.
+    pub predecessor: Option<Predecessor>,
 }
 
 impl Managed {
@@ -88,8 +93,13 @@ impl Managed {
         );
         let is_declared = found == Former::Nothing && config.start == Start::Join;
         let former = if is_declared { Former::Declared } else { found };
+        let backup = follow_backup(config, shared)?;
         // 0 means "none" in etcd's messages.
-        let draw = || random().map(|id| Applicant::new(&shared.name, NodeId(id.max(1)), former));
+        let draw = || {
+            let mut applicant = Applicant::new(&shared.name, NodeId(random()?.max(1)), former);
+            applicant.set_backup(backup.borrow().clone());
+            Ok::<_, StartError>(applicant)
+        };
         let (mut applicant, questioner) = (draw()?, Questioner::new(config.tls.clone()));
         let standing = watch::Sender::new(applicant.standing(&shared.list.get()));
         let mut answering = transport::answer(transport::listen(config)?, &standing.subscribe())
@@ -97,6 +107,7 @@ impl Managed {
         let said = LogThrottle::once_in(Duration::from_secs(60));
         let entrance = loop {
             let wanted = shared.list.refreshed().await;
+            applicant.set_backup(backup.borrow().clone());
             let answers = questioner.ask(applicant.questions(&wanted)).await;
             match applicant.decide(&wanted, &answers) {
                 Step::Wait(wait) if self.is_retry_due(&wait, begun) => break Entrance::Retry,
@@ -106,6 +117,11 @@ impl Managed {
                         tracing::warn!("{text}");
                     }
                     *shared.waiting.lock() = Some(Arc::from(text));
+                }
+                Step::Restore => {
+                    let directory = directory.clone();
+                    let scratch = blocking(move || directory.scratch()).await?;
+                    break Entrance::Restore(Restoring::new(scratch.join("data")));
                 }
                 Step::Withdraw => applicant = draw()?,
                 Step::Begin(place) => break Entrance::Place(place, Start::Bootstrap),
@@ -128,10 +144,19 @@ impl Managed {
 
 async fn prepare_recovery(directory: Directory) -> Result<Recovering, StartError> {
     blocking(move || {
+        let predecessor = match directory.former() {
+            Former::Cluster(cluster) => Some(Predecessor { cluster, end: None }),
+            Former::Nothing | Former::Declared | Former::Unknown => None,
+        };
         let (scratch, from) = (directory.scratch()?, directory.0);
         let (backup, into) = (scratch.join("backup"), scratch.join("data"));
         tracing::warn!(from = %from.display(), "{RECOVERS}");
-        Ok(Recovering { from, backup, into })
+        Ok(Recovering {
+            from,
+            backup,
+            into,
+            predecessor,
+        })
     })
     .await
 }

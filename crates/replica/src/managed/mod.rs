@@ -23,9 +23,11 @@ mod applying;
 mod aside;
 mod keeping;
 mod list;
+mod restoring;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::managed::{Keeper, Standing};
@@ -36,14 +38,17 @@ pub use applying::{Entrance, Recovering};
 #[doc(hidden)]
 pub use quorate_node::managed::Place;
 pub use quorate_node::managed::{Recovery, Wanted, WantedError, WantedMember};
+#[doc(hidden)]
+pub use restoring::Restoring;
 
-use crate::backup::{Entries, save_directory};
+use crate::backup::{Entries, Succession, save_directory};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
 use crate::error::{StartError, Stopped};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, ProgressFile, Remedy};
+use crate::threads::random;
 use crate::tls::PeerTls;
 use crate::transport::{Listed, Questioner};
 use aside::Directory;
@@ -65,6 +70,8 @@ struct Shared {
     is_placed: Mutex<bool>,
     /// The sentence that says why the process waits, while it does.
     waiting: Mutex<Option<Arc<str>>>,
+    /// The time and the reason of the last restore that has failed.
+    failed_restore: Mutex<Option<(Instant, String)>>,
     /// The record of the last node's progress, which says if its directory has turned out to be an older copy.
     progress: Mutex<Option<ProgressFile>>,
 }
@@ -105,6 +112,7 @@ impl Managed {
             fate: Mutex::new(None),
             is_placed: Mutex::new(false),
             waiting: Mutex::new(None),
+            failed_restore: Mutex::new(None),
             progress: Mutex::new(None),
         });
         Self { shared }
@@ -137,11 +145,11 @@ impl Managed {
     pub async fn start<M: Machine>(
         &self,
         config: &Config,
-        machine: impl Fn() -> M,
+        machine: impl Fn() -> M + Clone + Send + 'static,
     ) -> Result<Replica<M>, StartError> {
         config.check()?;
         loop {
-            match self.try_start(config.clone(), machine()).await {
+            match self.try_start(config.clone(), machine.clone()).await {
                 Ok(Some(replica)) => {
                     self.start_keeper(&replica, &config.data_dir, config.tls.clone());
                     return Ok(replica);
@@ -244,7 +252,7 @@ impl Managed {
     async fn try_start<M: Machine>(
         &self,
         mut config: Config,
-        machine: M,
+        machine: impl Fn() -> M + Send + 'static,
     ) -> Result<Option<Replica<M>>, StartError> {
         let own = self.wanted().named(&self.shared.name).cloned();
         config.listen = config.listen.or(own.as_ref().map(|own| own.address.clone()));
@@ -265,11 +273,16 @@ impl Managed {
                 Entrance::Retry => return Ok(None),
                 Entrance::Place(place, start) => describe(&mut config, &place, start),
                 Entrance::Recover(recovering) => {
-                    return self.recover(config, machine, recovering).await.map(|()| None);
+                    return self.recover(config, machine(), recovering).await.map(|()| None);
+                }
+                Entrance::Restore(restoring) => {
+                    return self.restore(config, machine, restoring).await.map(|()| None);
                 }
             }
         }
-        blocking(move || Replica::start(config, machine)).await.map(Some)
+        blocking(move || Replica::start(config, machine()))
+            .await
+            .map(Some)
     }
 
     async fn recover<M: Machine>(
@@ -278,21 +291,20 @@ impl Managed {
         machine: M,
         recovering: Recovering,
     ) -> Result<(), StartError> {
-        let (wanted, name) = (self.wanted(), self.shared.name.clone());
-        let (Some(own), Some(recovery)) = (wanted.named(&name), wanted.recovery()) else {
+        let Some(alone) = self
+            .alone(&config, &recovering.into)?
+            .filter(|_| self.wanted().recovery().is_some())
+        else {
             return Ok(());
         };
-        let node = NodeId(crate::threads::random()?.max(1));
-        let mut alone = config
-            .clone()
-            .peers([(node.0, own.address.clone())])
-            .data_dir(&recovering.into);
-        (alone.cluster, alone.node, alone.start) = (recovery.cluster, node, Start::Bootstrap);
-        alone.names.insert(node, name);
         let (from, backup) = (recovering.from.clone(), recovering.backup.clone());
+        let succession = Succession {
+            predecessor: recovering.predecessor,
+            ..Succession::default()
+        };
         let restored = blocking(move || {
             save_directory(from, machine, Entries::All, &backup)?;
-            alone.restore(backup)
+            alone.restore_as(&backup, succession)
         });
         let restored = restored.await;
         self.end_recovery(&config.data_dir, restored.is_ok().then_some(recovering.into))
@@ -301,6 +313,32 @@ impl Managed {
             setting: "the survivor",
             problem: format!("no cluster can be made of its data: {error}"),
         })
+    }
+
+    async fn restore<M: Machine>(
+        &self,
+        config: Config,
+        machine: impl Fn() -> M + Send + 'static,
+        restoring: Restoring,
+    ) -> Result<(), StartError> {
+        let (Some(alone), Some(archive)) = (self.alone(&config, &restoring.into)?, config.archive) else {
+            return Ok(());
+        };
+        let progress = restoring.progress(self);
+        let outcome = blocking(move || archive.restore_latest(&alone, machine, &progress)).await;
+        self.end_restore(&config.data_dir, restoring, outcome).await
+    }
+
+    /// The settings of a new cluster of this member alone, with random ids. `None` if it is not listed.
+    fn alone(&self, config: &Config, data_dir: &Path) -> Result<Option<Config>, StartError> {
+        let (node, cluster) = (NodeId(random()?.max(1)), random()?);
+        Ok(self.wanted().named(&self.shared.name).map(|own| {
+            let peers = [(node.0, own.address.clone())];
+            let mut alone = config.clone().peers(peers).data_dir(data_dir).cluster(cluster);
+            (alone.node, alone.start) = (node, Start::Bootstrap);
+            alone.names.insert(node, own.name.clone());
+            alone
+        }))
     }
 }
 

@@ -14,6 +14,7 @@ use super::requests::Asker;
 use super::stop_signal::StopSignal;
 use super::supervising::Supervising;
 use crate::apply::{Applier, ApplyFailure};
+use crate::archive::Archiving;
 use crate::config::Observer;
 use crate::driver::DriverInput;
 use crate::machine::{Machine, SnapshotError};
@@ -30,6 +31,8 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) stop_signal: Arc<StopSignal<M>>,
     /// `None` if the machine has no supervisor.
     pub(super) supervising: Option<Supervising>,
+    /// `None` without a continuous backup.
+    pub(super) archiving: Option<Arc<Archiving>>,
     /// Bytes applied since the main loop was last woken.
     pub(super) unreported: u64,
     /// The index of the last entry applied, for the [`SnapshotLoop`].
@@ -89,6 +92,9 @@ impl<M: Machine> ApplyLoop<M> {
                     self.snapshots.prune()?;
                 }
                 self.applied.store(progress.applied.0, Ordering::Relaxed);
+                if let Some(archiving) = &self.archiving {
+                    archiving.note_applied(self.applier.applied().index, self.revision());
+                }
                 self.report(DriverInput::Applied(progress.applied));
             }
             ApplyWork::Local(reading) => self.applier.read_local(reading),
@@ -138,10 +144,19 @@ impl<M: Machine> ApplyLoop<M> {
         }
     }
 
+    fn revision(&self) -> u64 {
+        self.applier
+            .machine()
+            .archived_revision(self.applier.applied().index)
+    }
+
     fn save(&self, step: Option<SaveStep>) {
         let Some(step) = step else { return };
         if let SaveStep::GiveUp(SnapshotError(why)) = &step {
             tracing::warn!(%why, "a snapshot was given up");
+        }
+        if let (SaveStep::Begin(meta), Some(archiving)) = (&step, &self.archiving) {
+            archiving.note_snapshot(meta.id, self.revision());
         }
         // The writer is closed only when the node ends.
         let _ = self.writer.push(SnapshotWork::Save(step));

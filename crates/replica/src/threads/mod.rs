@@ -11,6 +11,7 @@
 //! | repair | nothing | damaged records | requests for their copies |
 //! | health | the monitor | measurements, reports of peers | the verdict, its own report, transfers of leadership |
 //! | care | nothing | the status, the verdict | gauges, the end of a removed node |
+//! | ship, bases | the calls to the bucket, if there is a continuous backup | the log, snapshots | requests for snapshots |
 //! | probe | a file without a name | nothing | a sync each second while the log is idle |
 //!
 //! - The loop never blocks on the log, a socket or the machine: while it does, so do its heartbeats.
@@ -59,6 +60,7 @@ pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
 use crate::apply::Applier;
+use crate::archive::Archiving;
 use crate::cluster_id;
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
@@ -94,6 +96,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) health: Arc<Board>,
     /// `None` if the machine has no supervisor.
     pub(crate) supervision: Option<Arc<Supervision>>,
+    /// `None` without a continuous backup.
+    pub(crate) archiving: Option<Arc<Archiving>>,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
     pub(crate) incarnation: Incarnation,
@@ -161,6 +165,7 @@ impl<M: Machine> Running<M> {
             apply: Arc::clone(&self.apply),
             ticks: Arc::clone(&main.ticks),
             supervision: self.supervision.clone(),
+            archiving: self.archiving.clone(),
         }
     }
 
@@ -283,7 +288,7 @@ pub(crate) fn start<M: Machine>(
 
     let inbox = new_inbox(&config);
     let stop_signal = Arc::new(StopSignal::new(Arc::clone(&inbox), &config.data_dir));
-    let mut workers = Workers::new(lock);
+    let mut workers = Workers::new(lock, Archiving::open(&config, &disk, &storage)?);
     let delivery = InboxDelivery {
         inbox: Arc::clone(&inbox),
         apply: Arc::clone(&workers.queues.apply),
@@ -311,6 +316,7 @@ pub(crate) fn start<M: Machine>(
         stop_signal: Arc::clone(&stop_signal),
         health: Arc::new(Board::new(config.node)),
         supervision: applier.notices().map(Supervision::new),
+        archiving: workers.archiving.clone(),
         node: config.node,
         cluster: identity.cluster,
         incarnation: identity.incarnation,
@@ -323,9 +329,15 @@ pub(crate) fn start<M: Machine>(
         disk: workers.watch_disk(&storage),
         ended,
     };
-    let carrier = connection.carrier;
     workers.supervising = running.supervising(&config);
-    let transport = workers.start(&config, storage, applier, carrier, &inbox, &stop_signal)?;
+    let transport = workers.start(
+        &config,
+        storage,
+        applier,
+        connection.carrier,
+        &inbox,
+        &stop_signal,
+    )?;
     let main = MainLoop::new(&config, driver, inbox, &workers.queues.apply, status_sender);
     let sources = running.sources(connection.reports, activity, &main);
     let thread = NodeThread {

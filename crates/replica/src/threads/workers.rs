@@ -21,6 +21,7 @@ use super::stop_signal::StopSignal;
 use super::supervising::Supervising;
 use super::{DiskWatch, PanicGuard, PeerWork, spawn};
 use crate::apply::Applier;
+use crate::archive::Archiving;
 use crate::config::{Config, Observer};
 use crate::error::StartError;
 use crate::local::LocalStopper;
@@ -76,13 +77,14 @@ pub(super) struct Workers<M: Machine> {
     applied: Arc<Mutex<Option<ApplyLoop<M>>>>,
     /// For the apply loop, until it is started.
     pub(super) supervising: Option<Supervising>,
+    pub(super) archiving: Option<Arc<Archiving>>,
     lock: Option<DirLock>,
     /// True if the log has its reserve.
     has_log_reserve: Arc<AtomicBool>,
 }
 
 impl<M: Machine> Workers<M> {
-    pub(super) fn new(lock: Option<DirLock>) -> Self {
+    pub(super) fn new(lock: Option<DirLock>, archiving: Option<Arc<Archiving>>) -> Self {
         Self {
             queues: Queues {
                 log: Arc::new(Queue::new()),
@@ -96,6 +98,7 @@ impl<M: Machine> Workers<M> {
             threads: Vec::new(),
             applied: Arc::default(),
             supervising: None,
+            archiving,
             lock,
             has_log_reserve: Arc::new(AtomicBool::new(true)),
         }
@@ -122,13 +125,7 @@ impl<M: Machine> Workers<M> {
         let snapshots = storage.snapshots();
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier, stop_signal)?;
-        let housekeeper = matches!(carrier, PeerWork::Sockets(_)).then(|| {
-            Housekeeper::new(
-                storage.reader(),
-                snapshots.clone(),
-                Allowance::of(config.segment_bytes),
-            )
-        });
+        let housekeeper = matches!(carrier, PeerWork::Sockets(_)).then(|| self.housekeeper(config, &storage));
         let (applied, epoch) = (Arc::default(), Instant::now());
         let mut reads = ReadLoop {
             reader: storage.reader(),
@@ -152,6 +149,7 @@ impl<M: Machine> Workers<M> {
         let apply = ApplyLoop {
             applier,
             supervising: self.supervising.take(),
+            archiving: self.archiving.clone(),
             work: Arc::clone(&self.queues.apply),
             inbox: Arc::clone(inbox),
             writer: Arc::clone(&self.queues.snapshots),
@@ -187,6 +185,16 @@ impl<M: Machine> Workers<M> {
                 Ok(None)
             }
         }
+    }
+
+    fn housekeeper(&self, config: &Config, storage: &Storage) -> Housekeeper {
+        let hold = self.archiving.as_ref().map(|archiving| archiving.hold());
+        Housekeeper::new(
+            storage.reader(),
+            storage.snapshots(),
+            Allowance::of(config.segment_bytes),
+        )
+        .with_hold(hold)
     }
 
     fn start_applying(&mut self, config: &Config, mut apply: ApplyLoop<M>) -> Result<(), StartError> {

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::EntryId;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate::segments::{self, Segments};
 use quorate::tuning::CHUNK_BYTES;
+use quorate::{EntryId, Index};
 use quorate_kv::{
     Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
     LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
@@ -347,6 +347,10 @@ impl Machine for KvMachine {
         let answer = self.answer(query);
         self.meter.answered(begun, &answer);
         answer
+    }
+
+    fn archived_revision(&self, _applied: Index) -> u64 {
+        self.keyspace.revision().0.unsigned_abs()
     }
 
     fn segment_options(&self) -> Option<segments::Options> {

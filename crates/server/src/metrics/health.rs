@@ -114,6 +114,12 @@ impl Collector for Shown {
                 .encode_family(&[("state", state.name())])?
                 .encode_gauge(&value)?;
         }
+        if let Some(lag) = verdict.backup_lag {
+            let help = "The age of the oldest write that is not in the continuous backup.";
+            let mut gauge =
+                encoder.encode_descriptor("quorate_backup_lag_seconds", help, None, MetricType::Gauge)?;
+            gauge.encode_gauge(&lag.as_secs_f64())?;
+        }
         let help = "1 for each known trouble of any member; 0 for a member without one.";
         let mut troubles =
             encoder.encode_descriptor("quorate_health_trouble", help, None, MetricType::Gauge)?;

@@ -183,6 +183,7 @@ pub(crate) fn json(node: &Node) -> Value {
     };
     json!({
         "state": verdict.state.name(),
+        "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
         "members": verdict.members.iter().map(member).collect::<Value>(),
     })

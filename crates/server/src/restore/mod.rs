@@ -4,6 +4,7 @@
 //! - All initial members must be restored from the same file with the same options. Their ids depend on both,
 //!   so the members of the old cluster cannot be mistaken for those of the new one.
 
+mod archived;
 mod salt;
 mod staging;
 
@@ -12,11 +13,13 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use quorate::storage::predecessor::{self, Predecessor};
 use quorate::tuning::CHUNK_BYTES;
 use quorate_backup::{Backup, BackupError, HashCheck, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Snapshot, Storage};
 use thiserror::Error;
 
+pub use archived::{ArchiveRestore, Bump};
 pub(crate) use salt::Salt;
 use staging::Staging;
 
@@ -60,6 +63,9 @@ pub enum RestoreError {
     /// The backup cannot be used.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// The continuous backup cannot be read, or does not have what was asked for.
+    #[error(transparent)]
+    Archive(#[from] quorate::archive::ArchiveError),
     /// The options are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -100,6 +106,10 @@ impl Restore {
         self.member.check_members()?;
         // Checked first, because reading a large backup takes long.
         staging::refuse_unless_empty(&self.member.data_dir)?;
+        self.read()
+    }
+
+    fn read(&self) -> Result<CheckedRestore, RestoreError> {
         let backup = Backup::open(&self.file, self.check)?;
         Ok(CheckedRestore {
             warning: backup.check_complete()?,
@@ -110,6 +120,7 @@ impl Restore {
                 compact: self.mark_compacted,
             },
             member: self.member.clone(),
+            predecessor: None,
         })
     }
 }
@@ -121,6 +132,7 @@ pub struct CheckedRestore {
     bump: RevisionBump,
     member: ServerConfig,
     warning: Option<String>,
+    predecessor: Option<Predecessor>,
 }
 
 impl CheckedRestore {
@@ -130,23 +142,40 @@ impl CheckedRestore {
         self.warning.as_deref()
     }
 
+    /// Lets the new cluster continue the continuous backup of this one.
+    pub(crate) fn after(self, predecessor: Option<Predecessor>) -> CheckedRestore {
+        CheckedRestore { predecessor, ..self }
+    }
+
     /// Creates the data directory. Another thread can make it give up by setting `stop`.
     ///
     /// # Errors
     /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
+        let staging = Staging::begin(&self.member.data_dir)?;
+        let restored = self.write_to(&staging, stop)?;
+        staging.finish()?;
+        Ok(restored)
+    }
+
+    fn write_to(self, staging: &Staging, stop: &AtomicBool) -> Result<Restored, RestoreError> {
         let (backup, keys, bump) = (self.backup, self.keys, self.bump);
         let salt = Salt::of(backup.digest(), bump);
         let identity = self.member.identity(Some(&salt));
-        let staging = Staging::begin(&self.member.data_dir)?;
         let member = ServerConfig {
             data_dir: staging.path(),
             ..self.member
         };
-        let files = [
-            (salt::FILE, &salt.to_file()[..]),
+        let (salt, predecessor) = (salt.to_file(), self.predecessor.map(|it| it.format()));
+        let mut files = vec![
+            (salt::FILE, &salt[..]),
             (crate::etcd_guard::FILE, crate::etcd_guard::TEXT.as_bytes()),
         ];
+        files.extend(
+            predecessor
+                .iter()
+                .map(|text| (predecessor::FILE, text.as_bytes())),
+        );
         let (config, options) = (
             group_config(&member, &identity),
             Memory::of(&member.limits).segment_options(),
@@ -167,7 +196,6 @@ impl CheckedRestore {
             Ok(Box::new(State::of(imported.keyspace)))
         });
         written.map_err(|error| refusal.map_or(RestoreError::Write(error), RestoreError::Backup))?;
-        staging.finish()?;
         Ok(restored)
     }
 }

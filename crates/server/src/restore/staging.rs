@@ -207,7 +207,7 @@ fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
+pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
     let path = path.to_owned();
     |source| RestoreError::Io { path, source }
 }

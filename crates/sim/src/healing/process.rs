@@ -261,6 +261,7 @@ impl World {
                 self.apply(host);
                 return Ok(());
             }
+            Step::Restore => unreachable!("no applicant is told of a backup"),
             Step::Begin(place) => {
                 self.note(host, || {
                     format!("begins the cluster {} of {}", place.cluster, place.members)

@@ -129,6 +129,29 @@ impl Outgoing {
         }
     }
 
+    /// Everything that a receiver without any data asks for, as answers of about `budget` bytes in the order of its
+    /// questions. Of a snapshot without a list, each answer is one chunk.
+    pub fn all_answers(&self, budget: usize) -> impl Iterator<Item = io::Result<Vec<Bytes>>> {
+        // The last chunk of a listed snapshot only counts those of the machine.
+        let chunks = 0..self.reader.chunks().saturating_sub(self.is_listed().into());
+        let chunks = chunks.map(|number| Ok(vec![self.chunk(number)?]));
+        let records = self.segments.iter().flat_map(move |segments| {
+            let (list, end_of_list) = match read_list(self.pin.id, &self.reader) {
+                Ok(list) => (list, Ok(Vec::new())),
+                Err(error) => (None, Err(io::Error::other(error))),
+            };
+            let packed = list
+                .into_iter()
+                .flat_map(move |list| segments.all_packed(&list, budget));
+            let answers = packed.map(|packed| match packed {
+                Ok(packed) => Ok(vec![packed.dictionary, packed.records]),
+                Err(error) => Err(io::Error::other(error)),
+            });
+            std::iter::once(end_of_list).chain(answers)
+        });
+        chunks.chain(records)
+    }
+
     /// As [`Self::answer`], for a receiver that takes lost records. `lost` counts them over the whole transfer.
     ///
     /// # Errors

@@ -1,0 +1,315 @@
+//! Finds, reads and creates the objects in a bucket. Everything that leaves this module has passed its checksum.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_node::storage::predecessor::Predecessor;
+
+use crate::bucket::{Bucket, Creation, Object};
+use crate::envelope::Keys;
+use crate::error::{ArchiveError, Damage, or_damage};
+use crate::names::{BaseName, Lineage, MOST, OBJECTS_IN_A_FOLDER, Piece};
+use crate::objects::{BaseEnd, LogObject, Part};
+
+/// A continuous backup in a folder or a bucket. Its calls block. Clones share the connection.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) bucket: Arc<dyn Bucket>,
+    keys: Keys,
+}
+
+/// The bytes that a long call has read from the bucket, and those that it expects to read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The bytes so far.
+    pub done: u64,
+    /// An estimate of all bytes, which is not below `done`.
+    pub total: u64,
+}
+
+/// Is told the progress of a long call, and can stop it.
+pub type Watch<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
+
+/// The objects of a base, as listed. It may be unfinished, or may have lost parts.
+#[derive(Clone, Debug)]
+pub(crate) struct Base {
+    pub(crate) name: BaseName,
+    pub(crate) pieces: BTreeMap<Piece, Object>,
+}
+
+/// Log objects by their numbers.
+pub(crate) type LogListing = BTreeMap<u64, Object>;
+
+/// The end of a lineage's log.
+pub(crate) struct Tip {
+    pub(crate) lineage: Lineage,
+    /// The number of the last object.
+    pub(crate) last: u64,
+    /// The newest object that is not damaged, with its number.
+    pub(crate) sound: Result<(u64, LogObject), Damage>,
+}
+
+impl Archive {
+    /// The archive at the root of `bucket`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(bucket: Arc<dyn Bucket>, keys: Keys) -> Self {
+        Self { bucket, keys }
+    }
+
+    /// True if no cluster has written anything here.
+    ///
+    /// # Errors
+    /// If the bucket fails.
+    pub fn is_empty(&self) -> Result<bool, ArchiveError> {
+        for lineage in self.lineages()?.into_iter().rev() {
+            if !self.is_unused(lineage)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// All lineages, the oldest first.
+    pub(crate) fn lineages(&self) -> Result<Vec<Lineage>, ArchiveError> {
+        let folders = self.bucket.list("")?.folders;
+        let mut lineages = Vec::from_iter(folders.iter().filter_map(|folder| Lineage::parse(folder)));
+        lineages.sort();
+        Ok(lineages)
+    }
+
+    /// True if the lineage has no objects. A failed write to a file system can leave empty folders.
+    pub(crate) fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
+        Ok(self.newest_log(lineage)?.is_empty() && self.bases(lineage)?.is_empty())
+    }
+
+    /// The bases of a lineage, the oldest first.
+    pub(crate) fn bases(&self, lineage: Lineage) -> Result<Vec<Base>, ArchiveError> {
+        let mut bases = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for object in self.bucket.list(&lineage.bases())?.objects {
+            if let Some((name, piece)) = BaseName::parse(lineage, &object.name) {
+                bases.entry(name).or_default().insert(piece, object);
+            }
+        }
+        Ok(bases
+            .into_iter()
+            .map(|(name, pieces)| Base { name, pieces })
+            .collect())
+    }
+
+    /// The log objects of a lineage whose numbers are in `range`.
+    pub(crate) fn log(&self, lineage: Lineage, range: Range<u64>) -> Result<LogListing, ArchiveError> {
+        let mut objects = LogListing::new();
+        for first in self.log_folders(lineage)? {
+            if first < range.end && range.start < first + OBJECTS_IN_A_FOLDER {
+                objects.extend(self.log_folder(lineage, first)?);
+            }
+        }
+        objects.retain(|number, _| range.contains(number));
+        Ok(objects)
+    }
+
+    /// The end of the newest lineage that has a log.
+    pub(crate) fn newest_tip(&self, lineages: &[Lineage]) -> Result<Option<Tip>, ArchiveError> {
+        let mut tips = lineages.iter().rev().map(|lineage| self.tip(*lineage));
+        tips.find_map(Result::transpose).transpose()
+    }
+
+    /// The end of a lineage's log, if it has one.
+    pub(crate) fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
+        let (listing, mut tip) = (self.newest_log(lineage)?, None);
+        for (number, object) in listing.iter().rev() {
+            let read = self.reading([object]).next_as(LogObject::decode);
+            let sound = or_damage(read)?.map(|object| (*number, object));
+            let last = tip.as_ref().map_or(*number, |tip: &Tip| tip.last);
+            if tip.insert(Tip { lineage, last, sound }).sound.is_ok() {
+                break;
+            }
+        }
+        Ok(tip)
+    }
+
+    /// The last objects of a log.
+    fn newest_log(&self, lineage: Lineage) -> Result<LogListing, ArchiveError> {
+        let mut objects = LogListing::new();
+        for first in self.log_folders(lineage)?.into_iter().rev() {
+            objects.extend(self.log_folder(lineage, first)?);
+            if objects.len() >= NEWEST {
+                break;
+            }
+        }
+        Ok(objects.into_iter().rev().take(NEWEST).collect())
+    }
+
+    fn log_folders(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
+        let folders = self.bucket.list(&lineage.log())?.folders;
+        let mut firsts = Vec::from_iter(folders.iter().filter_map(|name| lineage.parse_log_folder(name)));
+        firsts.sort_unstable();
+        Ok(firsts)
+    }
+
+    fn log_folder(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
+        let objects = self.bucket.list(&lineage.log_folder(first))?.objects.into_iter();
+        Ok(objects
+            .filter_map(|it| Some((lineage.parse_log_object(&it.name)?, it)))
+            .collect())
+    }
+
+    /// Stores contents under a name, unless that is taken. Returns the object as a listing would show it.
+    pub(crate) fn create(&self, name: String, contents: &[u8]) -> Result<(Creation, Object), ArchiveError> {
+        let sealed = self.keys.seal(&name, contents)?;
+        let bytes = sealed.len() as u64;
+        Ok((self.bucket.create(&name, sealed)?, Object { name, bytes }))
+    }
+
+    /// Begins to read these objects, in this order.
+    pub(crate) fn reading<'a>(&self, objects: impl IntoIterator<Item = &'a Object>) -> Reading<'_> {
+        Reading {
+            archive: self,
+            waiting: objects.into_iter().cloned().collect(),
+            fetched: VecDeque::new(),
+        }
+    }
+
+    /// Reads the end of a base.
+    pub(crate) fn base_end(&self, base: &Base) -> Result<BaseEnd, ArchiveError> {
+        let end = base.end()?;
+        let is_named_so =
+            |end: &BaseEnd| end.meta.id.index == base.name.point.index && end.meta.id.term.0 < MOST;
+        self.reading([end])
+            .next_as(|bytes| BaseEnd::decode(bytes).filter(is_named_so))
+    }
+
+    /// Reads all parts of a base, and gives each to `take`.
+    pub(crate) fn read_parts(
+        &self,
+        base: &Base,
+        mut take: impl FnMut(&Object, Part) -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
+        let mut reading = self.reading(base.parts());
+        for object in base.parts() {
+            take(object, reading.next_as(|bytes| Part::decode(bytes).ok())?)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Archive").finish_non_exhaustive()
+    }
+}
+
+impl Base {
+    /// True if its end was written. It may have lost parts since.
+    pub(crate) fn is_finished(&self) -> bool {
+        matches!(self.pieces.last_key_value(), Some((Piece::End(_), _)))
+    }
+
+    /// Its last object.
+    ///
+    /// # Errors
+    /// If that or any part is missing.
+    pub(crate) fn end(&self) -> Result<&Object, Damage> {
+        let missing = |piece| Damage::missing(&self.name.of(piece));
+        let Some((&Piece::End(parts), end)) = self.pieces.last_key_value() else {
+            return Err(missing(Piece::End(self.pieces.len() as u64)));
+        };
+        match (0..parts)
+            .map(Piece::Part)
+            .find(|part| !self.pieces.contains_key(part))
+        {
+            Some(part) => Err(missing(part)),
+            None => Ok(end),
+        }
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &Object> {
+        self.pieces.range(..Piece::End(0)).map(|(_, object)| object)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        bytes_of(self.pieces.values())
+    }
+}
+
+impl Tip {
+    /// The cluster that has written it, for a cluster that is to take its place.
+    pub(crate) fn predecessor(&self) -> Option<Predecessor> {
+        let (_, object) = self.sound.as_ref().ok()?;
+        Some(Predecessor {
+            cluster: object.writer.cluster,
+            end: Some((self.lineage.0, self.last)),
+        })
+    }
+}
+
+/// Objects that are being read. Several are fetched at once, because each request takes a round trip.
+pub(crate) struct Reading<'a> {
+    archive: &'a Archive,
+    waiting: VecDeque<Object>,
+    fetched: VecDeque<(Object, Option<Bytes>)>,
+}
+
+impl Reading<'_> {
+    /// The next object, as `decode` reads it. After damage the following one is next.
+    ///
+    /// # Panics
+    /// If all objects were taken.
+    pub(crate) fn next_as<T>(&mut self, decode: impl FnOnce(Bytes) -> Option<T>) -> Result<T, ArchiveError> {
+        if self.fetched.is_empty() {
+            let mut bytes = 0_u64;
+            let fitting = self.waiting.iter().take(AT_ONCE).take_while(|object| {
+                bytes = bytes.saturating_add(object.bytes);
+                bytes <= BYTES_AT_ONCE
+            });
+            let count = fitting.count().max(1);
+            let objects = Vec::from_iter(self.waiting.drain(..count));
+            let read = self.archive.bucket.read(&objects)?;
+            self.fetched.extend(objects.into_iter().zip(read));
+        }
+        let (Object { name, .. }, bytes) = self.fetched.pop_front().expect("the caller counts the objects");
+        let contents = self
+            .archive
+            .keys
+            .open(&name, &bytes.ok_or_else(|| Damage::missing(&name))?)?;
+        Ok(decode(contents).ok_or_else(|| Damage::new(&name, "has contents that cannot be read"))?)
+    }
+}
+
+/// Counts the bytes of a long call for its [`Watch`].
+pub(crate) struct Meter<'a, 'b> {
+    progress: Progress,
+    watch: &'a mut Watch<'b>,
+}
+
+impl<'a, 'b> Meter<'a, 'b> {
+    pub(crate) fn new(total: u64, watch: &'a mut Watch<'b>) -> Self {
+        let progress = Progress { done: 0, total };
+        Self { progress, watch }
+    }
+
+    pub(crate) fn count(&mut self, object: &Object) -> Result<(), ArchiveError> {
+        self.progress.done = self.progress.done.saturating_add(object.bytes);
+        self.progress.total = self.progress.total.max(self.progress.done);
+        (self.watch)(self.progress)
+            .continue_value()
+            .ok_or(ArchiveError::Stopped)
+    }
+}
+
+pub(crate) fn bytes_of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> u64 {
+    objects
+        .into_iter()
+        .fold(0, |sum, object| sum.saturating_add(object.bytes))
+}
+
+/// The number of objects at the end of a log among which a sound one is looked for.
+const NEWEST: usize = 8;
+const AT_ONCE: usize = 32;
+const BYTES_AT_ONCE: u64 = 16 << 20;

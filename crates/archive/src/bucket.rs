@@ -1,0 +1,67 @@
+//! The four calls that an archive needs of a folder or a bucket.
+
+use bytes::Bytes;
+
+/// A place for named objects. Names are relative, with `/` between folders. Every call ends within a bounded time.
+pub trait Bucket: Send + Sync {
+    /// Stores an object durably, unless one has this name.
+    ///
+    /// # Errors
+    /// If the outcome is unknown: the object may exist then, or may appear later.
+    fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError>;
+
+    /// Reads objects, possibly several at once. A missing one is `None`.
+    ///
+    /// # Errors
+    /// If any of them cannot be fetched.
+    fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError>;
+
+    /// The contents of a folder, in any order. `""` is the root, and a folder that does not exist is empty.
+    ///
+    /// # Errors
+    /// If the list cannot be fetched, or the bucket itself does not exist.
+    fn list(&self, folder: &str) -> Result<Listing, BucketError>;
+
+    /// Deletes objects, in any order. A missing one is no error.
+    ///
+    /// # Errors
+    /// If some of them may still exist.
+    fn delete(&self, names: &[String]) -> Result<(), BucketError>;
+}
+
+/// The outcome of [`Bucket::create`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Creation {
+    /// The object was stored.
+    Created,
+    /// The name was taken, possibly by an earlier attempt of the same call.
+    Exists,
+}
+
+/// The contents of a folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// The whole names of its folders, without a `/` at the end.
+    pub folders: Vec<String>,
+    /// Its objects.
+    pub objects: Vec<Object>,
+}
+
+/// An object in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// Its whole name.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// The failure of a call.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct BucketError {
+    /// What went wrong and what to do, without any secret.
+    pub problem: String,
+    /// True if another attempt is not likely to succeed until a person acts.
+    pub is_lasting: bool,
+}

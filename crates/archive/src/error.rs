@@ -1,0 +1,149 @@
+//! The reasons why an archive cannot be written or read.
+
+use std::fmt;
+
+use crate::bucket::BucketError;
+use crate::objects::Point;
+
+/// The reason why a backup cannot be written or read, as a sentence that says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ArchiveError {
+    /// The URL or the key file is wrong.
+    #[error("{0}")]
+    Setting(String),
+    /// The folder or the bucket fails.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    /// The bucket replaces an object that it was told to create only if it is missing.
+    #[error(
+        "the storage service ignores the condition If-None-Match, so two clusters could overwrite each other's backup: \
+         upgrade it, or use another one"
+    )]
+    Overwrites,
+    /// The objects were encrypted with none of the given keys.
+    #[error("the backup is encrypted with another key: add that key to the key file, or use another folder")]
+    WrongKey,
+    /// The objects are encrypted, and there is no key.
+    #[error("the backup is encrypted: give its key file")]
+    NeedsKey,
+    /// There is a key, and the objects are not encrypted.
+    #[error(
+        "the backup is not encrypted: leave out the key file, or use another folder for an encrypted backup"
+    )]
+    NotEncrypted,
+    /// An object has this version of the format, which is newer than this program's.
+    #[error("the backup has format {0}, which this program does not know: use the release that wrote it")]
+    Newer(u32),
+    /// The newest lineage belongs to the cluster with this id, which is not this cluster.
+    #[error(
+        "the folder holds the backup of another cluster ({0:016x}), which stays as it is: give this cluster a folder of its own"
+    )]
+    OtherCluster(u64),
+    /// The newest lineage has entries that this cluster does not have.
+    #[error(
+        "the backup has writes that this cluster lacks, so a copy of this cluster has written it, or this one runs on an \
+         older copy of its data: give this cluster a folder of its own"
+    )]
+    Diverged,
+    /// The backup has the data of another kind of machine, which this text names.
+    #[error("the backup holds {0}: restore it with the program that wrote it")]
+    OtherKind(String),
+    /// An object is damaged or missing.
+    #[error("{0}: `quorate backup verify` shows what can still be restored")]
+    Damaged(Damage),
+    /// The log cannot be read beyond a point.
+    #[error(
+        "{damage}, so nothing between {reached} and the next base can be restored: ask for that revision or an earlier one"
+    )]
+    Broken {
+        /// The object that is needed.
+        damage: Damage,
+        /// The last point before it.
+        reached: Point,
+    },
+    /// There is no complete base.
+    #[error(
+        "there is no complete backup in this folder: check the URL, or wait until the cluster has written its first copy"
+    )]
+    Empty,
+    /// The revision, the time or the lineage that was asked for is not kept.
+    #[error("the backup does not have {0}: `quorate backup list` shows what it has")]
+    NotKept(String),
+    /// This machine's own files or state machine fail.
+    #[error("{0}")]
+    Local(String),
+    /// The caller has stopped the work.
+    #[error("the work was stopped")]
+    Stopped,
+}
+
+/// An object that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The name of the object.
+    pub object: String,
+    /// The words that follow the name, such as "is missing".
+    pub problem: &'static str,
+}
+
+impl ArchiveError {
+    /// True if another attempt is not likely to succeed until a person acts.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        match self {
+            Self::Bucket(error) => error.is_lasting,
+            // A leader that has just been replaced finds entries that it lacks, too.
+            Self::Diverged | Self::Local(_) | Self::Stopped => false,
+            Self::Setting(_)
+            | Self::Overwrites
+            | Self::WrongKey
+            | Self::NeedsKey
+            | Self::NotEncrypted
+            | Self::Newer(_)
+            | Self::OtherCluster(_)
+            | Self::OtherKind(_)
+            | Self::Damaged(_)
+            | Self::Broken { .. }
+            | Self::Empty
+            | Self::NotKept(_) => true,
+        }
+    }
+
+    pub(crate) fn local(error: impl fmt::Display) -> Self {
+        Self::Local(error.to_string())
+    }
+}
+
+impl Damage {
+    pub(crate) fn new(object: &str, problem: &'static str) -> Self {
+        let object = object.to_owned();
+        Self { object, problem }
+    }
+
+    pub(crate) fn missing(object: &str) -> Self {
+        Self::new(object, "is missing")
+    }
+}
+
+impl From<Damage> for ArchiveError {
+    fn from(damage: Damage) -> Self {
+        Self::Damaged(damage)
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.object, self.problem)
+    }
+}
+
+/// Tells damage, which costs one object, from the errors that end the work.
+pub(crate) fn or_damage<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T, Damage>, ArchiveError> {
+    match outcome {
+        Ok(value) => Ok(Ok(value)),
+        Err(ArchiveError::Damaged(damage)) => Ok(Err(damage)),
+        Err(error) => Err(error),
+    }
+}

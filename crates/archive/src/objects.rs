@@ -1,0 +1,301 @@
+//! The contents of objects, and their encoding as protobuf. Fields may be added with new tags.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use bytes::{Bytes, BytesMut};
+use prost::Message as _;
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::codec::{Incarnation, stored};
+use quorate_raft::entry::weight_of;
+use quorate_raft::{Entry, EntryId, Index, SnapshotMeta, Term};
+
+use crate::names::MOST;
+
+/// A state in the history of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Point {
+    /// The last entry of the log in it.
+    pub index: Index,
+    /// Its revision. For a state machine of your own, that is the index.
+    pub revision: u64,
+    /// A time at which a member had applied that entry, by its clock.
+    pub time: SystemTime,
+}
+
+/// The member that has written an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The id of its cluster.
+    pub cluster: ClusterId,
+    /// The random names of the members' data directories, as far as it knows them. They tell apart two clusters whose
+    /// settings give them the same id.
+    pub directories: Vec<Incarnation>,
+}
+
+/// An object of the log. The first one of a lineage has no entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LogObject {
+    pub(crate) writer: Writer,
+    /// The index before the first entry.
+    pub(crate) after: Index,
+    pub(crate) entries: Vec<Entry>,
+    /// The last point up to `after`.
+    pub(crate) start: Point,
+    /// The points among the entries, in order.
+    pub(crate) points: Vec<Point>,
+    /// The bytes of the entries in all earlier objects of the lineage.
+    pub(crate) bytes_before: u64,
+}
+
+/// The last object of a base.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BaseEnd {
+    pub(crate) cluster: ClusterId,
+    /// The kind of the machine. The server has none.
+    pub(crate) kind: Option<String>,
+    pub(crate) meta: SnapshotMeta,
+    /// The number of the machine's chunks, if segments follow them.
+    pub(crate) listed_chunks: Option<u32>,
+}
+
+/// A part of a base: some answers of [`Outgoing::all_answers`](quorate_node::storage::Outgoing::all_answers).
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Part {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) answers: Vec<Answer>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Answer {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(crate) pieces: Vec<Bytes>,
+}
+
+impl Point {
+    /// The point with a time since 1970, which is rounded up to milliseconds.
+    #[must_use]
+    pub fn new(index: Index, revision: u64, since_1970: Duration) -> Self {
+        let millis = u64::try_from(since_1970.as_micros().div_ceil(1000));
+        Self::at(index, revision, millis.unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn at(index: Index, revision: u64, millis: u64) -> Self {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND));
+        Self {
+            index,
+            revision,
+            time,
+        }
+    }
+
+    pub(crate) fn millis(&self) -> u64 {
+        let since = self
+            .time
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        u64::try_from(since.as_millis())
+            .unwrap_or(u64::MAX)
+            .min(LAST_MILLISECOND)
+    }
+
+    /// The time in UTC, as in `2026-01-31T12:00:00.250Z`.
+    #[must_use]
+    pub fn rfc3339(&self) -> String {
+        let time = Self::at(self.index, self.revision, self.millis()).time;
+        humantime::format_rfc3339_millis(time).to_string()
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} ({})", self.revision, self.rfc3339())
+    }
+}
+
+impl Writer {
+    /// True if both are members of one cluster, or of copies of one.
+    pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.directories.iter().any(|own| other.directories.contains(own))
+    }
+}
+
+impl LogObject {
+    /// The index of its last entry.
+    pub(crate) fn last(&self) -> Index {
+        Index(self.after.0 + self.entries.len() as u64)
+    }
+
+    /// The last point up to its last entry.
+    pub(crate) fn reached(&self) -> Point {
+        self.points.last().copied().unwrap_or(self.start)
+    }
+
+    /// The bytes of the entries in this object and all earlier ones.
+    pub(crate) fn bytes_through(&self) -> u64 {
+        self.bytes_before + weight_of(&self.entries)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bodies = BytesMut::with_capacity(usize::try_from(weight_of(&self.entries)).unwrap_or(0));
+        let body = |entry: &Entry| {
+            stored::encode_payload(&entry.payload, &mut bodies);
+            bodies.split().freeze()
+        };
+        let directories = self.writer.directories.iter();
+        let wire = WireLog {
+            cluster: self.writer.cluster.0,
+            directories: directories.flat_map(|name| name.0.to_le_bytes()).collect(),
+            after: self.after.0,
+            bytes_before: self.bytes_before,
+            points: std::iter::once(&self.start)
+                .chain(&self.points)
+                .map(Into::into)
+                .collect(),
+            terms: self.entries.iter().map(|entry| entry.id.term.0).collect(),
+            bodies: self.entries.iter().map(body).collect(),
+        };
+        wire.encode_to_vec()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
+        let wire = WireLog::decode(bytes).ok()?;
+        let are_terms_possible = wire.terms.is_sorted() && wire.terms.len() == wire.bodies.len();
+        (are_terms_possible && wire.after.max(wire.bytes_before) < MOST).then_some(())?;
+        let entry = |((index, term), body)| {
+            let (id, payload) = (
+                EntryId::new(Index(index), Term(term)),
+                stored::decode_payload(body).ok()?,
+            );
+            Some(Entry { id, payload })
+        };
+        let entries = (wire.after + 1..).zip(wire.terms).zip(wire.bodies).map(entry);
+        let mut points = wire.points.into_iter().map(Point::from);
+        let (names, _) = wire.directories.as_chunks();
+        Some(Self {
+            writer: Writer {
+                cluster: ClusterId(wire.cluster),
+                directories: names
+                    .iter()
+                    .map(|name| Incarnation(u128::from_le_bytes(*name)))
+                    .collect(),
+            },
+            after: Index(wire.after),
+            entries: entries.collect::<Option<_>>()?,
+            start: points.next()?,
+            points: points.collect(),
+            bytes_before: wire.bytes_before,
+        })
+    }
+}
+
+impl BaseEnd {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let wire = WireEnd {
+            cluster: self.cluster.0,
+            kind: self.kind.clone(),
+            meta: stored::encode_snapshot_meta(&self.meta),
+            listed_chunks: self.listed_chunks,
+        };
+        wire.encode_to_vec()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
+        let wire = WireEnd::decode(bytes).ok()?;
+        Some(Self {
+            cluster: ClusterId(wire.cluster),
+            kind: wire.kind,
+            meta: stored::decode_snapshot_meta(&wire.meta).ok()?,
+            listed_chunks: wire.listed_chunks,
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireLog {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    /// 16 bytes for each.
+    #[prost(bytes, tag = "2")]
+    directories: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    after: u64,
+    #[prost(uint64, tag = "4")]
+    bytes_before: u64,
+    /// The start comes first.
+    #[prost(message, repeated, tag = "5")]
+    points: Vec<WirePoint>,
+    #[prost(uint64, repeated, tag = "6")]
+    terms: Vec<u64>,
+    /// As the log stores them.
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    bodies: Vec<Bytes>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct WirePoint {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    revision: u64,
+    #[prost(uint64, tag = "3")]
+    millis: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireEnd {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    #[prost(string, optional, tag = "2")]
+    kind: Option<String>,
+    /// As the file of a snapshot stores it.
+    #[prost(bytes, tag = "3")]
+    meta: Vec<u8>,
+    #[prost(uint32, optional, tag = "4")]
+    listed_chunks: Option<u32>,
+}
+
+impl From<&Point> for WirePoint {
+    fn from(point: &Point) -> Self {
+        Self {
+            index: point.index.0,
+            revision: point.revision,
+            millis: point.millis(),
+        }
+    }
+}
+
+impl From<WirePoint> for Point {
+    fn from(wire: WirePoint) -> Self {
+        Self::at(Index(wire.index), wire.revision, wire.millis)
+    }
+}
+
+/// The end of the year 9999. Later times cannot be printed.
+const LAST_MILLISECOND: u64 = 253_402_300_799_999;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_fields_of_a_log_object_cause_no_panic(
+            (after, bytes_before, millis) in any::<(u64, u64, u64)>(),
+            directories in prop::collection::vec(any::<u8>(), 0..40),
+            entries in prop::collection::vec((0..3_u64, prop::collection::vec(0..4_u8, 0..4)), 0..4),
+        ) {
+            let (terms, bodies) = entries.into_iter().map(|(term, body)| (term, Bytes::from(body))).unzip();
+            let points = vec![WirePoint { index: after, revision: 0, millis }];
+            let wire = WireLog { cluster: 1, directories, after, bytes_before, points, terms, bodies };
+            if let Some(object) = LogObject::decode(wire.encode_to_vec().into()) {
+                prop_assert!(object.last() >= object.after && object.bytes_through() >= bytes_before);
+                prop_assert!(object.reached().to_string().ends_with("Z)"));
+                prop_assert_eq!(LogObject::decode(object.encode().into()), Some(object));
+            }
+        }
+    }
+}

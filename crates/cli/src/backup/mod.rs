@@ -1,0 +1,127 @@
+//! `quorate backup`: lists, verifies and restores a continuous backup. It needs no running cluster, and changes nothing in
+//! the backup.
+
+mod restore;
+mod show;
+
+use crate::snapshot::{Output, progress};
+use anyhow::{Context, ensure};
+use clap::{Args, Subcommand};
+use quorate_ctl::output;
+use quorate_server::archive::{Archive, ArchiveConfig, ArchiveError, Progress, Survey};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The arguments of `quorate backup`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  quorate backup list s3://bucket/folder
+  quorate backup verify /mnt/backups/quorate --key-file backup.key
+  quorate backup restore s3://bucket/folder --data-dir /var/lib/quorate
+
+`quorate start --backup-url URL` writes such a backup. Credentials come from the environment, such as
+AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/backups.md has the details.")]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Show the revisions and times that can be restored
+    #[command(after_help = "Example:\n  quorate backup list s3://bucket/folder")]
+    List(Source),
+    /// Read and check every object, and name what damage has cost; the exit code is 1 if there is any
+    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/folder")]
+    Verify(Source),
+    /// Create the data directory of a member of a new cluster, or a file in etcd's format, at any kept revision or time
+    #[command(after_help = restore::EXAMPLES)]
+    Restore(Box<restore::Options>),
+}
+
+/// The arguments of all three commands.
+#[derive(Args)]
+struct Source {
+    /// The backup: a path, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER
+    #[arg(env = "QUORATE_BACKUP_URL", hide_env_values = true)]
+    url: String,
+    /// File with the key of an encrypted backup
+    #[arg(
+        long,
+        alias = "backup-key-file",
+        value_name = "FILE",
+        env = "QUORATE_BACKUP_KEY_FILE",
+        hide_env_values = true
+    )]
+    key_file: Option<PathBuf>,
+    /// Format of the result
+    #[arg(long, value_enum, default_value = "text")]
+    output: Output,
+}
+
+/// Lists, verifies or restores a backup.
+///
+/// # Errors
+///
+/// If it cannot be read, does not have what was asked for, or `verify` finds damage.
+pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    match options.action {
+        Action::List(source) => source.show(Archive::list).await.map(drop),
+        Action::Verify(source) => {
+            let survey = source
+                .show(|archive| archive.verify(&mut watch(|| false)))
+                .await?;
+            ensure!(
+                survey.damage.is_empty(),
+                "the backup is damaged: the spans above can still be restored"
+            );
+            ensure!(!survey.spans.is_empty(), ArchiveError::Empty);
+            Ok(())
+        }
+        Action::Restore(options) => restore::run(*options).await,
+    }
+}
+
+/// The settings of the backup at `url`.
+pub(crate) fn archive(url: &str, key_file: Option<&Path>) -> Result<ArchiveConfig, ArchiveError> {
+    let archive = ArchiveConfig::new(url)?;
+    Ok(key_file.into_iter().fold(archive, ArchiveConfig::key_file))
+}
+
+impl Source {
+    fn archive(&self) -> Result<ArchiveConfig, ArchiveError> {
+        archive(&self.url, self.key_file.as_deref())
+    }
+
+    async fn show(&self, survey: fn(&Archive) -> Result<Survey, ArchiveError>) -> anyhow::Result<Survey> {
+        let archive = self.archive()?.open()?;
+        let surveying = tokio::task::spawn_blocking(move || survey(&archive));
+        let survey = surveying.await.context("cannot wait for the backup")??;
+        output::print(&show::survey(&survey, self.output))?;
+        Ok(survey)
+    }
+}
+
+/// Shows the progress as a bar on a terminal, and elsewhere as a line now and then.
+fn watch(is_stopped: impl Fn() -> bool) -> impl FnMut(Progress) -> ControlFlow<()> {
+    let (bar, mut said) = (
+        progress(0).with_finish(indicatif::ProgressFinish::AndClear),
+        Instant::now(),
+    );
+    move |Progress { done, total, .. }| {
+        bar.set_length(total);
+        bar.set_position(done);
+        if bar.is_hidden() && said.elapsed() >= SAY_EVERY {
+            said = Instant::now();
+            output::print_error(&show::progress(done, total));
+        }
+        match is_stopped() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    }
+}
+
+const SAY_EVERY: Duration = Duration::from_secs(10);

@@ -1,0 +1,87 @@
+//! The output of `quorate backup list` and `verify`.
+
+use crate::snapshot::{Output, size};
+use quorate_ctl::Table;
+use quorate_server::archive::{Loss, Point, Span, Survey};
+use serde_json::{Value, json};
+
+pub(super) fn survey(survey: &Survey, output: Output) -> String {
+    match output {
+        Output::Text => text(survey),
+        Output::Json => format!("{}\n", as_json(survey)),
+    }
+}
+
+pub(super) fn progress(done: u64, total: u64) -> String {
+    format!("{} of about {} are read", size(done), size(total))
+}
+
+fn text(survey: &Survey) -> String {
+    let row = |span: &Span| {
+        vec![
+            span.lineage.to_string(),
+            format!("{:016x}", span.cluster),
+            format!("{} to {}", span.first.revision, span.last.revision),
+            span.first.rfc3339(),
+            span.last.rfc3339(),
+            span.bases.to_string(),
+        ]
+    };
+    let table = Table {
+        header: vec![
+            "LINEAGE",
+            "CLUSTER",
+            "REVISIONS",
+            "FROM",
+            "LAST WRITE",
+            "FULL COPIES",
+        ],
+        rows: survey.spans.iter().map(row).collect(),
+    };
+    let mut text = match survey.spans.is_empty() {
+        true => "Nothing can be restored from this folder.\n".to_owned(),
+        false => table.draw(),
+    };
+    text += &format!(
+        "The backup has {} objects with {}.\n",
+        survey.objects,
+        size(survey.bytes)
+    );
+    text.extend(
+        survey
+            .damage
+            .iter()
+            .map(|damage| format!("The object {damage}.\n")),
+    );
+    text.extend(survey.losses.iter().map(|loss| format!("Lost: {loss}.\n")));
+    if !survey.damage.is_empty() && survey.losses.is_empty() {
+        text += "No revision is lost, because other objects cover the damaged ones.\n";
+    }
+    text
+}
+
+fn as_json(survey: &Survey) -> Value {
+    let point =
+        |point: Point| json!({ "revision": point.revision, "time": point.rfc3339(), "index": point.index.0 });
+    let span = |span: &Span| {
+        json!({
+            "lineage": span.lineage,
+            "clusterId": format!("{:016x}", span.cluster),
+            "first": point(span.first),
+            "last": point(span.last),
+            "fullCopies": span.bases,
+        })
+    };
+    let loss = |it: &Loss| json!({ "lineage": it.lineage, "after": it.after.map(point), "before": it.before.map(point) });
+    let damage = survey
+        .damage
+        .iter()
+        .map(|it| json!({ "object": it.object, "problem": it.problem }));
+    json!({
+        "spans": survey.spans.iter().map(span).collect::<Value>(),
+        "damage": damage.collect::<Value>(),
+        "losses": survey.losses.iter().map(loss).collect::<Value>(),
+        "objects": survey.objects,
+        "bytes": survey.bytes,
+    })
+}

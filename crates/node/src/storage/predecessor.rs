@@ -1,0 +1,86 @@
+//! The file `PREDECESSOR`, by which a restored cluster may write to the continuous backup of the cluster before it.
+//!
+//! ```text
+//! quorate predecessor
+//! format 1
+//! cluster 88969dbf9c292978
+//! end 2 1042                 (optional)
+//! crc32c 1a2b3c4d            (of all lines above)
+//! ```
+
+use quorate_wal::Disk;
+
+use super::{StorageError, whole_file};
+use crate::codec::frame::ClusterId;
+
+/// The name of the file.
+pub const FILE: &str = "PREDECESSOR";
+
+/// The cluster that a restored one takes the place of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Predecessor {
+    /// Its id.
+    pub cluster: ClusterId,
+    /// The numbers of the newest lineage and of that one's last object at the time of the restore. If the backup has
+    /// grown since, that cluster still runs. `None` if a person has declared it lost.
+    pub end: Option<(u64, u64)>,
+}
+
+impl Predecessor {
+    /// The text of the file.
+    #[must_use]
+    pub fn format(&self) -> String {
+        let end = self.end.map(|(lineage, last)| format!("end {lineage} {last}\n"));
+        whole_file::sealed(format!(
+            "{HEAD}cluster {}\n{}",
+            self.cluster,
+            end.unwrap_or_default()
+        ))
+    }
+
+    /// Reads the file. One that is damaged or of another format allows nothing, and counts as missing.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn read(disk: &dyn Disk) -> Result<Option<Self>, StorageError> {
+        let text = whole_file::read(disk, FILE, MAX_BYTES)?;
+        Ok(text.and_then(|text| Self::parse(std::str::from_utf8(&text).ok()?)))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let words: Vec<&str> = text.strip_prefix(HEAD)?.split_whitespace().collect();
+        let cluster = ClusterId(u64::from_str_radix(words.get(1)?, 16).ok()?);
+        let end = match words[2..] {
+            ["end", lineage, last, ..] => Some((lineage.parse().ok()?, last.parse().ok()?)),
+            _ => None,
+        };
+        Some(Self { cluster, end }).filter(|read| read.format() == text)
+    }
+}
+
+const HEAD: &str = "quorate predecessor\nformat 1\n";
+const MAX_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &str =
+        "quorate predecessor\nformat 1\ncluster 00000000000000ff\nend 2 1042\ncrc32c 8875b97d\n";
+
+    #[test]
+    fn a_predecessor_has_the_text_of_its_first_version_and_no_cut_or_flipped_one_counts() {
+        let (cluster, end) = (ClusterId(0xff), Some((2, 1042)));
+        assert_eq!(Predecessor { cluster, end }.format(), GOLDEN);
+        for end in [end, None] {
+            let predecessor = Predecessor { cluster, end };
+            assert_eq!(Predecessor::parse(&predecessor.format()), Some(predecessor));
+        }
+        for at in 0..GOLDEN.len() {
+            let mut flipped = GOLDEN.as_bytes().to_vec();
+            flipped[at] ^= 1;
+            assert_eq!(Predecessor::parse(&String::from_utf8(flipped).unwrap()), None);
+            assert_eq!(Predecessor::parse(&GOLDEN[..at]), None);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Prepares the data directory of a new cluster from a continuous backup, by way of the file of an ordinary one.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_archive::{Archive, ArchiveError, Goal, Replayed, Watch, Workshop};
+use quorate_node::storage::SET_ASIDE;
+use quorate_wal::{Disk, OsDisk};
+
+use super::ArchiveConfig;
+use crate::backup::{self, Backup, BackupError, Succession};
+use crate::codec::frame::ClusterId;
+use crate::config::Config;
+use crate::machine::Machine;
+use crate::storage;
+
+impl Config {
+    /// As [`Config::restore`], from a continuous backup. `machine` makes the machine in its initial state, such as
+    /// `Typed::<S>::default`. It applies the commands after the backup's last snapshot, so it must know their version.
+    ///
+    /// Call it for each member with the same goal, after the old cluster has stopped. The new cluster may write to the
+    /// same folder, and begins a new lineage there. The disk needs room for three copies of the state.
+    ///
+    /// # Errors
+    /// If the directory is in use, the goal cannot be restored, a setting is wrong, or something cannot be written.
+    pub fn restore_archive<M: Machine>(
+        &self,
+        archive: &ArchiveConfig,
+        goal: impl Into<Goal>,
+        machine: impl Fn() -> M,
+    ) -> Result<Backup, BackupError> {
+        self.restore_watched(archive, goal.into(), machine, &mut |_| ControlFlow::Continue(()))
+    }
+
+    fn restore_watched<M: Machine>(
+        &self,
+        archive: &ArchiveConfig,
+        goal: Goal,
+        machine: impl Fn() -> M,
+        watch: &mut Watch<'_>,
+    ) -> Result<Backup, BackupError> {
+        self.refuse_used()?;
+        self.check()?;
+        storage::examine(&self.data_dir).map_err(crate::StartError::from)?;
+        let scratch =
+            Scratch::within(&self.data_dir).map_err(|error| BackupError::file(&self.data_dir, error))?;
+        let mut state = scratch.replay(&archive.open()?, goal, machine, watch)?;
+        let (file, last, segments) = (scratch.path().join("backup"), state.last(), state.segments());
+        let failed = |problem: &dyn std::fmt::Display| ArchiveError::Local(problem.to_string()).into();
+        backup::save_state(
+            &file,
+            (ClusterId(state.cluster), last),
+            state.machine(),
+            segments.as_ref(),
+            &failed,
+        )?;
+        let place = [state.cluster, state.lineage, state.later_lineages, last.index.0];
+        let succession = Succession {
+            // The files of two members differ if the state has a hash map.
+            checksum: Some(crc32c::crc32c(place.map(u64::to_le_bytes).as_flattened())),
+            predecessor: state.predecessor,
+            skipped: state.later_lineages,
+        };
+        drop(state);
+        self.restore_as(&file, succession)
+    }
+}
+
+impl ArchiveConfig {
+    /// Restores the latest state for a managed member. `progress` is told the bytes that were read, and all bytes.
+    pub(crate) fn restore_latest<M: Machine>(
+        &self,
+        config: &Config,
+        machine: impl Fn() -> M,
+        progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
+    ) -> Result<(), String> {
+        let restored = config.restore_watched(self, Goal::default(), machine, &mut |it| {
+            progress(it.done, it.total)
+        });
+        restored.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// A private folder for the work of a restore. It is deleted when this is dropped.
+#[derive(Debug)]
+pub struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Creates the folder, which must not exist.
+    ///
+    /// # Errors
+    /// If it exists, or cannot be created.
+    pub fn at(path: PathBuf) -> io::Result<Self> {
+        DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(Self(path))
+    }
+
+    /// Creates the folder in a data directory that is about to be filled, in place of one that a crash has left.
+    ///
+    /// # Errors
+    /// If it cannot be created.
+    pub fn within(data_dir: &Path) -> io::Result<Self> {
+        let parent = data_dir.join(SET_ASIDE);
+        DirBuilder::new().recursive(true).mode(0o700).create(&parent)?;
+        remove(&parent.join("replay"))?;
+        Self::at(parent.join("replay"))
+    }
+
+    /// The path of the folder.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Restores a state, whose segments are in this folder.
+    ///
+    /// # Errors
+    /// If the goal cannot be restored, the folder cannot be written, or `watch` stops the work.
+    pub fn replay<M: Machine>(
+        &self,
+        archive: &Archive,
+        goal: Goal,
+        machine: impl Fn() -> M,
+        watch: &mut Watch<'_>,
+    ) -> Result<Replayed<M>, ArchiveError> {
+        let folder = self.0.join("state");
+        archive.replay(goal, &mut InFolder { folder, machine }, watch)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // What is left takes room, and does no other harm.
+        let _ = remove(&self.0);
+        if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
+            // This fails if the folder has old data too.
+            let _ = fs::remove_dir(parent);
+        }
+    }
+}
+
+struct InFolder<F> {
+    folder: PathBuf,
+    machine: F,
+}
+
+impl<M, F: Fn() -> M> Workshop<M> for InFolder<F> {
+    fn machine(&mut self) -> M {
+        (self.machine)()
+    }
+
+    fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
+        remove(&self.folder)?;
+        Ok(Arc::new(OsDisk::open(&self.folder)?))
+    }
+}
+
+fn remove(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

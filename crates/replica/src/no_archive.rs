@@ -1,0 +1,67 @@
+//! Takes the place of `archive` in builds without that feature. Its type has no values, so no method is ever called.
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use quorate_node::health::{Finding, Verdict};
+use quorate_node::managed::Backup;
+use quorate_raft::{EntryId, Index, Status};
+use quorate_wal::Disk;
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::error::StartError;
+use crate::queue::Queue;
+use crate::storage::{Identity, LogHold, Storage};
+
+/// Stands for the settings of a continuous backup in a build without the feature `archive`. It has no values.
+#[derive(Clone, Debug)]
+pub enum ArchiveConfig {}
+
+pub(crate) type Archiving = ArchiveConfig;
+
+impl ArchiveConfig {
+    pub(crate) fn open(_: &Config, _: &Arc<dyn Disk>, _: &Storage) -> Result<Option<Arc<Self>>, StartError> {
+        Ok(None)
+    }
+
+    pub(crate) fn looker(&self) -> Result<fn() -> Backup, Infallible> {
+        match *self {}
+    }
+
+    pub(crate) fn restore_latest<M>(
+        &self,
+        _: &Config,
+        _: impl Fn() -> M,
+        _: &dyn Fn(u64, u64) -> ControlFlow<()>,
+    ) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn hold(&self) -> LogHold {
+        match *self {}
+    }
+
+    pub(crate) fn close(&self) {}
+
+    pub(crate) fn note_applied(&self, _: Index, _: u64) {}
+
+    pub(crate) fn note_snapshot(&self, _: EntryId, _: u64) {}
+
+    pub(crate) fn safe(&self) -> Index {
+        match *self {}
+    }
+
+    pub(crate) fn tick(&self, _: &mut Verdict) {}
+
+    pub(crate) fn finding(&self, _: &Status) -> Option<Finding> {
+        match *self {}
+    }
+
+    pub(crate) async fn flush(&self) {}
+
+    pub(crate) fn ship(&self, _: Identity, _: &watch::Receiver<Arc<Status>>, _: &Queue<()>) {}
+
+    pub(crate) fn keep_up(&self, _: Identity, _: Option<&str>, _: &dyn Fn(), _: &Queue<()>) {}
+}
