@@ -6,12 +6,13 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Respond};
 use quorate_node::storage::predecessor::Predecessor;
-use quorate_node::storage::{Snapshots, StorageError};
+use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
 use quorate_node::{Machine, SnapshotPolicy};
 use quorate_raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use quorate_segments::Segments;
@@ -203,8 +204,10 @@ impl Archive {
                 .map(|kind| format!("the data of {}", kind.escape_debug()));
             return Err(ArchiveError::OtherKind(kind.unwrap_or_else(|| RAW.to_owned())));
         }
-        let snapshots = Snapshots::open(workshop.disk().map_err(ArchiveError::local)?);
-        let snapshots = snapshots.map_err(ArchiveError::local)?;
+        let disk = workshop.disk().map_err(ArchiveError::local)?;
+        disk.create_dir(Path::new(SNAPSHOTS_DIR))
+            .map_err(ArchiveError::local)?;
+        let snapshots = Snapshots::of(disk);
         let nothing = SnapshotMeta {
             id: EntryId::ZERO,
             configuration: Arc::new(Configuration::unknown()),

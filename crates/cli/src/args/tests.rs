@@ -159,6 +159,7 @@ pub(super) fn with_file(
         Command::Dev(_)
         | Command::Member(_)
         | Command::Snapshot(_)
+        | Command::Backup(_)
         | Command::Ctl(_)
         | Command::Dashboard(_)
         | Command::Utl(_)

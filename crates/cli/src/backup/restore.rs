@@ -2,7 +2,7 @@
 
 use super::{Source, watch};
 use crate::snapshot::{NewMember, Output, TemporaryFile, interruptible, shown, size};
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::output;
 use quorate_server::archive::{ArchiveConfig, Goal, Moment, Point, Scratch};
@@ -82,6 +82,7 @@ fn save(
     stop: &AtomicBool,
 ) -> anyhow::Result<String> {
     let archive = archive.open()?;
+    let mut partial = TemporaryFile::begin(file)?.unguarded();
     let folder = file.with_added_extension(format!("restoring-{}", std::process::id()));
     let scratch =
         Scratch::at(folder).with_context(|| format!("cannot create a folder beside {}", file.display()))?;
@@ -91,8 +92,8 @@ fn save(
         &scratch,
         &mut watch(|| stop.load(Ordering::Relaxed)),
     )?;
-    let mut partial = TemporaryFile::begin(file)?;
     partial.write_with(|out| archived.state.write(out))?;
+    ensure!(!stop.load(Ordering::Relaxed), "the restore was stopped");
     let (status, revision, file) = (partial.finish()?, archived.state.revision(), file.display());
     let text = match output {
         Output::Text => {

@@ -172,7 +172,7 @@ pub(crate) struct TemporaryFile {
     path: PathBuf,
     target: PathBuf,
     is_finished: bool,
-    _removal: RemovalOnSignal,
+    removal: Option<RemovalOnSignal>,
 }
 
 impl TemporaryFile {
@@ -209,7 +209,7 @@ impl TemporaryFile {
             }
         }
         let partial = Self {
-            _removal: RemovalOnSignal::of(&path),
+            removal: Some(RemovalOnSignal::of(&path)),
             file,
             path,
             target: target.to_path_buf(),
@@ -219,6 +219,12 @@ impl TemporaryFile {
         let emptied = partial.file.set_len(0);
         emptied.with_context(|| partial.cannot_write())?;
         Ok(partial)
+    }
+
+    /// Leaves signals to a caller that has more to remove, and that drops this file then.
+    pub(crate) fn unguarded(mut self) -> Self {
+        self.removal.take();
+        self
     }
 
     fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
