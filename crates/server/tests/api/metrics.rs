@@ -357,7 +357,8 @@ async fn the_docs_list_what_there_is() {
     for (name, about) in &printed {
         assert_eq!(listed.get(name), Some(about), "{name} in docs/metrics.md");
     }
-    for name in listed.keys() {
+    // This cluster has no continuous backup. `tests/backup` reads the metric of one that has.
+    for name in listed.keys().filter(|name| *name != "quorate_backup_lag_seconds") {
         assert!(
             printed.contains_key(name),
             "{name} is in docs/metrics.md, and not on the page"
