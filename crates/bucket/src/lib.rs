@@ -3,7 +3,7 @@
 //!
 //! - Every call has a deadline that grows with its bytes, and [`Store::close`] ends all calls at once.
 //! - No error has a secret: the texts of the service and of `object_store` are never passed on (`problem`).
-//! - A store has a runtime of its own, so its calls block, and must not be made from a task.
+//! - A store has a runtime of its own, so its calls block the calling thread, as those of `std::fs` do.
 //!
 //! This crate is a part of `quorate`, and may change in any release.
 
@@ -85,14 +85,16 @@ impl Store {
                 .map_err(|error| problem::of_call(&self.location, &error))
         };
         let mut is_closed = self.is_closed.subscribe();
-        self.handle.block_on(async {
+        // Tokio's own `block_on` would panic in a task of the caller's runtime, and that task's budget must not apply.
+        let _entered = self.handle.enter();
+        futures::executor::block_on(tokio::task::coop::unconstrained(async {
             tokio::select! {
                 biased;
                 _ = is_closed.wait_for(|is_closed| *is_closed) => Err(problem::passing("this member stops".to_owned())),
                 done = work => done,
                 () = tokio::time::sleep(patience) => Err(problem::of_silence(&self.location, patience)),
             }
-        })
+        }))
     }
 
     async fn client(&self, writes_to: Option<&str>) -> Result<Arc<dyn ObjectStore>, BucketError> {

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::{
-    Allowance, Contradiction, Housekeeper, Identity, Opened, Options, Snapshots, Storage, StorageError,
+    Allowance, Contradiction, Housekeeper, Identity, LogHold, Opened, Options, Snapshots, Storage,
+    StorageError,
 };
 use quorate_raft::{
     Configuration, Entry, EntryId, GroupId, HardState, Index, LogReadError, NodeId, Payload, Purpose,
@@ -647,6 +648,28 @@ fn the_log_is_bounded_in_bytes_and_given_up_where_room_is_scarce() {
         let snapshots = storage.snapshots();
         assert!(snapshots.release_reserve().unwrap() && !snapshots.release_reserve().unwrap());
     }
+}
+
+#[test]
+fn the_log_stays_for_a_backup_only_while_that_is_affordable() {
+    let (disk, hold) = (MemDisk::new(), LogHold::default());
+    let (storage, _) = with_large_entries(&disk, &configuration());
+    let deleted = |held_bytes| {
+        let mut allowance = Allowance::of(16 << 10);
+        (allowance.retained_bytes, allowance.held_bytes) = (24 << 10, held_bytes);
+        let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
+        let log = housekeeper
+            .with_hold(Some(hold.clone()))
+            .look(Index(100))
+            .unwrap()
+            .log;
+        assert_eq!(log.keep_after, Some(Index(20)));
+        log.delete_through.0
+    };
+    hold.keep_after(Index(20));
+    assert_eq!((deleted(1 << 20), deleted(64 << 10)), (20, 65));
+    disk.set_capacity(0);
+    assert_eq!(deleted(1 << 20), 77);
 }
 
 #[test]

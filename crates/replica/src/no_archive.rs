@@ -26,7 +26,7 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn looker(&self) -> Result<fn() -> Backup, Infallible> {
+    pub(crate) fn lookup(&self) -> Result<fn() -> Backup, Infallible> {
         match *self {}
     }
 

@@ -409,7 +409,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// If this node leads, transfers leadership to the most suitable other member. Waits no longer than an
-    /// election timeout.
+    /// election timeout, and before that up to three seconds for a continuous backup.
     ///
     /// Requests wait meanwhile, here and on the other members, and are served by the new leader.
     pub async fn step_down(&self) {
@@ -422,6 +422,8 @@ impl<M: Machine> Replica<M> {
         if status.role != RoleKind::Leader || is_alone {
             return;
         }
+        // The next leader may be about to stop too.
+        self.flush_archive().await;
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Best);
         // An election without a transfer would take no longer.
         let patience = self.shared.election_timeout;
@@ -440,6 +442,12 @@ impl<M: Machine> Replica<M> {
     /// A [`StateMachine`](crate::StateMachine) is saved in a snapshot, so that the next program replays no command.
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
+        self.flush_archive().await;
+        self.shared.stop_in_good_order();
+        self.closed().await
+    }
+
+    async fn flush_archive(&self) {
         if let Some(archiving) = self
             .shared
             .archiving
@@ -448,8 +456,6 @@ impl<M: Machine> Replica<M> {
         {
             archiving.flush().await;
         }
-        self.shared.stop_in_good_order();
-        self.closed().await
     }
 
     /// Waits until the node has stopped, its threads have ended and its directory is unlocked.

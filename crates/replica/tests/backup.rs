@@ -17,7 +17,7 @@ use crate::common::{Cluster, Journal, LOG, PATIENCE, Scratch, logged};
 
 /// A text for each number, on disk. A command without a text removes one, and returns it.
 #[derive(Default, Serialize, Deserialize)]
-struct Texts(BTreeMap<u8, Stored<String>>);
+pub(crate) struct Texts(BTreeMap<u8, Stored<String>>);
 
 impl LargeStateMachine for Texts {
     type Command = (u8, Option<String>);
@@ -40,7 +40,7 @@ impl LargeStateMachine for Texts {
     }
 }
 
-fn alone(directory: &Path) -> Config {
+pub(crate) fn alone(directory: &Path) -> Config {
     let mut config = Config::new(1).peers([(1, "127.0.0.1:0")]).data_dir(directory);
     config.request_timeout = PATIENCE;
     config.segment_bytes = 4 << 20;

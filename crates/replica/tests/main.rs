@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
+#[cfg(feature = "archive")]
+mod archive;
 mod backup;
 mod client_sessions;
 mod clients;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate::managed::{Managed, Wanted};
-use quorate::{Replica, Typed};
+use quorate::{Config, Replica, Typed};
 use tokio::task::JoinHandle;
 
 use crate::common::{Cluster, Journal, LOG, PATIENCE, eventually, logged};
@@ -49,8 +49,11 @@ impl Processes {
     }
 
     fn start(&mut self, number: u64) {
+        self.start_with(number, self.room.config(number));
+    }
+
+    fn start_with(&mut self, number: u64, mut config: Config) {
         let managed = Managed::new(format!("m{number}"), self.wanted.clone());
-        let mut config = self.room.config(number);
         // A request that fails is repeated, and must not use up the patience of the test.
         config.request_timeout = Duration::from_secs(2);
         let node = Arc::new(Mutex::new(None));
@@ -255,4 +258,40 @@ async fn the_directory_of_another_program_is_refused_and_not_touched() {
         error.to_string().contains("IDENTITY") && foreign.exists(),
         "{error}"
     );
+}
+
+#[cfg(feature = "archive")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_may() {
+    use crate::archive::{archive_in, shipped};
+
+    let (mut processes, folder) = (Processes::of(3), crate::common::Scratch::new());
+    let archive = archive_in(folder.path());
+    let start = |processes: &mut Processes, may_restore| {
+        for number in 1..=3 {
+            let config = processes.room.config(number);
+            processes.start_with(number, config.archive(archive.clone().auto_restore(may_restore)));
+        }
+    };
+    start(&mut processes, false);
+    processes.settled().await;
+    processes.write(1).await;
+    shipped(&processes.node(1).unwrap(), &archive, 1).await;
+    for number in 1..=3 {
+        processes.stop(number).await;
+    }
+    (1..=3).for_each(|number| fs::remove_dir_all(processes.room.data_dir(number)).unwrap());
+
+    start(&mut processes, false);
+    for number in 1..=3 {
+        processes.waits(number, "because there is a backup").await;
+    }
+    for process in std::mem::take(&mut processes.running).into_values() {
+        process.task.abort();
+        assert!(process.task.await.unwrap_err().is_cancelled());
+    }
+    start(&mut processes, true);
+    assert_eq!(processes.settled().await.1, [1]);
+    shipped(&processes.node(1).unwrap(), &archive, 2).await;
+    processes.end().await;
 }

@@ -178,10 +178,12 @@ impl ManagedServer {
         let Some(archive) = self.options.backup.clone() else {
             return Ok(());
         };
+        let token =
+            getrandom::u64().map_err(|error| quorate::StartError::System(std::io::Error::other(error)))?;
         let member = ServerConfig {
             data_dir: restoring.into.clone(),
             // Two restores of one state must not give the same ids.
-            initial_cluster_token: getrandom::u64().unwrap_or_default().to_string(),
+            initial_cluster_token: token.to_string(),
             ..self.config()
         };
         let restore = ArchiveRestore::new(archive, Goal::default(), Bump::BeyondClients, member);

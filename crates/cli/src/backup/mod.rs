@@ -74,7 +74,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 .show(|archive| archive.verify(&mut watch(|| false)))
                 .await?;
             ensure!(
-                survey.damage.is_empty(),
+                survey.damage.is_empty() && survey.losses.is_empty(),
                 "the backup is damaged: the spans above can still be restored"
             );
             ensure!(!survey.spans.is_empty(), ArchiveError::Empty);

@@ -118,16 +118,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         tracing::warn!("{note}");
     }
     warn_of_unread_variables();
-    let (members_file, beside) = (options.cluster.members_file.clone(), options.start_options()?);
+    let (members_file, further) = (options.cluster.members_file.clone(), options.start_options()?);
     let config = options.into_config()?;
     let (name, data_dir) = (config.name.clone(), config.data_dir.clone());
-    let managed = members_file.map(|file| ManagedServer::new(config.clone(), beside.clone(), file));
+    let managed = members_file.map(|file| ManagedServer::new(config.clone(), further.clone(), file));
     let managed = managed.transpose()?;
     log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
     let (supervisor, mut stop) = (SystemdNotifier::from_environment(), pin!(stop));
     loop {
         let started = match &managed {
-            None => Server::start_with(config.clone(), beside.clone()).await,
+            None => Server::start_with(config.clone(), further.clone()).await,
             // It may wait for ever.
             Some(managed) => tokio::select! {
                 started = managed.start() => started,

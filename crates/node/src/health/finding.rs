@@ -99,8 +99,8 @@ causes! {
     LoopStuck = "loop_stuck", "If this lasts and its disk is sound, restart it.";
     /// No member hears this one, and its host does not say that the process has ended.
     Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
-    /// The process has ended, or was never started.
-    Down = "down", "Start it. If its data is lost, replace it.";
+    /// The process has ended, was never started, or does not take part.
+    Down = "down", "Start it, or read its log. If its data is lost, replace it, unless the cluster manages its members.";
     /// One member does not hear another, which runs.
     LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
     /// Committed entries reach the member too slowly.

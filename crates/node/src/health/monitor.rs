@@ -86,6 +86,8 @@ pub enum Connection {
     WithoutReports,
     /// Its host answers that nothing listens on its port.
     Refused,
+    /// A process answers at its address, and gives this reason why it does not take part.
+    Rejected(String),
     /// It cannot be reached, for this reason.
     Failed(String),
 }
@@ -389,6 +391,7 @@ impl Peer {
                 Cause::Down,
                 "is down: nothing listens on its peer port".to_owned(),
             ),
+            Connection::Rejected(reason) => (Cause::Down, format!("runs, and does not take part ({reason})")),
             Connection::Failed(reason) => (
                 Cause::Silent,
                 format!("is frozen or cut off: nothing has been heard of it for {silence} ({reason})"),

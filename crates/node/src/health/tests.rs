@@ -326,6 +326,10 @@ fn members_of_an_older_release_are_unknown_and_fail_nobody() {
         .set_connection(NodeId(2), Connection::Refused);
     cluster.pass(3);
     assert_eq!(cluster.seen_by(3), "degraded down:2");
+    let rejected = Connection::Rejected("it has no data".to_owned());
+    cluster.at(3).monitor.set_connection(NodeId(2), rejected);
+    cluster.pass(1);
+    assert_eq!(cluster.seen_by(3), "degraded down:2");
 }
 
 #[test]

@@ -81,6 +81,15 @@ pub struct Membership {
 pub struct Answers(pub BTreeMap<String, Standing>);
 
 impl Answers {
+    /// True if a process has answered that runs a node, or has data of an earlier cluster.
+    #[must_use]
+    pub fn show_data(&self) -> bool {
+        self.0.values().any(|standing| match &standing.state {
+            State::Vacant(vacancy) => matches!(vacancy.former, Former::Unknown | Former::Cluster(_)),
+            State::Member(_) => true,
+        })
+    }
+
     /// The answer from the address of a wanted member, unless another process has given it.
     pub(super) fn of(&self, member: &WantedMember) -> Option<&State> {
         let standing = self.0.get(&member.address)?;

@@ -52,10 +52,7 @@ struct InUse {
 
 impl Snapshots {
     /// Opens the directory of snapshots, and removes unfinished files.
-    ///
-    /// # Errors
-    /// If the directory cannot be read or written.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         quorate_wal::remove_unfinished_checkpoints(disk.as_ref(), Path::new(DIR))?;
         Ok(Self::of(disk))
     }

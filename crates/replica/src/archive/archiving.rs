@@ -43,7 +43,7 @@ pub(super) struct Shared {
     pub(super) snapshots: VecDeque<(EntryId, Point)>,
     /// The work of this node as the leader of a term.
     pub(super) leading: Option<Leading>,
-    /// True if the node is about to stop, so that entries do not wait for their turn.
+    /// True while the node is about to stop or to step down, so that entries do not wait for their turn.
     pub(super) is_urgent: bool,
     /// True if another member reports a trouble with the backup.
     is_explained: bool,
@@ -176,14 +176,15 @@ impl Archiving {
     pub(crate) async fn flush(&self) {
         let (goal, deadline) = (self.present().index, Instant::now() + FLUSH_PATIENCE);
         let is_pending = || {
-            let mut shared = self.shared.lock();
-            shared.is_urgent = true;
+            let shared = self.shared.lock();
             let works = |leading: &Leading| leading.log_error.is_none() && leading.upkeep_error.is_none();
             shared.leading.as_ref().is_some_and(works) && shared.timeline.safe() < goal
         };
+        self.shared.lock().is_urgent = true;
         while is_pending() && Instant::now() < deadline {
             tokio::time::sleep(FLUSH_PATIENCE / 100).await;
         }
+        self.shared.lock().is_urgent = false;
     }
 }
 

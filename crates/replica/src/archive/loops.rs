@@ -18,7 +18,7 @@ impl Archiving {
     /// Ships the log until `stop` is closed.
     pub(crate) fn ship(&self, identity: Identity, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
         let mut shipper = Shipper::new(self.archive.clone(), self.policy.object_bytes);
-        let (mut pace, mut pause, mut led, mut origin) = (Pace::new(), Duration::ZERO, None, None);
+        let (mut pace, mut pause, mut led) = (Pace::new(), Duration::ZERO, None);
         while stop.take(&mut Vec::new(), Some(Instant::now() + pause)) == Taken::Open {
             let (status, begun) = (Arc::clone(&status.borrow()), Instant::now());
             pause = TICK;
@@ -32,17 +32,18 @@ impl Archiving {
                 shipper.forget();
                 pace = Pace::new();
             }
-            if !pace.is_due() && !shared.is_urgent {
+            let present = self.present();
+            let is_idle = shipper.head().is_some_and(|head| head.last() >= present.index);
+            if is_idle || !(pace.is_due() || shared.is_urgent) {
                 continue;
             }
-            let points = Vec::from_iter(shared.timeline.points().chain([self.present()]));
+            let points = Vec::from_iter(shared.timeline.points().chain([present]));
             drop(shared);
             let before = shipper.head().map(|head| head.lineage());
-            origin.take_if(|_| before.is_none());
-            let (writer, predecessor) = origin.get_or_insert_with(|| self.origin_of(identity, &status));
             let outcome = shipper.step(&Source {
-                writer,
-                predecessor: *predecessor,
+                writer: &self.writer(identity, &status),
+                // Without this file the shipper only recognizes less as its own.
+                predecessor: Predecessor::read(self.disk.as_ref()).ok().flatten(),
                 log: &self.log,
                 // Entries that only the others have stored may still be different in this log.
                 stored: status.commit_index.min(status.durable_index),
@@ -63,21 +64,21 @@ impl Archiving {
         }
     }
 
-    /// This member's identity as a writer, and the cluster whose backup it may continue.
-    fn origin_of(&self, identity: Identity, status: &Status) -> (Writer, Option<Predecessor>) {
-        // Without these files the shipper only recognizes less as its own.
+    /// This member as a writer. It names former members too, because one of them may have written the last object.
+    fn writer(&self, identity: Identity, status: &Status) -> Writer {
         let known = KnownPeers::open(Arc::clone(&self.disk), "").ok();
-        let members = status
-            .configuration
-            .members()
+        let mut nodes = known.as_ref().map(KnownPeers::nodes).unwrap_or_default();
+        nodes.sort_by_key(|node| !status.configuration.is_member(*node));
+        let others = nodes
             .into_iter()
-            .filter(|node| *node != identity.node);
-        let others = members.filter_map(|node| known.as_ref()?.incarnation_of(node));
-        let writer = Writer {
+            .filter_map(|node| known.as_ref()?.incarnation_of(node));
+        Writer {
             cluster: identity.cluster,
-            directories: others.chain([identity.incarnation]).collect(),
-        };
-        (writer, Predecessor::read(self.disk.as_ref()).ok().flatten())
+            directories: std::iter::once(identity.incarnation)
+                .chain(others)
+                .take(MOST_DIRECTORIES)
+                .collect(),
+        }
     }
 
     /// Writes, checks and expires bases until `stop` is closed. `save` asks the machine for a snapshot.
@@ -111,12 +112,16 @@ impl Archiving {
                 term,
                 begun,
             };
-            let outcome = upkeep.step(&head, SystemTime::now(), &mut member);
+            let outcome = match upkeep.step(&head, SystemTime::now(), &mut member) {
+                // Nobody sees the error if the reason is that the node has stopped, or no longer leads.
+                Err(ArchiveError::Stopped) => Err(ArchiveError::Local(SCARCE.to_owned())),
+                outcome => outcome,
+            };
             match (&outcome, upkeep.covered()) {
                 (Ok(_), _) => pace.succeed(begun),
                 // Each attempt may move a whole base, and nothing is lost meanwhile.
                 (Err(_), Some(_)) => pace.fail(self.policy.check_every),
-                (Err(_), None) => pace.fail(LONGEST_PAUSE),
+                (Err(_), None) => pace.fail(LONGEST_PAUSE.max(begun.elapsed())),
             }
             self.shared.lock().record(term, |leading| {
                 leading.is_outdated = outcome == Ok(false);
@@ -212,3 +217,6 @@ impl Pace {
 const SHIP_EVERY: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(120);
+/// A bound on the names of data directories in each object.
+const MOST_DIRECTORIES: usize = 128;
+const SCARCE: &str = "it has given up a slow full copy, because its own disk is short of space: free some";

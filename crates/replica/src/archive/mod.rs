@@ -115,7 +115,7 @@ impl ArchiveConfig {
     }
 
     /// Returns the function by which a process without data looks at the backup. That function blocks.
-    pub(crate) fn looker(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
+    pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
         let (archive, may_restore) = (self.open()?, self.auto_restore);
         Ok(move || match archive.is_empty() {
             Ok(true) => Backup::Absent,

@@ -106,7 +106,7 @@ impl Scratch {
     pub fn within(data_dir: &Path) -> io::Result<Self> {
         let parent = data_dir.join(SET_ASIDE);
         DirBuilder::new().recursive(true).mode(0o700).create(&parent)?;
-        remove(&parent.join("replay"))?;
+        storage::remove_folder(&parent.join("replay"))?;
         Self::at(parent.join("replay"))
     }
 
@@ -135,7 +135,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // What is left takes room, and does no other harm.
-        let _ = remove(&self.0);
+        let _ = storage::remove_folder(&self.0);
         if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
             // This fails if the folder has old data too.
             let _ = fs::remove_dir(parent);
@@ -154,14 +154,7 @@ impl<M, F: Fn() -> M> Workshop<M> for InFolder<F> {
     }
 
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
-        remove(&self.folder)?;
+        storage::remove_folder(&self.folder)?;
         Ok(Arc::new(OsDisk::open(&self.folder)?))
-    }
-}
-
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
     }
 }

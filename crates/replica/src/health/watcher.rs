@@ -240,6 +240,11 @@ fn connection_of(link: &Link) -> Connection {
         LinkState::Down {
             step: Step::Refused, ..
         } => Connection::Refused,
+        LinkState::Down {
+            step: Step::Rejected,
+            error,
+            ..
+        } => Connection::Rejected(error.clone()),
         LinkState::Down { error, .. } => Connection::Failed(error.clone()),
     }
 }

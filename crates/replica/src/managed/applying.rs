@@ -121,7 +121,7 @@ impl Managed {
                 Step::Restore => {
                     let directory = directory.clone();
                     let scratch = blocking(move || directory.scratch()).await?;
-                    break Entrance::Restore(Restoring::new(scratch.join("data")));
+                    break Entrance::Restore(Restoring::new(scratch.join("data"), questioner));
                 }
                 Step::Withdraw => applicant = draw()?,
                 Step::Begin(place) => break Entrance::Place(place, Start::Bootstrap),

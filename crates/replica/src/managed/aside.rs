@@ -8,7 +8,7 @@
 //! | `leaving` | a directory on its way here, which the next start finishes |
 //! | `abandoning` | the same, for a directory that is to be deleted |
 //! | `deleting` | files that are no longer needed |
-//! | `scratch` | the work of a recovery |
+//! | `scratch` | the work of a recovery or a restore |
 //! | `recovered` | its result, which waits until the old data has left |
 //! | `arriving` | the same on its way up, which the next start finishes |
 
@@ -48,6 +48,12 @@ impl Directory {
 
     pub(super) fn former(&self) -> Former {
         match self.newest().map(|path| cluster_of(&path)) {
+            // A folder that cannot be read may hold the last copy.
+            None if names(&self.0.join(SET_ASIDE))
+                .is_err_and(|error| error.kind() != io::ErrorKind::NotFound) =>
+            {
+                Former::Unknown
+            }
             None => Former::Nothing,
             Some(None) => Former::Unknown,
             Some(Some(cluster)) => Former::Cluster(cluster),
@@ -98,6 +104,8 @@ impl Directory {
                 self.delete(&path)?;
             }
         }
+        // A recovery or a restore that was killed has left it.
+        self.delete(&self.folder(SCRATCH))?;
         // This fails while something is left.
         let _ = fs::remove_dir(self.0.join(SET_ASIDE));
         Ok(())
@@ -154,7 +162,7 @@ impl Directory {
             move_data(&arriving, &self.0)?;
             self.delete(&arriving)?;
         }
-        remove(&self.folder(DELETING))
+        storage::remove_folder(&self.folder(DELETING))
     }
 
     /// The earlier directories with their numbers, the oldest first.
@@ -174,10 +182,10 @@ impl Directory {
     fn delete(&self, path: &Path) -> io::Result<()> {
         let deleting = self.folder(DELETING);
         if path.exists() {
-            remove(&deleting)?;
+            storage::remove_folder(&deleting)?;
             self.rename(path, &deleting)?;
         }
-        remove(&deleting)
+        storage::remove_folder(&deleting)
     }
 
     fn make(&self, name: &str) -> io::Result<()> {
@@ -214,13 +222,6 @@ fn cluster_of(directory: &Path) -> Option<ClusterId> {
     Some(storage::owner(directory).ok()??.cluster)
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}
-
 fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -231,3 +232,64 @@ const DELETING: &str = "deleting";
 const SCRATCH: &str = "scratch";
 const RECOVERED: &str = "recovered";
 const ARRIVING: &str = "arriving";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes the files of a node, each with this text.
+    fn fill(folder: &Path, text: &str) {
+        fs::create_dir_all(folder.join("wal")).unwrap();
+        for name in ["wal/1", "PROGRESS", "STARTS"] {
+            fs::write(folder.join(name), text).unwrap();
+        }
+    }
+
+    fn text_in(folder: &Path) -> [String; 3] {
+        ["wal/1", "PROGRESS", "STARTS"].map(|name| fs::read_to_string(folder.join(name)).unwrap())
+    }
+
+    #[test]
+    fn a_recovery_that_is_cut_off_after_any_move_loses_neither_the_old_data_nor_the_new() {
+        let moved = ["wal", "PROGRESS", "STARTS"];
+        for steps in 0..=7 {
+            let root = tempfile::tempdir().unwrap();
+            let (path, directory) = (root.path(), Directory(root.path().to_owned()));
+            let [leaving, recovered, arriving, old] =
+                [LEAVING, RECOVERED, ARRIVING, "1"].map(|name| directory.folder(name));
+            fill(path, "old");
+            fs::write(path.join("notes"), "mine").unwrap();
+            fill(&recovered, "new");
+            fs::create_dir(&leaving).unwrap();
+            let out = moved.map(|name| (path.join(name), leaving.join(name)));
+            let renames = [(leaving.clone(), old.clone()), (recovered, arriving.clone())];
+            let up = moved.map(|name| (arriving.join(name), path.join(name)));
+            for (from, to) in out.into_iter().chain(renames).chain(up).take(steps) {
+                fs::rename(from, to).unwrap();
+            }
+            directory.finish().unwrap();
+            assert_eq!(text_in(path), ["new"; 3], "{steps}");
+            assert_eq!(text_in(&old), ["old"; 3], "{steps}");
+            assert_eq!(names(&path.join(SET_ASIDE)).unwrap(), ["1"], "{steps}");
+            assert!(path.join("notes").exists());
+        }
+    }
+
+    #[test]
+    fn data_that_was_set_aside_or_cannot_be_listed_counts_and_the_rest_of_a_restore_does_not() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory(root.path().to_owned());
+        fill(&directory.scratch().unwrap().join("data"), "half");
+        assert_eq!(directory.former(), Former::Nothing);
+        fill(root.path(), "old");
+        directory.set_aside().unwrap();
+        assert_eq!(
+            (directory.has_data(), directory.former()),
+            (false, Former::Unknown)
+        );
+        directory.forget(ClusterId(1)).unwrap();
+        assert!(!root.path().join(SET_ASIDE).exists());
+        fs::write(root.path().join(SET_ASIDE), "no folder").unwrap();
+        assert_eq!(directory.former(), Former::Unknown);
+    }
+}

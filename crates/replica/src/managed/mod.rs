@@ -27,7 +27,6 @@ mod restoring;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::managed::{Keeper, Standing};
@@ -70,8 +69,8 @@ struct Shared {
     is_placed: Mutex<bool>,
     /// The sentence that says why the process waits, while it does.
     waiting: Mutex<Option<Arc<str>>>,
-    /// The time and the reason of the last restore that has failed.
-    failed_restore: Mutex<Option<(Instant, String)>>,
+    /// The last restore that has failed.
+    failed_restore: Mutex<Option<restoring::Failure>>,
     /// The record of the last node's progress, which says if its directory has turned out to be an older copy.
     progress: Mutex<Option<ProgressFile>>,
 }

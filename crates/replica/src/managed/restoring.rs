@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::{Managed, Shared};
 use crate::config::Config;
 use crate::error::StartError;
+use crate::transport::Questioner;
 
 /// A restore that runs on another thread. Dropping this makes the restore give up.
 #[doc(hidden)]
@@ -18,13 +19,27 @@ pub struct Restoring {
     /// The path for the new data directory.
     pub into: PathBuf,
     is_wanted: Arc<()>,
+    questioner: Questioner,
+}
+
+/// A restore that has failed.
+#[derive(Clone)]
+pub(super) struct Failure {
+    at: Instant,
+    /// The time until the next attempt. It doubles, because each one may read the whole backup.
+    pause: Duration,
+    problem: String,
 }
 
 impl Restoring {
-    pub(super) fn new(into: PathBuf) -> Self {
+    pub(super) fn new(into: PathBuf, questioner: Questioner) -> Self {
         tracing::warn!("no member has data, so this one restores the backup");
         let is_wanted = Arc::new(());
-        Self { into, is_wanted }
+        Self {
+            into,
+            is_wanted,
+            questioner,
+        }
     }
 
     /// The function that the restore calls with the bytes that it has read, and all bytes.
@@ -51,10 +66,37 @@ impl Managed {
         restoring: Restoring,
         outcome: Result<(), String>,
     ) -> Result<(), StartError> {
-        let restored = outcome.is_ok().then_some(restoring.into);
-        match outcome {
-            Ok(()) => tracing::info!("the backup is restored; the other members join this one"),
-            Err(problem) => *self.shared.failed_restore.lock() = Some((Instant::now(), problem)),
+        // A restore can take minutes, in which the others may have got their directories back.
+        let wanted = self.wanted();
+        let others = wanted
+            .members()
+            .iter()
+            .filter(|member| member.name != self.shared.name);
+        let answers = restoring
+            .questioner
+            .ask(others.map(|member| member.address.clone()).collect())
+            .await;
+        let restored = (outcome.is_ok() && !answers.show_data()).then_some(restoring.into);
+        match (outcome, &restored) {
+            (Ok(()), Some(_)) => tracing::info!("the backup is restored; the other members join this one"),
+            (Ok(()), None) => {
+                tracing::warn!("the restored backup is not used, because another member has data again")
+            }
+            (Err(problem), _) => {
+                let mut failure = self.shared.failed_restore.lock();
+                let pause = failure
+                    .as_ref()
+                    .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
+                let problem = format!(
+                    "{problem} (the next attempt comes after {} s, or after a restart)",
+                    pause.as_secs()
+                );
+                *failure = Some(Failure {
+                    at: Instant::now(),
+                    pause,
+                    problem,
+                });
+            }
         }
         self.end_recovery(data_dir, restored).await
     }
@@ -69,15 +111,15 @@ pub(super) fn follow_backup(
         return Ok(watch::channel(Backup::Absent).1);
     };
     let (look, shared) = (
-        archive.looker().map_err(StartError::of_archive)?,
+        archive.lookup().map_err(StartError::of_archive)?,
         Arc::clone(shared),
     );
     let (sender, receiver) = watch::channel(Backup::Unknown("it has not answered yet".to_owned()));
     let look = move || {
         let failure = shared.failed_restore.lock().clone();
         failure
-            .filter(|(at, _)| at.elapsed() < RETRY)
-            .map_or_else(&look, |(_, problem)| Backup::Unknown(problem))
+            .filter(|failure| failure.at.elapsed() < failure.pause)
+            .map_or_else(&look, |failure| Backup::Unknown(failure.problem))
     };
     // A thread of its own, because a bucket that hangs must delay neither the rounds nor the end of the process.
     let looking = std::thread::Builder::new()
@@ -91,5 +133,5 @@ pub(super) fn follow_backup(
 }
 
 const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// The pause after a restore that has failed.
-const RETRY: Duration = Duration::from_secs(30);
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1800);

@@ -84,6 +84,7 @@ impl ConnectionError {
     pub(super) fn step(&self) -> Step {
         match self {
             Self::Unreached(unreached) => unreached.step(),
+            Self::Refused(_) => Step::Rejected,
             _ => Step::Handshake,
         }
     }

@@ -65,6 +65,8 @@ pub(crate) enum Step {
     Refused,
     /// The handshake of TLS or of the protocol fails.
     Handshake,
+    /// A process answers the handshake with a reason why it is not this peer, or does not take this node.
+    Rejected,
     /// The connection was established, and broke or stalled.
     Stream,
 }
