@@ -2,6 +2,8 @@
 //!
 //! - The hash of a revision covers what a read at that revision sees. Compactions do not change it.
 //! - The hash of the state covers everything that commands have made, including readable history and leases.
+//! - The index has the checksum of each record, and these are joined. So no value is read, unless the caller asks for that
+//!   or the index came from a release without checksums. The result is the same either way.
 //! - Both are computed in steps, and commands may be applied between two steps. The result is that of the moment
 //!   at which the computation began.
 
@@ -9,9 +11,10 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use crate::crc::Crc;
 use crate::index::{Bookmark, Entry};
 use crate::reader::IN_MEMORY;
-use crate::record::Position;
+use crate::record::{HEADER, Position};
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::alarm_to_wire;
 use crate::{Error, Keyspace, Reader, Revision};
@@ -37,6 +40,8 @@ pub struct HashProgress {
     /// history must be kept.
     open: Arc<()>,
     scope: Scope,
+    /// True if the checksums in the index are not used.
+    reads_values: bool,
     hash: HashKv,
     /// The last version that was examined.
     last: Bookmark,
@@ -63,7 +68,7 @@ pub enum HashStep {
 }
 
 impl Keyspace {
-    /// Computes the checksum at a revision, or at the newest. It reads every key in one go: see
+    /// Computes the checksum at a revision, or at the newest. It reads every value in one go: see
     /// [`Self::begin_hash_kv`] for steps.
     ///
     /// # Errors
@@ -134,6 +139,7 @@ impl Keyspace {
         HashProgress {
             open: Arc::clone(&self.snapshots),
             scope,
+            reads_values: false,
             hash: HashKv {
                 hash,
                 revision,
@@ -143,7 +149,8 @@ impl Keyspace {
         }
     }
 
-    fn finish_hash(&self, mut hashing: HashProgress) -> Result<HashKv, Error> {
+    fn finish_hash(&self, hashing: HashProgress) -> Result<HashKv, Error> {
+        let mut hashing = hashing.reading_values();
         // This ends, because only the hash of another keyspace is `Replaced`.
         loop {
             if let HashStep::Done(hash) = self.reader().hash_step(&mut hashing, STEP_BYTES)? {
@@ -163,21 +170,31 @@ impl Reader {
             return Ok(HashStep::Replaced);
         }
         let mut cursor = self.store.index.after(hashing.last.clone());
-        let (mut left, mut covered) = (max_bytes.max(1), Vec::new());
+        let (mut left, mut covered, mut unknown) = (max_bytes.max(1), Vec::new(), Vec::new());
         while left > 0
             && let Some(entry) = cursor.advance()
         {
             // Passing over a version has a price too. Otherwise one step could walk through the whole index.
             left = left.saturating_sub(VISIT_COST);
             if hashing.covers(&entry, cursor.successor()) {
-                left = left.saturating_sub(entry.size(cursor.key()));
-                covered.push(entry.position);
+                let kept = entry.checksum.filter(|_| !hashing.reads_values);
+                let bytes = HEADER + cursor.key().len() + entry.value_bytes;
+                covered.push(kept.map(|checksum| Crc::new(checksum.get(), bytes)));
+                if kept.is_none() {
+                    left = left.saturating_sub(entry.size(cursor.key()));
+                    unknown.push(entry.position);
+                }
             }
         }
-        let mut hash = hashing.hash.hash;
-        for found in self.store.log.prefetch(covered.into_iter())? {
-            hash = crc32c::crc32c_append(hash, found.read()?.block());
+        let mut read = Vec::with_capacity(unknown.len());
+        for found in self.store.log.prefetch(unknown.into_iter())? {
+            read.push(Crc::of(found.read()?.block()));
         }
+        let mut read = read.into_iter();
+        let checksums = covered
+            .into_iter()
+            .filter_map(|kept| kept.or_else(|| read.next()));
+        let hash = checksums.fold(hashing.hash.hash, |hash, next| next.after(hash));
         (hashing.hash.hash, hashing.last) = (hash, cursor.bookmark());
         // The rest of this key is too new. Without the jump, a key that is written between all steps would never end.
         if hashing.last.position.main > hashing.hash.revision {
@@ -192,6 +209,15 @@ impl Reader {
 }
 
 impl HashProgress {
+    /// Makes the computation read every value, so that it also finds one that has changed since it was written.
+    #[must_use]
+    pub fn reading_values(self) -> Self {
+        Self {
+            reads_values: true,
+            ..self
+        }
+    }
+
     /// True if the checksum covers a version. `next` is the next one of its key.
     fn covers(&self, entry: &Entry, next: Option<Entry>) -> bool {
         let HashKv {

@@ -256,7 +256,15 @@ impl Import {
                     key: keys.key().to_vec(),
                     position: entry.position,
                 }]);
-                self.index.insert(keys.key(), Entry { lease: None, ..entry });
+                // The record will be written without its lease, and its value is not at hand.
+                self.index.insert(
+                    keys.key(),
+                    Entry {
+                        lease: None,
+                        checksum: None,
+                        ..entry
+                    },
+                );
                 orphans += 1;
             }
         }

@@ -46,7 +46,10 @@ pub fn check(keyspace: &Keyspace) {
 fn check_index(index: &KeyIndex) {
     let mut rebuilt = KeyIndex::default();
     for block in index.branches().iter().flat_map(|branch| branch.blocks()) {
-        let block = Block::parse(block.bytes()).expect("a block keeps the rules that a restore checks");
+        let (mut rows, mut checksums) = (Vec::new(), Vec::new());
+        block.save(&mut rows, &mut checksums);
+        let block = Block::parse(&rows, &mut Some(&checksums))
+            .expect("a block keeps the rules that a restore checks");
         assert!(rebuilt.append(block), "the blocks of the index are out of order");
     }
     assert_eq!(rebuilt.memory(), index.memory(), "the memory of the index");

@@ -31,6 +31,7 @@ mod cache;
 mod check;
 mod command;
 mod compat;
+mod crc;
 mod deferred;
 mod error;
 mod hash;

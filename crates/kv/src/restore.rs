@@ -223,6 +223,8 @@ struct Building {
     frames: u64,
     records: Vec<Record>,
     index: KeyIndex,
+    /// A frame of the index, until the next frame shows whether it has checksums.
+    waiting: Option<Frame>,
 }
 
 impl Building {
@@ -255,6 +257,7 @@ impl Building {
             frames: 1,
             records: Vec::new(),
             index: KeyIndex::default(),
+            waiting: None,
         })
     }
 
@@ -268,7 +271,9 @@ impl Building {
                 frame.each_block(|block| self.add_record(block))
             }
             kind if kind == FrameKind::Index as u8 && !self.is_whole() => {
-                frame.each_block(|block| self.add_index(block))
+                self.add_waiting(None)?;
+                self.waiting = Some(frame);
+                Ok(())
             }
             kind if self.format >= FORMAT => self.add_auth(kind, &frame),
             _ => Err(frame.wrong("the kind of a frame is unknown")),
@@ -276,7 +281,11 @@ impl Building {
     }
 
     fn add_leases(&mut self, frame: &Frame) -> Result<(), RestoreError> {
-        for lease in frame.message::<LeasesMessage>()?.leases {
+        let LeasesMessage { leases, checksums } = frame.message()?;
+        if !checksums.is_empty() {
+            self.add_waiting(Some(&checksums))?;
+        }
+        for lease in leases {
             let previous = self.leases.last().map(|lease| lease.id.0);
             // Leases are written in order of id, so this also finds an id that is there twice.
             if previous.is_some_and(|previous| previous >= lease.id) || lease.id == 0 {
@@ -328,9 +337,21 @@ impl Building {
         self.format != FORMAT_OF_INDEX
     }
 
-    fn add_index(&mut self, block: &[u8]) -> Result<(), &'static str> {
-        let is_in_order = self.index.append(Block::parse(block).ok_or(MALFORMED)?);
-        is_in_order.then_some(()).ok_or("versions are out of order")
+    /// Adds the frame of the index that waits, if there is one.
+    fn add_waiting(&mut self, mut checksums: Option<&[u8]>) -> Result<(), RestoreError> {
+        let Some(frame) = self.waiting.take() else {
+            return Ok(());
+        };
+        frame.each_block(|block| {
+            let is_in_order = self
+                .index
+                .append(Block::parse(block, &mut checksums).ok_or(MALFORMED)?);
+            is_in_order.then_some(()).ok_or("versions are out of order")
+        })?;
+        match checksums {
+            Some([_, ..]) => Err(frame.wrong("there are more checksums than versions")),
+            Some([]) | None => Ok(()),
+        }
     }
 
     fn add_record(&mut self, block: &[u8]) -> Result<(), &'static str> {
@@ -379,6 +400,7 @@ impl Building {
     }
 
     fn finish(mut self, end: &Frame, log: RevisionLog) -> Result<Keyspace, RestoreError> {
+        self.add_waiting(None)?;
         let (is_whole, stored) = (self.is_whole(), self.fill(&log, end)?);
         let mut leases = Leases::restored(self.leases.into_iter(), self.last_lease_epoch)
             .at_checkpoint(self.lease_checkpoint);

@@ -93,6 +93,10 @@ pub(crate) struct HeadMessage {
 pub(crate) struct LeasesMessage {
     #[prost(message, repeated, tag = "1")]
     pub(crate) leases: Vec<LeaseMessage>,
+    /// Right after a frame of the index: the checksums of its versions, 4 bytes each. Earlier releases refuse a new kind of
+    /// frame, and ignore this field.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) checksums: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -253,6 +257,7 @@ impl Keyspace {
                 FrameKind::Leases,
                 &LeasesMessage {
                     leases: leases.to_vec(),
+                    checksums: Bytes::new(),
                 },
             );
         }
@@ -286,7 +291,7 @@ impl Keyspace {
 
     /// Encodes one frame of keys. After the last, it encodes the end.
     fn write_keys(&self, snapshot: &mut Snapshot) -> Result<(), Error> {
-        let mut payload = BytesMut::new();
+        let (mut payload, mut checksums) = (BytesMut::new(), Vec::new());
         let kind = match &mut snapshot.keys {
             Keys::Records { last, .. } => {
                 let mut cursor = self.store.index.after(last.clone());
@@ -303,8 +308,11 @@ impl Keyspace {
                 FrameKind::Records
             }
             Keys::Index(branches) => {
+                let mut rows = Vec::new();
                 for block in branches.next().iter().flat_map(|branch| branch.blocks()) {
-                    put_block(&mut payload, block.bytes());
+                    rows.clear();
+                    block.save(&mut rows, &mut checksums);
+                    put_block(&mut payload, &rows);
                 }
                 FrameKind::Index
             }
@@ -312,6 +320,10 @@ impl Keyspace {
         match payload.is_empty() {
             true => snapshot.write_end(),
             false => snapshot.write_frame(kind, &payload),
+        }
+        if !checksums.is_empty() {
+            let (leases, checksums) = (Vec::new(), checksums.into());
+            snapshot.write_message(FrameKind::Leases, &LeasesMessage { leases, checksums });
         }
         Ok(())
     }

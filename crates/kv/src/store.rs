@@ -268,10 +268,13 @@ impl Store {
         let mut added = None;
         self.index.insert_with(key, position, |last| {
             let replaced = last.filter(Entry::is_put);
-            Entry::of(&added.insert((make(replaced), replaced)).0)
+            let record = make(replaced);
+            let entry = Entry::of(&record);
+            added = Some((record, entry, replaced));
+            entry
         });
-        let (record, replaced) = added.expect("the index has asked for the version");
-        self.size.add(key, &Entry::of(&record));
+        let (record, entry, replaced) = added.expect("the index has asked for the version");
+        self.size.add(key, &entry);
         if let Some(replaced) = &replaced {
             self.size.end(key, replaced);
         }

@@ -478,14 +478,20 @@ fn snapshots_of_the_index_are_written_as_ever_and_read() {
     let mut files = files::Files::new();
     let mut keyspace = files.restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
     check_golden(
-        "snapshot-v3.txt",
+        "snapshot-v3-checksums.txt",
         &(hex(&files::index_snapshot(&mut keyspace).concat()) + "\n"),
     );
-    let restored = files
-        .reopened()
-        .restore([unhex(&golden("snapshot-v3.txt"))])
-        .unwrap();
-    assert_eq!(restored.state_hash(), sample().state_hash());
+    for name in ["snapshot-v3.txt", "snapshot-v3-checksums.txt"] {
+        let mut restored = files.reopened().restore([unhex(&golden(name))]).unwrap();
+        assert_eq!(restored.state_hash(), sample().state_hash());
+        // The index now has a checksum, whether or not it had any.
+        assert!(!restored.apply(delete_command(KeyRange::all())).changes.is_empty());
+        let mut hashing = restored.begin_state_hash();
+        assert_eq!(
+            restored.hash_step(&mut hashing, usize::MAX),
+            HashStep::Done(restored.state_hash())
+        );
+    }
 }
 
 /// The next grant would overflow the counter of epochs.

@@ -1,4 +1,4 @@
-//! Members whose data differ, though every checksum is right: one record is edited as a broken machine might.
+//! Members whose data differ, though every checksum is right: one value is edited as a broken machine might.
 
 use crate::binary;
 use crate::faults::{TIMING, TURN};
@@ -7,30 +7,35 @@ use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually};
 use crate::storage::segments;
 use anyhow::{Context, ensure};
+use quorate_wal::{Options, OsDisk, Record, Wal};
 use std::future::ready;
-
 use std::path::Path;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 const RIGHT: &[u8] = b"the right value";
 const WRONG: &[u8] = b"the wrong value";
 
-/// A cluster whose follower `wrong` has stopped, and has another value in its segments than the others.
+/// A cluster whose follower `wrong` has stopped, and has another value on its disk than the others.
 struct Divergent {
     cluster: Cluster,
     wrong: usize,
     member: u64,
 }
 
-async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
-    let flags = [&TIMING[..], &["--snapshot-count", "20"], flags].concat();
+/// Starts a cluster, and writes the right value.
+async fn with_value(flags: &[&str]) -> anyhow::Result<(Cluster, usize)> {
+    let flags = [&TIMING[..], flags].concat();
     let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
     let leader = cluster.leader().await?;
-    let wrong = cluster.others(leader)[0];
-    let client = cluster.client(leader);
-    client
-        .put_until_answered("key", std::str::from_utf8(RIGHT)?)
-        .await?;
+    let right = std::str::from_utf8(RIGHT)?;
+    cluster.client(leader).put_until_answered("key", right).await?;
+    Ok((cluster, leader))
+}
+
+/// Changes the value in a segment, long after it was applied.
+async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
+    let (mut cluster, leader) = with_value(&[&["--snapshot-count", "20"], flags].concat()).await?;
+    let (wrong, client) = (cluster.others(leader)[0], cluster.client(leader));
     for number in 0..100 {
         client.put_until_answered("other", &number.to_string()).await?;
     }
@@ -95,9 +100,11 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
 fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     block_on(async {
-        let mut divergent = diverge(&["--feature-gates=InitialCorruptCheck=true"]).await?;
-        let wrong = divergent.wrong;
-        let cluster = &mut divergent.cluster;
+        let (mut cluster, leader) = with_value(&["--feature-gates=InitialCorruptCheck=true"]).await?;
+        let wrong = cluster.others(leader)[0];
+        cluster.caught_up(wrong).await?;
+        cluster.terminate(wrong)?;
+        edit_log(&cluster.data_dir(wrong))?;
         cluster.restart(wrong)?;
         let words = eventually("its end", || ready(cluster.last_words_of_ended(wrong))).await?;
         ensure!(words.contains("does not serve"), "{words}");
@@ -129,6 +136,34 @@ async fn has_no_alarm(client: &Client) -> anyhow::Result<()> {
 
 fn position(bytes: &[u8], text: &[u8]) -> Option<usize> {
     bytes.windows(text.len()).position(|window| window == text)
+}
+
+/// Writes the log of a stopped member again with the wrong value, which the member then applies at its start.
+fn edit_log(data_dir: &Path) -> anyhow::Result<()> {
+    let (group, disk) = (1, Arc::new(OsDisk::open(data_dir)?));
+    let (mut wal, _) = Wal::open(disk, Path::new("wal"), Options::new(0))?;
+    let last = wal.reader().bounds(group).1.index;
+    let entries = wal.reader().read(group, 1, last, u64::MAX)?;
+    ensure!(entries.len() as u64 == last, "the log is not read at once");
+    ensure!(
+        entries.iter().any(|entry| position(&entry.body, RIGHT).is_some()),
+        "no entry has the value"
+    );
+    let records = entries.into_iter().map(|entry| {
+        let mut body = entry.body.to_vec();
+        if let Some(at) = position(&body, RIGHT) {
+            body[at..at + WRONG.len()].copy_from_slice(WRONG);
+        }
+        let (index, term, body) = (entry.index, entry.term, body.into());
+        Record::Entry {
+            group,
+            index,
+            term,
+            body,
+        }
+    });
+    wal.append(&Vec::from_iter(records))?;
+    Ok(wal.sync()?)
 }
 
 /// Replaces the right value by the wrong one, and corrects the checksum of its record: see

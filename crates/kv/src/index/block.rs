@@ -1,4 +1,4 @@
-//! A few dozen neighbouring versions of the index, packed into bytes that are the same in memory and in a snapshot.
+//! A few dozen neighbouring versions of the index, packed into bytes.
 //!
 //! Each version is a row:
 //!
@@ -6,10 +6,11 @@
 //! |---|---|
 //! | varint | the number of bytes that its key shares with the key before; 0 in the first row |
 //! | varint, bytes | the rest of the key |
-//! | 1 byte, bytes | the numbers of its [`Entry`] |
+//! | 1 byte, bytes | the numbers of its [`Entry`], and its checksum |
 //!
 //! - A block has at least one row. Changing a block never changes its clones.
 //! - Rows are in order of key, then of position, and each shares as many bytes as it can.
+//! - A snapshot has the same rows without their checksums, which it keeps apart.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use super::Bookmark;
-use super::entry::{Entry, put_varint, take_varint};
+use super::entry::{CHECKSUM_BYTES, Entry, put_varint, take_varint};
 use crate::record::Position;
 
 /// Packed versions. A clone shares the bytes.
@@ -60,12 +61,21 @@ impl Block {
         Self::new(&row)
     }
 
-    /// Parses a block from a snapshot. Returns `None` if it breaks a rule of this module.
-    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let (mut rest, mut key, mut last) = (bytes, Vec::new(), None);
+    /// Parses a block from a snapshot, and takes a checksum for each row from the front of `checksums`, if there are any.
+    /// Returns `None` if it breaks a rule of this module.
+    pub(crate) fn parse(mut rest: &[u8], checksums: &mut Option<&[u8]>) -> Option<Self> {
+        let (mut rows, mut key, mut last) = (Vec::with_capacity(2 * rest.len()), Vec::new(), None);
         while !rest.is_empty() {
             let row = Row::take(&mut rest)?;
-            let position = Entry::decode(row.numbers)?.position;
+            put_key(&mut rows, row.shared, row.suffix);
+            rows.push(u8::try_from(row.numbers.len() + CHECKSUM_BYTES).ok()?);
+            let start = rows.len();
+            rows.extend_from_slice(row.numbers);
+            rows.extend_from_slice(match checksums {
+                Some(checksums) => checksums.split_off(..CHECKSUM_BYTES)?,
+                None => &[0; CHECKSUM_BYTES],
+            });
+            let position = Entry::decode(&rows[start..])?.position;
             let is_in_order = match (key.get(row.shared..)?.first(), row.suffix.first()) {
                 (None, None) => last? < position,
                 (before, after) => before < after,
@@ -73,7 +83,17 @@ impl Block {
             is_in_order.then(|| row.complete(&mut key))?;
             last = Some(position);
         }
-        last.map(|_| Self::new(bytes))
+        last.map(|_| Self::new(&rows))
+    }
+
+    /// Appends the rows as a snapshot has them to `rows`, and their checksums to `checksums`.
+    pub(crate) fn save(&self, rows: &mut Vec<u8>, checksums: &mut Vec<u8>) {
+        let mut rest = self.bytes();
+        while let Some(row) = Row::take(&mut rest) {
+            let (numbers, checksum) = row.numbers.split_at(row.numbers.len() - CHECKSUM_BYTES);
+            Row { numbers, ..row }.put(rows);
+            checksums.extend_from_slice(checksum);
+        }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -313,9 +333,9 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// The length above which a block is split. A search reads half a block, and a put moves the other half.
-const SPLIT_BYTES: usize = if cfg!(test) { 48 } else { 640 };
+const SPLIT_BYTES: usize = if cfg!(test) { 64 } else { 768 };
 /// More than a row takes besides its key.
-const MOST_BESIDE_KEY: usize = 80;
+const MOST_BESIDE_KEY: usize = 84;
 /// The step in which the allocation of a block grows. Allocators round about as much anyway.
 const GROWTH_BYTES: usize = 64;
 /// The reference counts at the front of that allocation.

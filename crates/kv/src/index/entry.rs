@@ -1,6 +1,8 @@
 //! The description of one version in the index: everything but its key and its value.
 //!
-//! Puts, comparisons of numbers, counts and compactions need no more than this, so they read no disk.
+//! Puts, comparisons of numbers, counts, compactions and hashes need no more than this, so they read no disk.
+
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 
@@ -17,6 +19,8 @@ pub(crate) struct Entry {
     pub(crate) version: i64,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) value_bytes: usize,
+    /// The CRC-32C of the record. `None` if a snapshot without checksums had this version, or if that CRC is 0.
+    pub(crate) checksum: Option<NonZeroU32>,
 }
 
 impl Entry {
@@ -27,6 +31,7 @@ impl Entry {
             version: record.version(),
             lease: record.lease(),
             value_bytes: record.value().len(),
+            checksum: NonZeroU32::new(crc32c::crc32c(record.block())),
         }
     }
 
@@ -63,7 +68,8 @@ impl Entry {
         }
     }
 
-    /// Appends one byte of length, and the numbers. Those that are mostly 0 come last, and are left out then.
+    /// Appends one byte of length, the numbers, and the checksum. The numbers that are mostly 0 come last, and are left out
+    /// then.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let age = if self.is_put() {
             self.revision().0 - self.create.0
@@ -85,7 +91,9 @@ impl Entry {
         let start = out.len();
         out.push(0);
         numbers[..used].iter().for_each(|number| put_varint(out, *number));
-        out[start] = u8::try_from(out.len() - start - 1).expect("six numbers take at most 60 bytes");
+        out.extend(self.checksum.map_or(0, NonZeroU32::get).to_le_bytes());
+        out[start] =
+            u8::try_from(out.len() - start - 1).expect("six numbers and a checksum take at most 64 bytes");
     }
 
     /// Decodes only the revision, which is the first number.
@@ -93,8 +101,9 @@ impl Entry {
         take_varint(&mut bytes).map(|number| Revision(number.cast_signed()))
     }
 
-    /// Decodes the numbers, without the byte of length. Returns `None` if no version can have them.
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// Decodes the numbers and the checksum, without the byte of length. Returns `None` if no version can have them.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let mut next = || {
             if bytes.is_empty() {
                 Some(0)
@@ -118,9 +127,13 @@ impl Entry {
             version,
             lease,
             value_bytes,
+            checksum: NonZeroU32::new(u32::from_le_bytes(*checksum)),
         })
     }
 }
+
+/// The bytes of the checksum at the end of an encoded entry.
+pub(super) const CHECKSUM_BYTES: usize = 4;
 
 /// Appends a number, seven bits a byte, the lowest first. The highest bit says that another byte follows.
 pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {

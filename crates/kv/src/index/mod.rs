@@ -1,4 +1,4 @@
-//! The keys in order, each with the numbers of all its versions. It takes some 20 bytes a version, and has no values.
+//! The keys in order, each with the numbers of all its versions. It takes some 24 bytes a version, and has no values.
 //!
 //! The index is a tree of three levels: a list of branches, each a list of [`Block`]s.
 //!

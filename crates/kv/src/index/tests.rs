@@ -27,6 +27,7 @@ fn build(writes: &[(Vec<u8>, i64)]) -> (KeyIndex, Twin) {
             version: *version,
             lease: (*version == 2).then_some(LeaseId(-7)),
             value_bytes: usize::try_from(version * 100).unwrap(),
+            checksum: std::num::NonZeroU32::new(number % 7 * 0x0101_0101),
         };
         index.insert(key, entry);
         twin.insert((key.clone(), entry.position), entry);
@@ -36,6 +37,14 @@ fn build(writes: &[(Vec<u8>, i64)]) -> (KeyIndex, Twin) {
         assert_eq!(index.count(&KeyRange::all(), entry.position), existing);
     }
     (index, twin)
+}
+
+fn reloaded(block: &Block) -> Block {
+    let (mut rows, mut checksums) = (Vec::new(), Vec::new());
+    block.save(&mut rows, &mut checksums);
+    let reloaded = Block::parse(&rows, &mut Some(&checksums)).unwrap();
+    assert_eq!(reloaded.bytes(), block.bytes());
+    reloaded
 }
 
 fn blocks(index: &KeyIndex) -> impl Iterator<Item = &Block> {
@@ -67,7 +76,7 @@ fn check(index: &KeyIndex, twin: &Twin, range: &KeyRange, at: Revision) {
     assert_eq!(Vec::from_iter(found), Vec::from_iter(alive));
 
     let mut loaded = KeyIndex::default();
-    assert!(blocks(index).all(|block| loaded.append(Block::parse(block.bytes()).unwrap())));
+    assert!(blocks(index).all(|block| loaded.append(reloaded(block))));
     assert_eq!(loaded.memory(), index.memory());
     assert!(blocks(index).all(|block| !loaded.append(block.clone())));
 }
@@ -95,11 +104,12 @@ proptest! {
         writes in prop::collection::vec((key(), 0..3i64), 1..8),
         byte in prop_oneof![0..5u8, any::<u8>()],
     ) {
-        let sound = blocks(&build(&writes).0).next().unwrap().bytes().to_vec();
+        let mut sound = Vec::new();
+        blocks(&build(&writes).0).next().unwrap().save(&mut sound, &mut Vec::new());
         for at in 0..sound.len() {
             let mut bytes = sound.clone();
             bytes[at] = byte;
-            let Some(block) = Block::parse(&bytes) else { continue };
+            let Some(block) = Block::parse(&bytes, &mut None) else { continue };
             let mut index = KeyIndex::default();
             index.append(block);
             check(&index, &Twin::from_iter(versions(&index)), &KeyRange::all(), Revision(4));

@@ -48,6 +48,36 @@ fn a_damaged_value_is_named_and_never_served() {
     assert_eq!(keyspace.range_at_once(&keys_only).unwrap().kvs.len(), 2);
 }
 
+fn finished(keyspace: &Keyspace, mut hashing: HashProgress) -> Result<HashKv, Error> {
+    loop {
+        if let HashStep::Done(hash) = keyspace.reader().hash_step(&mut hashing, 200)? {
+            return Ok(hash);
+        }
+    }
+}
+
+#[test]
+fn a_hash_reads_no_value_unless_it_is_told_to_also_after_a_restart() {
+    let (mut files, mut plain) = (Files::new(), Keyspace::new());
+    let mut stored = files.keyspace();
+    for keyspace in [&mut stored, &mut plain] {
+        put(keyspace, "a", "1");
+        put(keyspace, "b", "2");
+    }
+    let files = files.reopened();
+    let stored = files.restore(index_snapshot(&mut stored)).unwrap();
+    files.damage_first_record();
+    assert_eq!(
+        finished(&stored, stored.begin_hash_kv(None).unwrap()),
+        plain.hash_kv(None)
+    );
+    assert_eq!(
+        finished(&stored, stored.begin_state_hash()),
+        Ok(plain.state_hash())
+    );
+    assert!(finished(&stored, stored.begin_state_hash().reading_values()).is_err());
+}
+
 #[test]
 fn a_put_reads_no_previous_value_and_only_a_watcher_that_wants_it_does() {
     let applied = damaged().apply(put_command("a", "new"));
@@ -326,6 +356,8 @@ proptest! {
             prop_assert_eq!(reader.range(&range), before);
             prop_assert_eq!(hub.poll(stream), plain_hub.poll(stream));
             prop_assert_eq!(stored.state_hash(), plain.state_hash());
+            prop_assert_eq!(finished(&stored, stored.begin_state_hash()), Ok(plain.state_hash()));
+            prop_assert_eq!(finished(&stored, stored.begin_hash_kv(None).unwrap()), plain.hash_kv(None));
             prop_assert_eq!(all_events(&stored), all_events(&plain));
         }
         while stored.compact_step(10) || plain.compact_step(10) {}

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_kv::{
-    Announcement, Command, Features, HashKv, HashProgress, HashStep, Keyspace, Member, MemberId, Revision,
-    StateCheck, StateHash,
+    Announcement, CheckReason, Command, Features, HashKv, HashProgress, HashStep, Keyspace, Member, MemberId,
+    Revision, StateCheck, StateHash,
 };
 use tokio::sync::{Notify, watch};
 use tonic::Status;
@@ -93,12 +93,17 @@ impl StateHasher {
         let Some(state_check) = heard.state_check.filter(|_| self.announced.is_current()) else {
             return;
         };
-        if let StateCheck::Compare(_) = state_check {
+        if let StateCheck::Compare(reason) = state_check {
+            // Clients wait for the comparison at a start, so it must not take minutes.
+            let hashing = match reason {
+                CheckReason::Start => keyspace.begin_state_hash(),
+                CheckReason::Periodic => keyspace.begin_state_hash().reading_values(),
+            };
             let mut waiting = self.announced.waiting.lock();
             if waiting.len() == MOST {
                 waiting.pop_front();
             }
-            waiting.push_back((at, keyspace.begin_state_hash()));
+            waiting.push_back((at, hashing));
             self.announced.requested.notify_one();
         }
         let comparisons = &self.announced.comparisons;

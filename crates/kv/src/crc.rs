@@ -1,0 +1,89 @@
+//! Joins checksums: the CRC-32C of two byte strings in a row follows from their own CRCs and the length of the second.
+//!
+//! A CRC is the remainder of a polynomial over bits. Appending `n` bytes multiplies the first remainder by x to the power of
+//! `8 n`. The crate `crc32c` can do this too, but takes microseconds for each call.
+
+/// The CRC-32C of some bytes, and their number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Crc {
+    value: u32,
+    bytes: usize,
+}
+
+impl Crc {
+    pub(crate) fn new(value: u32, bytes: usize) -> Self {
+        Self { value, bytes }
+    }
+
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self::new(crc32c::crc32c(bytes), bytes.len())
+    }
+
+    /// The CRC of the bytes whose CRC is `first`, followed by these bytes.
+    pub(crate) fn after(self, first: u32) -> u32 {
+        let digits = (self.bytes as u64).to_le_bytes().into_iter().zip(&POWERS);
+        let factors = digits
+            .filter(|(digit, _)| *digit != 0)
+            .map(|(digit, powers)| powers[usize::from(digit)]);
+        factors.fold(first, multiply) ^ self.value
+    }
+}
+
+/// The product of two polynomials, modulo that of the CRC. The highest bit is the coefficient of 1.
+const fn multiply(mut a: u32, mut b: u32) -> u32 {
+    let mut product = 0;
+    while a != 0 {
+        product ^= b * (a >> 31);
+        a <<= 1;
+        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
+    }
+    product
+}
+
+/// `POWERS[place][digit]` is the factor for `digit` times 256 to the power of `place` bytes.
+static POWERS: [[u32; 256]; 8] = {
+    let (mut powers, mut step, mut place) = ([[0; 256]; 8], ONE >> 8, 0);
+    while place < 8 {
+        let (mut power, mut digit) = (ONE, 0);
+        while digit < 256 {
+            powers[place][digit] = power;
+            (power, digit) = (multiply(power, step), digit + 1);
+        }
+        (step, place) = (power, place + 1);
+    }
+    powers
+};
+
+const ONE: u32 = 1 << 31;
+/// The polynomial of CRC-32C.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_checksums_are_that_of_the_joined_bytes() {
+        let bytes = Vec::from_iter((0..70_000_u32).map(|n| n.wrapping_mul(n).to_le_bytes()[1]));
+        for (first, second) in [
+            (0, 0),
+            (0, 1),
+            (3, 0),
+            (3, 255),
+            (9, 256),
+            (1000, 257),
+            (1, 69_000),
+        ] {
+            let joined = Crc::of(&bytes[first..first + second]).after(crc32c::crc32c(&bytes[..first]));
+            assert_eq!(
+                joined,
+                crc32c::crc32c(&bytes[..first + second]),
+                "{first} and {second}"
+            );
+        }
+        assert_eq!(
+            Crc::new(7, 1 << 30).after(9),
+            crc32c::crc32c_combine(9, 7, 1 << 30)
+        );
+    }
+}
