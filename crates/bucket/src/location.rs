@@ -91,35 +91,62 @@ impl fmt::Display for Location {
 
 impl Location {
     /// The client of a bucket, with the settings of the environment.
-    pub(crate) fn client(&self) -> object_store::Result<Option<Arc<dyn ObjectStore>>> {
+    pub(crate) fn client(&self) -> Result<Option<Arc<dyn ObjectStore>>, BucketError> {
         let Place::Bucket(cloud, bucket) = &self.place else {
             return Ok(None);
         };
         // This fails if the program has chosen its own.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // A machine without authorities can still reach a service without TLS.
-        let client = cloud.client(bucket, &[]);
-        let without_authorities = |error| {
-            cloud
-                .client(bucket, &[(ClientConfigKey::NoSystemCertificates, "true")])
-                .map_err(|_| error)
-        };
-        client.or_else(without_authorities).map(Some)
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let mut settings = cloud.settings(variables)?;
+        // Only an endpoint that the user has written with http:// goes without TLS. The store has its own deadlines.
+        settings.extend(
+            [("allow_http", "true"), ("timeout", "2h")].map(|(name, value)| (name.into(), value.into())),
+        );
+        let client = cloud.client(bucket, &settings).or_else(|_| {
+            // A machine without authorities can still reach a service without TLS.
+            settings.push((
+                ClientConfigKey::NoSystemCertificates.as_ref().into(),
+                "true".into(),
+            ));
+            cloud.client(bucket, &settings)
+        });
+        client.map(Some).map_err(|_| problem::of_settings(self, *cloud))
     }
 }
 
 impl Cloud {
+    /// The variables for this cloud, with the names of `object_store`. It would panic at an address without a scheme, and
+    /// at the newline that a file leaves at the end of a value.
+    fn settings(
+        self,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<Vec<(String, String)>, BucketError> {
+        let prefix = match self {
+            Self::S3 => "AWS_",
+            Self::Gcs => "GOOGLE_",
+            Self::Azure => "AZURE_",
+        };
+        let own = variables.filter(|(name, _)| name.starts_with(prefix));
+        own.map(|(name, value)| {
+            let (value, is_address) = (value.trim(), ADDRESSES.contains(&name.as_str()));
+            let is_url = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+            match is_address && !is_url {
+                true => Err(problem::lasting(format!(
+                    "{name} must be a URL that begins with https:// or http://"
+                ))),
+                false => Ok((name.to_ascii_lowercase(), value.to_owned())),
+            }
+        })
+        .collect()
+    }
+
     fn client(
         self,
         bucket: &str,
-        more: &[(ClientConfigKey, &str)],
+        settings: &[(String, String)],
     ) -> object_store::Result<Arc<dyn ObjectStore>> {
-        // Only an endpoint that the user has written with http:// goes without TLS. The store has its own deadlines.
-        let own = [
-            (ClientConfigKey::AllowHttp, "true"),
-            (ClientConfigKey::Timeout, "2h"),
-        ];
-        let options = own.iter().chain(more);
         // A few quick attempts hide a closed connection or a busy moment. The caller decides about later ones.
         let retry = RetryConfig {
             max_retries: 3,
@@ -128,31 +155,28 @@ impl Cloud {
         };
         Ok(match self {
             Self::S3 => {
-                let builder = AmazonS3Builder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(AmazonS3ConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    AmazonS3Builder::from_env(),
+                    settings,
+                    AmazonS3Builder::with_config,
+                );
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
             }
             Self::Gcs => {
-                let builder = GoogleCloudStorageBuilder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(GoogleConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    GoogleCloudStorageBuilder::from_env(),
+                    settings,
+                    GoogleCloudStorageBuilder::with_config,
+                );
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
             }
             Self::Azure => {
-                let builder = MicrosoftAzureBuilder::from_env()
-                    .with_container_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(AzureConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    MicrosoftAzureBuilder::from_env(),
+                    settings,
+                    MicrosoftAzureBuilder::with_config,
+                );
+                Arc::new(builder.with_container_name(bucket).with_retry(retry).build()?)
             }
         })
     }

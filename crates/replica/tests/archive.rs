@@ -25,12 +25,12 @@ async fn spans(archive: &ArchiveConfig) -> Vec<Span> {
     survey.spans
 }
 
-/// Waits until the newest lineage has the given number, and everything that the node has committed. Returns that index.
+/// Waits until the newest lineage has the given number, and everything that the node has committed. Returns its last revision.
 pub(crate) async fn shipped<M: Machine>(node: &Replica<M>, archive: &ArchiveConfig, lineage: u64) -> u64 {
     let index = node.status().await.unwrap().commit_index.0;
     eventually("the backup has all entries", || async {
         let newest = spans(archive).await.pop()?;
-        (newest.lineage == lineage && newest.last.revision >= index).then_some(index)
+        (newest.lineage == lineage && newest.last.revision >= index).then_some(newest.last.revision)
     })
     .await
 }
