@@ -198,7 +198,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 900
-          # Only /livez may restart a member. /readyz also fails when the others are at fault.
+          # Only /livez may restart a member. It succeeds while the member waits or restores. /readyz also fails when the
+          # others are at fault. Neither depends on the backup of a running cluster.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10

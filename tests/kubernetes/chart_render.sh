@@ -11,6 +11,7 @@ cd "$(dirname "$0")/../.." || exit
 export KUBECONFIG=/dev/null HELM_CACHE_HOME=$scratch HELM_CONFIG_HOME=$scratch HELM_DATA_HOME=$scratch
 chart=packaging/helm/quorate
 monitoring=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,monitoring.labels.release=ours
+backup=backup.url=s3://b/f,backup.secret=s,backup.autoRestore=true,backup.encrypt=true,backup.env.AWS_REGION=r
 
 # render SETTINGS [FLAG...]
 render() { helm template quorate $chart --set "$1" "${@:2}" 2>&1; }
@@ -24,7 +25,8 @@ refused() { check_like "$1 is refused" "^Error: .*$2" "$(render "$1")"; }
 kinds() { sed -n 's/^kind: //p' | sort -u | xargs; }
 
 for settings in size=3 size=1,networkPolicy.enabled=false "witness=true,tls.clients=true,spread=required,$monitoring" \
-    "monitoring.serviceMonitor=true,nodeSelector.a=b,podLabels.c=d,storage.className=e,image.pullSecrets={f},extraArgs={--g}"; do
+    "monitoring.serviceMonitor=true,nodeSelector.a=b,podLabels.c=d,storage.className=e,image.pullSecrets={f},extraArgs={--g}" \
+    "$backup,backup.serviceAccountAnnotations.a=b,podAnnotations.c=d" backup.url=f,backup.claim=c backup.url=gs://b; do
     check_like "helm lint with $settings" " 0 chart\(s\) failed" "$(helm lint --strict $chart --set "$settings" 2>&1)"
 done
 
@@ -38,10 +40,22 @@ refused tls.source=cert-manager "This Kubernetes has no cert-manager"
 refused size=three "schema.*size"
 refused replicas=5 "schema.*replicas"
 refused tls.source=none "schema.*source"
+refused backup.autoRestore=true "There is no backup without backup\.url"
+refused backup.url=/mnt/backups "a folder needs backup\.claim"
+refused backup.url=https://host/b "the address of a service in backup\.env\.AWS_ENDPOINT_URL"
+refused backup.url=s3://b/f,backup.claim=c "the name of a folder on that claim"
+refused backup.url=s3://b/f,backup.encrypt=true "a Secret with the entry backup\.key"
+refused backup.url=s3://b/f,backup.retention=7days "schema.*retention"
+check "a URL with a password is refused, and is not shown" "Credentials belong" \
+    "$(render backup.url=s3://id:sesame@b/f | grep -oE 'sesame|Credentials belong')"
 
 check_like "the whole line of the log is accepted" $'\n    recover quorate-1 1f 9@2$' "$(part members.yaml "recover=recover quorate-1 1f 9@2")"
 check "the size and a recovery restart no pod" "$(part statefulset.yaml size=3 | grep -v replicas:)" \
     "$(part statefulset.yaml "size=5,recover=quorate-4 1f 9@2" | grep -v replicas:)"
+identity() { render "backup.url=s3://b/f,backup.serviceAccountAnnotations.role=$1"; }
+check_like "the pods have the service account with the annotations" \
+    "kind: ServiceAccount.*name: quorate.*role: a.*serviceAccountName: quorate" "$(identity a)"
+check "another identity restarts the pods" 2 "$({ identity a && identity b; } | grep pod-checksum | sort -u | wc -l)"
 check "an empty list of clients admits nobody" 1 \
     "$(render tls.source=existing --set-json 'networkPolicy.clients=[]' --show-only templates/network-policy.yaml | grep -c 'port: 2379')"
 check "cert-manager takes the place of the Secrets" \

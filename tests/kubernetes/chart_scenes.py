@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import chart_backups as backups
 from load import Load, encoded
-from release import Pod, Release, attempt, expect, run, wait_for
+from release import Pod, Release, attempt, expect, follow, run, wait_for
 
-PAGE = Path("docs/kubernetes.md")
 RECOVER = re.compile(r"`recover (.*?)`")
 CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
 
 
 def install(release: Release) -> Load:
-    release.install()
+    release.install(*backups.SETTINGS)
     release.voters(3)
-    status = Path(f"/proc/{process_of(release.ready(3)[0])}/status").read_text(encoding="utf-8")
+    status = Path(f"/proc/{release.ready(3)[0].process()}/status").read_text(encoding="utf-8")
     expect("a member runs without root", re.search(r"^Uid:\s+65532\s", status, re.MULTILINE), status)
     answer = release.kubectl("exec", "quorate-0", "--", *CTL, "put", "greeting", "hello")
     expect("the command in the notes works", answer == "OK\n", answer)
@@ -40,13 +40,17 @@ def lost_volume(release: Release, load: Load, number: int = 1) -> None:
     load.check(3)
 
 
+def grow(release: Release, load: Load) -> None:
+    release.upgrade("size=5")
+    release.voters(5)
+    load.check(5)
+
+
 def resize(release: Release, load: Load) -> None:
     first = release.ready(3)
     # The second round begins with the volumes that the first has left.
     for is_first in (True, False):
-        release.upgrade("size=5")
-        release.voters(5)
-        load.check(5)
+        grow(release, load)
         if is_first:
             release.refuses("shrinking below a majority is refused", "set size to 3 first", "size=1")
             release.refuses("shrinking with a restart is refused", "an upgrade of its own", "size=3", "history=1h")
@@ -88,13 +92,18 @@ def sick_pod(release: Release, load: Load) -> None:
 
 
 def killed_leader(release: Release, load: Load) -> None:
-    before, killed = release.voters(3), leader(release)
+    before, killed = release.voters(3), release.leader()
     load.excused.add(killed.container)
-    os.kill(process_of(killed), signal.SIGKILL)
+    os.kill(killed.process(), signal.SIGKILL)
     release.kubectl("delete", "pod", killed.name)
+    expect("a killed leader keeps its id", release.voters(3) == before)
     load.check(3)
-    release.kubectl("delete", "pod", leader(release).name)
-    expect("a killed and a deleted leader keep their ids", release.voters(3) == before)
+
+
+def deleted_leader(release: Release, load: Load) -> None:
+    before = release.voters(3)
+    release.kubectl("delete", "pod", release.leader().name)
+    expect("a deleted leader keeps its id", release.voters(3) == before)
     load.check(3)
 
 
@@ -113,6 +122,7 @@ def lost_majority(release: Release, load: Load) -> None:
     release.voters(3)
     expect("the survivor was not restarted", release.ready(3)[0] == survivor)
     load.check(3)
+    backups.catches_up(release, load)
     release.upgrade("recover=")
     load.excused.remove(survivor.container)
 
@@ -122,22 +132,8 @@ def reinstall(release: Release, load: Load) -> None:
     load.stop()
     run("helm", "uninstall", release.name)
     wait_for("the pods are gone", lambda: not release.pods())
-    release.install()
+    release.install(*backups.SETTINGS)
     expect("a new release goes on with the old volumes", release.voters(3) == before)
-    load.start()
-    load.check(3)
-
-
-def all_lost(release: Release, load: Load) -> None:
-    load.stop()
-    with tempfile.TemporaryDirectory() as folder:
-        backup = Path(folder, "backup.db")
-        run(sys.argv[1], "snapshot", "save", str(backup), "--endpoints", f"{release.ready(3)[0].address}:2379")
-        release.destroy(0, 1, 2)
-        waits_for_a_backup(release)
-        (release.volume(0) / "backup.db").write_bytes(backup.read_bytes())
-    follow("All volumes are lost")
-    release.voters(3)
     load.start()
     load.check(3)
 
@@ -183,15 +179,7 @@ def plain_manifests() -> None:
     lost_volume(release, load)
     load.stop()
     release.destroy(0, 1, 2)
-    waits_for_a_backup(release)
-
-
-def waits_for_a_backup(release: Release) -> None:
-    def refusing() -> int:
-        return sum("no empty cluster begins" in pod.ask(2381, "/readyz")[1] for pod in release.pods().values())
-
-    wait_for("all members refuse to begin an empty cluster", lambda: refusing() == 3)
-    expect("no empty cluster begins", not any(pod.is_ready for pod in release.pods().values()))
+    backups.waits(release, "--initial-cluster-state existing")
 
 
 def no_call_has_failed(load: Load) -> None:
@@ -202,53 +190,44 @@ def no_call_has_failed(load: Load) -> None:
 def frozen_follower(release: Release, load: Load, size: int) -> Iterator[Pod]:
     """Freezes one of the first two pods, which Kubernetes would restart last."""
     pods = release.ready(size)
-    sick = pods[1] if pods[0] == leader(release, size) else pods[0]
+    sick = pods[1] if pods[0] == release.leader(size) else pods[0]
     load.excused.add(sick.container)
-    os.kill(process_of(sick), signal.SIGSTOP)
+    os.kill(sick.process(), signal.SIGSTOP)
     wait_for("the frozen pod is not ready", lambda: sick not in release.pods().values())
     yield sick
-    os.kill(process_of(sick), signal.SIGCONT)
+    os.kill(sick.process(), signal.SIGCONT)
     load.check(size)
     load.excused.remove(sick.container)
 
 
-def leader(release: Release, size: int = 3) -> Pod:
-    def leads(pod: Pod) -> bool:
-        return "\netcd_server_is_leader 1" in pod.ask(2381, "/metrics")[1]
-
-    return wait_for("a member leads", lambda: next(filter(leads, release.ready(size).values()), None))
-
-
-def process_of(pod: Pod) -> int:
-    tasks = [line.split() for line in run("ctr", "-n", "k8s.io", "tasks", "list").splitlines()]
-    return next(int(task[1]) for task in tasks if task[0] == pod.container)
-
-
-def follow(heading: str) -> None:
-    """Runs the first shell commands below a heading of the manual, in an empty folder."""
-    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
-    if not commands:
-        sys.exit(f"{PAGE} has no commands below {heading!r}")
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "packaging").symlink_to(Path("packaging").resolve())
-        run("env", "--chdir", folder, "timeout", "600", "bash", "-ec", commands[1])
-
-
 OF_ONE_RELEASE: dict[str, Callable[[Release, Load], None]] = {
     scene.__name__: scene
-    for scene in (lost_volume, resize, upgrade, sick_pod, killed_leader, lost_majority, reinstall, all_lost)
+    for scene in (
+        *(lost_volume, resize, upgrade, sick_pod, killed_leader, deleted_leader, backups.dead_bucket, lost_majority, reinstall),
+        *(backups.all_lost, backups.all_lost_without_permission, backups.new_release),
+    )
 }
-APART: dict[str, Callable[[], None]] = {scene.__name__: scene for scene in (witness, client_certificates, plain_manifests)}
+APART: dict[str, Callable[[], None]] = {
+    scene.__name__: scene for scene in (backups.earlier_state, backups.from_a_file, witness, client_certificates, plain_manifests)
+}
 
 
 def announce(scene: str) -> None:
     print(f"{time.strftime('%T')} {scene}", flush=True)
 
 
+def short() -> None:
+    """A stall of the machine can fail a call or delay the backup, so this asks about neither."""
+    announce("install")
+    release = Release("quorate")
+    load = install(release)
+    for scene in (lost_volume, killed_leader, backups.comes_back, grow):
+        announce(scene.__name__)
+        scene(release, load)
+    load.stop()
+
+
 def main(names: list[str]) -> None:
-    # A stall of the machine can fail a call, so the short form asks only that no write is lost.
-    is_short = names == ["short"]
-    names = ["lost_volume"] if is_short else names or [*OF_ONE_RELEASE, *APART]
     if unknown := set(names) - {*OF_ONE_RELEASE, *APART}:
         sys.exit(f"there is no scene {min(unknown)}: name short, or some of {', '.join([*OF_ONE_RELEASE, *APART])}")
     if first := [name for name in names if name in OF_ONE_RELEASE]:
@@ -258,8 +237,7 @@ def main(names: list[str]) -> None:
         for name in first:
             announce(name)
             OF_ONE_RELEASE[name](release, load)
-            if not is_short:
-                no_call_has_failed(load)
+            no_call_has_failed(load)
         load.stop()
         release.uninstall()
     for name in names:
@@ -269,4 +247,7 @@ def main(names: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[2:])
+    if sys.argv[2:] == ["short"]:
+        short()
+    else:
+        main(sys.argv[2:] or [*OF_ONE_RELEASE, *APART])

@@ -3,6 +3,7 @@
 import base64
 import itertools
 import threading
+import time
 from collections import Counter
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ class Write:
     key: str
     revision: str
     through: str
+    at: float
 
 
 def encoded(text: str) -> str:
@@ -70,7 +72,7 @@ class Load:
                 if pod.container in living and pod.container not in self.excused:
                     self.failures.append(str(error))
                 return
-            self.writes.append(Write(key, revision, pod.name))
+            self.writes.append(Write(key, revision, pod.name, time.monotonic()))
 
     def flows(self, size: int) -> None:
         """Waits until each member has acknowledged ten more writes."""

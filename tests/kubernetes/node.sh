@@ -61,7 +61,7 @@ JSON
     # By default, a changed ConfigMap would take a minute to reach the pods.
     start_kubelet --kubeconfig="$KUBECONFIG" <<<$'clusterDNS: [10.0.0.1]\nclusterDomain: cluster.local\nsyncFrequency: 5s'
     start_dns
-    make_volumes 40
+    make_volumes 60
     must "the node is ready" kubectl wait --for=condition=Ready node/a --timeout=1s
     must "the controllers run" kubectl get serviceaccount default
 }

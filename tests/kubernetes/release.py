@@ -1,8 +1,10 @@
 """An installed release of the Helm chart, as its operator and its clients see it."""
 
 import json
+import re
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,6 +16,7 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 CHART = "packaging/helm/quorate"
+PAGE = Path("docs/kubernetes.md")
 PATIENCE_SECONDS = 300
 
 
@@ -51,6 +54,16 @@ def expect(what: str, is_true: object, found: object = "") -> None:
     print(f"ok    {what}", flush=True)
 
 
+def follow(heading: str, *variables: str) -> None:
+    """Runs the first shell commands below a heading of the manual, in an empty folder."""
+    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+    if not commands:
+        sys.exit(f"{PAGE} has no commands below {heading!r}")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "packaging").symlink_to(Path("packaging").resolve())
+        run("env", "--chdir", folder, *variables, "timeout", "600", "bash", "-ec", commands[1])
+
+
 @dataclass(frozen=True)
 class Pod:
     """One run of a member's container."""
@@ -79,6 +92,10 @@ class Pod:
             raise CallFailed(f"{self.name}: {status} {text}")
         answer: Json = json.loads(text)
         return answer
+
+    def process(self) -> int:
+        tasks = [line.split() for line in run("ctr", "-n", "k8s.io", "tasks", "list").splitlines()]
+        return next(int(task[1]) for task in tasks if task[0] == self.container)
 
 
 @dataclass(frozen=True)
@@ -141,6 +158,12 @@ class Release:
             return {member["name"]: member["ID"] for member in members} if are_pods and all_vote else None
 
         return wait_for(f"{size} members vote", look)
+
+    def leader(self, size: int = 3) -> Pod:
+        def leads(pod: Pod) -> bool:
+            return "\netcd_server_is_leader 1" in pod.ask(2381, "/metrics")[1]
+
+        return wait_for("a member leads", lambda: next(filter(leads, self.ready(size).values()), None))
 
     def destroy(self, *numbers: int) -> None:
         """Deletes these pods with their volumes, and waits until they are gone."""

@@ -11,6 +11,10 @@
   unit: none
   queries:
     "{{member}} {{cause}}": max by (member, cause) (quorate_health_trouble{OURS,cause!="none"})
+- title: Age of the oldest write that is not in the backup
+  unit: s
+  queries:
+    age: max(quorate_backup_lag_seconds{OURS})
 - title: Calls
   unit: reqps
   queries:

@@ -15,6 +15,26 @@ preventEmptyRestart: true
 # Allows an upgrade that restarts the pods although a pod is not ready, so that the cluster loses its majority meanwhile.
 allowDowntime: false
 
+# The continuous backup. Changing any of these restarts the pods.
+backup:
+  # s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER. The bucket must exist. Without a URL there is no backup.
+  url: ""
+  # The name of your Secret with the credentials, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Each of its
+  # entries becomes a variable, and a file in /etc/quorate/backup.
+  secret: ""
+  # If all volumes are empty and the backup is not, the cluster restores it. Otherwise it waits until you set this.
+  autoRestore: false
+  # The time for which every revision can be restored.
+  retention: 7d
+  # Encrypts the backup with the entry backup.key of the Secret. Keep a copy of that key outside Kubernetes.
+  encrypt: false
+  # Variables that are not in the Secret, such as AWS_REGION and AWS_ENDPOINT_URL.
+  env: {}
+  # For a workload identity in place of credentials. The service account has the name of the StatefulSet.
+  serviceAccountAnnotations: {}
+  # The name of your claim that all pods can mount at once, in place of a bucket. `url` is then a folder on it.
+  claim: ""
+
 image:
   repository: localhost/quorate/etcd
   # The default is the chart's appVersion.

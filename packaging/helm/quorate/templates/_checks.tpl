@@ -33,8 +33,7 @@
   {{- $old := int .spec.replicas -}}
   {{- $new := int $.Values.size -}}
   {{- $majority := div $old 2 | add1 -}}
-  {{- $notes := .metadata.annotations | default dict -}}
-  {{- $restarts := ne (get $notes "quorate/pod-checksum") (include "quorate.podChecksum" $) -}}
+  {{- $restarts := include "quorate.restarts" (list $ .) -}}
 
   {{- /* $sick has the pods that stay and are not ready. $passed has those of them that lie below a ready one. */ -}}
   {{- $sick := list -}}
@@ -64,6 +63,11 @@
     {{- fail (printf "Restarting a pod now would leave no majority: set allowDowntime=true, or wait until these pods are ready: %s." (join ", " $passed)) -}}
   {{- end -}}
 {{- end -}}
+{{- end }}
+
+{{/* Prints something if the upgrade restarts the pods, from a list of the context and the present StatefulSet. */}}
+{{- define "quorate.restarts" -}}
+{{- if ne (last . | dig "metadata" "annotations" "quorate/pod-checksum" "") (first . | include "quorate.podChecksum") }}yes{{ end -}}
 {{- end }}
 
 {{/* Prints something if this pod is ready and is not being deleted. */}}

@@ -2,16 +2,20 @@
 {{- define "quorate.pod" -}}
 {{- $name := include "quorate.name" . -}}
 {{- $scheme := include "quorate.scheme" . -}}
+{{- $backup := include "quorate.backup" . | fromYaml -}}
 metadata:
   labels:
     {{- merge (include "quorate.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
-  {{- with .Values.podAnnotations }}
+  {{- with merge (dict) ($backup.annotations | default dict) .Values.podAnnotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
   {{- include "quorate.podSettings" . | nindent 2 }}
   {{- include "quorate.spreading" . | nindent 2 }}
+  {{- if $backup }}
+  serviceAccountName: {{ $name }}
+  {{- end }}
   containers:
     - name: quorate
       {{- include "quorate.containerSettings" . | nindent 6 }}
@@ -51,6 +55,12 @@ spec:
         - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
         {{- include "quorate.clientVariables" . | nindent 8 }}
         {{- end }}
+        {{- range $backup.env }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- with $backup.envFrom }}
+      envFrom: {{ toJson . }}
+      {{- end }}
       ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
@@ -60,7 +70,8 @@ spec:
         periodSeconds: 2
         timeoutSeconds: 5
         failureThreshold: 900
-      # Only /livez may restart a member. /readyz also fails when the others are at fault.
+      # Only /livez may restart a member. It succeeds while the member waits or restores. /readyz also fails when the
+      # others are at fault. Neither depends on the backup of a running cluster.
       livenessProbe:
         httpGet: {path: /livez, port: metrics}
         periodSeconds: 10
@@ -79,12 +90,18 @@ spec:
         {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
         - {name: {{ $use }}, mountPath: /etc/quorate/{{ $use }}, readOnly: true}
         {{- end }}
+        {{- range $backup.volumeMounts }}
+        - {{ toJson . }}
+        {{- end }}
   volumes:
     - name: list
       configMap: {name: {{ $name }}-members}
     {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
     - name: {{ $use }}
       secret: {secretName: {{ $name }}-{{ $use }}-tls, defaultMode: 0440}
+    {{- end }}
+    {{- range $backup.volumes }}
+    - {{ toJson . }}
     {{- end }}
 {{- end }}
 

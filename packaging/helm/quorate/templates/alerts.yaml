@@ -34,9 +34,18 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The alarm {{ "{{ $labels.alarm_type }}" }} is raised in {{ $cluster }}.
+        # The finding also shows wrong credentials while nothing is written.
+        - alert: QuorateBackupBehind
+          expr: >-
+            max by (namespace, job) (quorate_backup_lag_seconds{ {{- $ours }}}) > 60
+            or max by (namespace, job) (quorate_health_trouble{ {{- $ours }},cause="backup_behind"}) > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The backup of {{ $cluster }} does not keep up. The log of its leader names the cause.
         # The causes include slow disks, low space and certificates that expire.
         - alert: QuorateTrouble
-          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }}}) > 0
+          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!="backup_behind"}) > 0
           for: 10m
           labels: {severity: warning}
           annotations:

@@ -1,4 +1,5 @@
 {{- include "quorate.checkValues" . -}}
+{{- include "quorate.checkBackup" . -}}
 {{- include "quorate.checkUpgrade" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
