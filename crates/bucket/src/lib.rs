@@ -15,11 +15,12 @@ mod problem;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, future, stream};
+use futures::{FutureExt, StreamExt, future, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
@@ -47,7 +48,7 @@ impl Store {
     /// # Errors
     /// If the settings in the environment are wrong.
     pub fn open(location: Location) -> Result<Self, BucketError> {
-        let client = location.client().map_err(|_| problem::of_settings(&location))?;
+        let client = location.client()?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         // Each call to a folder that hangs keeps its thread.
         builder
@@ -80,9 +81,15 @@ impl Store {
         let patience = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
         let work = async {
             let client = self.client(writes_to).await?;
-            call(&*client)
-                .await
-                .map_err(|error| problem::of_call(&self.location, &error))
+            // `object_store` panics at a setting that does not fit into a request, and that must not stop a member.
+            match (
+                AssertUnwindSafe(call(&*client)).catch_unwind().await,
+                &self.location.place,
+            ) {
+                (Ok(done), _) => done.map_err(|error| problem::of_call(&self.location, &error)),
+                (Err(_), Place::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
+                (Err(panic), Place::Folder(_)) => std::panic::resume_unwind(panic),
+            }
         };
         let mut is_closed = self.is_closed.subscribe();
         // Tokio's own `block_on` would panic in a task of the caller's runtime, and that task's budget must not apply.

@@ -6,11 +6,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use quorate_archive::BucketError;
+
+use crate::problem;
 
 /// A folder, or a folder in a bucket. It has no credentials, so it may be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,8 +203,24 @@ impl Cloud {
     }
 }
 
-const FORM: &str =
-    "write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+/// Gives a builder the settings whose names it knows.
+fn configure<B, K: FromStr>(builder: B, settings: &[(String, String)], set: fn(B, K, String) -> B) -> B {
+    let known = settings
+        .iter()
+        .filter_map(|(name, value)| Some((name.parse().ok()?, value.clone())));
+    known.fold(builder, |builder, (key, value)| set(builder, key, value))
+}
+
+/// The variables with the address of a service.
+const ADDRESSES: [&str; 6] = [
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AZURE_ENDPOINT",
+    "AZURE_STORAGE_ENDPOINT",
+    "GOOGLE_BASE_URL",
+];
+const FORM: &str = "this is no URL of a backup: write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
 const ENDPOINT: &str = "write s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER, and set the address of a service \
                         that imitates S3 in AWS_ENDPOINT_URL";
 
@@ -219,6 +238,20 @@ mod tests {
             ("backups/a:b", "backups/a:b"),
         ] {
             assert_eq!(text.parse::<Location>().unwrap().to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn variables_lose_their_newlines_and_an_address_needs_its_scheme() {
+        let settings =
+            |name: &str, value: &str| Cloud::S3.settings(std::iter::once((name.into(), value.into())));
+        assert_eq!(
+            settings("AWS_ACCESS_KEY_ID", "id\r\n").unwrap(),
+            [("aws_access_key_id".into(), "id".into())]
+        );
+        assert!(settings("AWS_ENDPOINT_URL", "http://host:9000\n").is_ok());
+        for address in ["host:9000", "10.0.0.1:9000", "", "http://a b"] {
+            assert!(settings("AWS_ENDPOINT_URL", address).is_err(), "{address}");
         }
     }
 

@@ -26,11 +26,8 @@ pub(crate) fn passing(problem: String) -> BucketError {
     }
 }
 
-/// The error of a client that cannot be built.
-pub(crate) fn of_settings(location: &Location) -> BucketError {
-    let Place::Bucket(cloud, _) = location.place else {
-        return lasting(format!("{location} cannot be opened"));
-    };
+/// The error of a client that cannot be built, or cannot build its requests.
+pub(crate) fn of_settings(location: &Location, cloud: Cloud) -> BucketError {
     lasting(format!(
         "the environment variables for {location} are incomplete or wrong: check {}, and the files that they name",
         cloud.credentials()
@@ -49,21 +46,23 @@ pub(crate) fn of_silence(location: &Location, patience: Duration) -> BucketError
 }
 
 pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
-    match error.kind() {
-        io::ErrorKind::NotFound => lasting(format!(
+    use io::ErrorKind::{
+        NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
+    };
+    let kind = error.kind();
+    if kind == NotFound {
+        lasting(format!(
             "the folder {location} does not exist: create it, or mount its disk"
-        )),
-        io::ErrorKind::NotADirectory => lasting(format!("{location} is not a folder: name one")),
-        kind if kind == io::ErrorKind::StorageFull || kind == io::ErrorKind::QuotaExceeded => {
-            lasting(format!("the disk of {location} is full: free space there"))
-        }
-        kind => BucketError {
+        ))
+    } else if kind == NotADirectory {
+        lasting(format!("{location} is not a folder: name one"))
+    } else if matches!(kind, StorageFull | QuotaExceeded) {
+        lasting(format!("the disk of {location} is full: free space there"))
+    } else {
+        BucketError {
             problem: format!("{location}: {error}; check the folder's permissions and its file system"),
-            is_lasting: matches!(
-                kind,
-                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
-            ),
-        },
+            is_lasting: matches!(kind, PermissionDenied | ReadOnlyFilesystem),
+        }
     }
 }
 

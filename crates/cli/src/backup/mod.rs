@@ -21,7 +21,7 @@ Examples:
   quorate backup verify /mnt/backups/quorate --key-file backup.key
   quorate backup restore s3://bucket/folder --data-dir /var/lib/quorate
 
-`quorate start --backup-url URL` writes such a backup. Credentials come from the environment, such as
+`quorate start --backup-url URL` writes such a backup. Credentials come from the environment, such as \
 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/backups.md has the details.")]
 pub(crate) struct Options {
     #[command(subcommand)]
@@ -75,7 +75,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 .await?;
             ensure!(
                 survey.damage.is_empty() && survey.losses.is_empty(),
-                "the backup is damaged: the spans above can still be restored"
+                "the backup is damaged, and only what is listed above can be restored: if the latest state is not, give the \
+                 cluster another folder"
             );
             ensure!(!survey.spans.is_empty(), ArchiveError::Empty);
             Ok(())

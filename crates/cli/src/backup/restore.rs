@@ -10,7 +10,7 @@ use quorate_server::{ArchiveRestore, Archived, Bump};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -20,9 +20,10 @@ Examples:
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Stop the old cluster first. Then restore each member on its own machine, with the same flags except for --name,
---initial-advertise-peer-urls and --data-dir. The new cluster may use the same --backup-url. If clients have seen later
-revisions, as Kubernetes has, add --bump-revision 1000000000 --mark-compacted.";
+Stop the old cluster first. Then restore each member on its own machine, before you start any. \
+Use the same --revision and the same other flags, except for --name, --initial-advertise-peer-urls and --data-dir. \
+The new cluster may use the same --backup-url. If clients have seen later revisions, as Kubernetes has, add \
+--bump-revision 1000000000 --mark-compacted.";
 
 /// The arguments of `quorate backup restore`.
 #[derive(Args)]
@@ -39,7 +40,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "NUMBER")]
     lineage: Option<u64>,
     /// Write a file in etcd's format, and no data directory; an existing one is replaced once the new one is complete
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "initial_cluster", "bump_revision"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     member: NewMember,
@@ -83,7 +84,8 @@ fn save(
 ) -> anyhow::Result<String> {
     let archive = archive.open()?;
     let mut partial = TemporaryFile::begin(file)?.unguarded();
-    let folder = file.with_added_extension(format!("restoring-{}", std::process::id()));
+    // The lock on that file keeps other processes out of this folder.
+    let folder = file.with_added_extension("part-work");
     let scratch =
         Scratch::at(folder).with_context(|| format!("cannot create a folder beside {}", file.display()))?;
     let archived = Archived::read(
@@ -130,6 +132,9 @@ fn time(text: &str) -> Result<SystemTime, &'static str> {
     let absolute = chrono::DateTime::parse_from_rfc3339(text)
         .ok()
         .map(SystemTime::from);
+    if absolute.is_some_and(|time| time > SystemTime::now() + Duration::from_secs(60)) {
+        return Err("that is in the future: check the zone, or leave --time out for the latest state");
+    }
     let ago = || SystemTime::now().checked_sub(quorate_ctl::duration::parse(text).ok()?);
     absolute.or_else(ago).ok_or("write a time with its zone, as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00, or a duration, as in 15m")
 }

@@ -39,6 +39,10 @@ fn text(survey: &Survey) -> String {
         rows: survey.spans.iter().map(row).collect(),
     };
     let mut text = match survey.spans.is_empty() {
+        true if survey.objects == 0 => {
+            return "This folder has no backup: check that the URL is the cluster's --backup-url.\n"
+                .to_owned();
+        }
         true => "Nothing can be restored from this folder.\n".to_owned(),
         false => table.draw(),
     };

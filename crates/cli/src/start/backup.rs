@@ -4,7 +4,7 @@ use super::values;
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_server::archive::ArchiveConfig;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(Args)]
@@ -29,7 +29,11 @@ pub(super) struct Flags {
 
 impl Flags {
     /// The backup, if there is one. Its key file and its credentials are checked, and no request is made.
-    pub(super) fn archive(&self, is_managed: bool) -> anyhow::Result<Option<ArchiveConfig>> {
+    pub(super) fn archive(
+        &self,
+        is_managed: bool,
+        data_dir: Option<&Path>,
+    ) -> anyhow::Result<Option<ArchiveConfig>> {
         let Some(url) = &self.backup_url else {
             let is_expected = self.backup_key_file.is_some() || self.backup_auto_restore;
             ensure!(
@@ -43,6 +47,12 @@ impl Flags {
             "--backup-auto-restore needs --members-file; without it, use `quorate backup restore`"
         );
         let archive = crate::backup::archive(url, self.backup_key_file.as_deref()).context("--backup-url")?;
+        let absolute = |path: &Path| std::path::absolute(path).ok();
+        let paths = absolute(Path::new(&archive.url())).zip(data_dir.and_then(absolute));
+        ensure!(
+            archive.url().contains("://") || paths.is_none_or(|(backup, data)| !backup.starts_with(data)),
+            "--backup-url is in --data-dir, and would be lost with it: name a folder on another disk"
+        );
         archive.open()?;
         Ok(Some(
             archive
@@ -69,7 +79,7 @@ fn retention(text: &str) -> Result<Duration, &'static str> {
         }
     };
     time.filter(|time| time.as_secs() >= 2)
-        .ok_or("it must be a duration of at least 2s, as in 7d or 36h")
+        .ok_or("it must be at least 2s, with the units d, h, m or s, as in 7d or 36h")
 }
 
 #[cfg(test)]

@@ -276,9 +276,9 @@ impl Options {
     }
 
     fn start_options(&self) -> anyhow::Result<StartOptions> {
-        let mut options = StartOptions::default();
+        let (mut options, is_managed) = (StartOptions::default(), self.cluster.members_file.is_some());
         options.dashboard = self.connections.dashboard();
-        options.backup = self.backup.archive(self.cluster.members_file.is_some())?;
+        options.backup = self.backup.archive(is_managed, self.member.data_dir.as_deref())?;
         Ok(options)
     }
 

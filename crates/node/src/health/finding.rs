@@ -128,7 +128,7 @@ causes! {
     /// A library's state machine cannot be saved, or the members' states differ.
     StateMachine = "state_machine", "Correct the state machine, and restart the members one after the other.";
     /// Committed entries do not reach the continuous backup.
-    BackupBehind = "backup_behind", "Writes go on. The backup resumes by itself once that is mended.";
+    BackupBehind = "backup_behind", "Writes go on, and the member keeps trying. Other settings for the backup need a restart.";
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
 }

@@ -148,7 +148,7 @@ impl Archiving {
                 match (error, late) {
                     (Some(error), Some(late)) => format!("reports that {late}: {error}"),
                     (Some(error), None) if error.is_lasting() => {
-                        format!("cannot keep up the backup: {error}")
+                        format!("cannot write the backup: {error}")
                     }
                     (None, Some(late)) if leading.covered.is_none() => {
                         format!("reports that {late}: it is still writing a full copy to {url}")

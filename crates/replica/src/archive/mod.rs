@@ -143,10 +143,10 @@ fn read_keys(file: &Path) -> Result<Keys, ArchiveError> {
             Err("it is too long for a file with keys".to_owned())
         }
         Ok(_) => Keys::parse(&bytes).map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(format!("{error}; give the path of a file with the key")),
     };
-    // The name is not told if no such file exists, because it may be the key itself.
-    let name = match file.exists() || file.is_absolute() {
+    // The name is not told if it may be the key itself.
+    let name = match file.exists() || file.extension().is_some() {
         true => format!("the key file {}", file.display()),
         false => "the key file".to_owned(),
     };

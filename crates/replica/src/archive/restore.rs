@@ -90,23 +90,23 @@ impl ArchiveConfig {
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates the folder, which must not exist.
+    /// Creates the folder, in place of one that a crash has left.
     ///
     /// # Errors
-    /// If it exists, or cannot be created.
+    /// If it cannot be created.
     pub fn at(path: PathBuf) -> io::Result<Self> {
+        storage::remove_folder(&path)?;
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Self(path))
     }
 
-    /// Creates the folder in a data directory that is about to be filled, in place of one that a crash has left.
+    /// Creates the folder in a data directory that is about to be filled.
     ///
     /// # Errors
     /// If it cannot be created.
     pub fn within(data_dir: &Path) -> io::Result<Self> {
         let parent = data_dir.join(SET_ASIDE);
         DirBuilder::new().recursive(true).mode(0o700).create(&parent)?;
-        storage::remove_folder(&parent.join("replay"))?;
         Self::at(parent.join("replay"))
     }
 
