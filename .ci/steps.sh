@@ -38,7 +38,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs tests/healing)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -53,14 +53,14 @@ step_scripts() {
     needs_conda actionlint=1.7.12 && check "workflows" actionlint
 }
 
-# The library builds without the feature `tls`, and then has no crate for it.
+# The library builds without the features `tls` and `archive`, and then has no crate for them.
 step_no_tls() { check "the library without TLS" builds_without_tls; }
 
 builds_without_tls() {
     local tree
     cargo check --quiet --package quorate --no-default-features || return
     tree=$(cargo tree --package quorate --no-default-features --edges normal --prefix none) || return
-    ! grep -E '^(quorate-tls|rustls|ring|rcgen|x509-parser)' <<<"$tree"
+    ! grep -E '^(quorate-tls|rustls|ring|rcgen|x509-parser|object_store|zstd)' <<<"$tree"
 }
 
 ## Tests in Rust
@@ -80,7 +80,7 @@ step_unit_tests() { check "unit tests" cargo test --lib --bins --no-fail-fast --
 
 # The tests that are too long for `cargo test`, and the tests of the tools.
 step_long_tests() {
-    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt})
+    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt,archive})
     QUORATE_LONG_TESTS=1 PROPTEST_CASES=500 \
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
