@@ -47,7 +47,7 @@ class Seaweed:
         }
 
     def start(self) -> None:
-        """Returns when the bucket stores objects."""
+        """Returns when the bucket stores objects without delay, which takes about 16 seconds."""
         if not (weed := shutil.which("weed")):
             raise SeaweedError("the program weed is not on the PATH; conda-forge has it in the package seaweedfs")
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -60,8 +60,8 @@ class Seaweed:
             *("-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"),
             *(f"{flag}={self.port + number}" for number, flag in enumerate(PORT_FLAGS)),
         ]
+        environment = {"HOME": str(self.folder), "PATH": os.defpath}
         with (self.folder / "log").open("ab") as log:
-            environment = {"HOME": str(self.folder), "PATH": os.defpath}
             self.process = subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not self.stores_objects():
@@ -74,7 +74,9 @@ class Seaweed:
         with suppress(SeaweedError):
             self.request("PUT", "")
         with suppress(SeaweedError):
-            self.put("started", bytes(10_000))
+            # The first write succeeds early. All later ones wait until the service has run for 15 seconds.
+            for _ in range(2):
+                self.put("started", bytes(10_000))
             self.delete("started")
             return True
         return False

@@ -1,0 +1,209 @@
+"""A cluster of real processes that has a backup, and the commands of `quorate backup`."""
+
+import json
+import os
+import re
+import secrets
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from history import current_revision
+from processes import (
+    CLIENT_PORT,
+    PATIENCE_SECONDS,
+    PEER_PORT,
+    PROBE_PORT,
+    Cluster,
+    Failure,
+    Json,
+    Node,
+    encode,
+)
+from stores import Store
+from writer import Writer
+
+
+class Span(NamedTuple):
+    lineage: int
+    first: int
+    last: int
+
+
+def run(command: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    """Runs a program without the caller's variables, so that it has no proxy and no credentials of a real cloud."""
+    try:
+        return subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise Failure(f"{' '.join(command)} does not end") from error
+
+
+def succeed(command: list[str], environment: dict[str, str]) -> str:
+    result = run(command, environment)
+    if result.returncode:
+        raise Failure(f"{' '.join(command)} has failed: {result.stdout}{result.stderr}")
+    return result.stdout
+
+
+def make_key(path: Path) -> Path:
+    path.write_text(f"{secrets.token_hex(32)}\n")
+    return path
+
+
+class BackedCluster(Cluster):
+    """A change of the attributes applies to the next member that starts, and to the next command."""
+
+    def __init__(self, binary: Path, folder: Path, store: Store) -> None:
+        super().__init__(binary, folder)
+        self.store = store
+        self.url: str | None = store.url
+        self.key: Path | None = None
+        self.is_managed = False
+        self.flags: list[str] = []
+        # Variables for the members alone. They override those of the store.
+        self.environment: dict[str, str] = {}
+
+    def begin(self, names: str, *flags: str) -> list[Node]:
+        self.flags += flags
+        self.write_file([self.add(name) for name in names])
+        self.start_all()
+        self.settle()
+        if self.url:
+            self.wait_until_safe()
+        return self.listed
+
+    def start_all(self) -> None:
+        for node in self.listed:
+            self.start(node)
+
+    def kill_all(self) -> None:
+        for node in self.listed:
+            if node.process:
+                node.process.kill()
+        for node in self.listed:
+            node.kill()
+
+    def start(self, node: Node) -> None:
+        members = ["--members-file", str(self.folder / "members")] if self.is_managed else self.initial_cluster()
+        backup = ["--backup-url", self.url] if self.url else []
+        key = ["--backup-key-file", str(self.key)] if self.key else []
+        self.launch(node, [*members, *backup, *key, *self.flags])
+
+    def initial_cluster(self) -> list[str]:
+        return ["--initial-cluster", ",".join(f"{node.name}={peer_url(node)}" for node in self.listed)]
+
+    def launch(self, node: Node, flags: list[str]) -> None:
+        command = [
+            *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
+            *("--listen-peer-urls", peer_url(node), "--listen-client-urls", client_url(node)),
+            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}", *flags),
+        ]
+        self.spawn(node, command, self.store.environment | self.environment)
+
+    def spawn(self, node: Node, command: list[str], environment: dict[str, str]) -> None:
+        with (node.folder / "log").open("ab") as log:
+            node.log_start = log.tell()
+            node.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+
+    def put(self, key: str, value: str | bytes = "value") -> int:
+        body = {"key": encode(key), "value": encode(value)}
+        return int(self.call(self.leader(), "kv/put", body)["header"]["revision"])
+
+    def command(self, verb: str, *flags: str) -> list[str]:
+        key = ["--key-file", str(self.key)] if self.key else []
+        return [str(self.binary), "backup", verb, self.url or "", *key, *flags]
+
+    def backup(self, verb: str, *flags: str) -> str:
+        return succeed(self.command(verb, *flags), self.store.environment)
+
+    def spans(self) -> list[Span]:
+        """What can be restored. It is empty as long as the backup cannot be listed."""
+        result = run(self.command("list", "--output", "json"), self.store.environment)
+        found = json.loads(result.stdout)["spans"] if result.stdout else []
+        return [Span(each["lineage"], each["first"]["revision"], each["last"]["revision"]) for each in found]
+
+    def wait_until_safe(self, lineage: int = 1) -> int:
+        """Waits until that lineage is the newest and has the current revision, and returns the revision."""
+        revision = current_revision(self, self.leader())
+
+        def is_safe() -> bool:
+            return any(each.lineage == lineage and each.last >= revision for each in self.spans()[-1:])
+
+        self.wait(f"the revision {revision} to be in the lineage {lineage}", is_safe, every=0.4)
+        return revision
+
+    def lag(self, node: Node) -> float:
+        text = self.wait("the metrics", partial(node.probe, "/metrics"))[1]
+        if not (found := re.search(r"^quorate_backup_lag_seconds (\S+)$", text, re.MULTILINE)):
+            raise Failure(f"{node.name} has no metric quorate_backup_lag_seconds")
+        return float(found[1])
+
+    def finding(self, node: Node) -> str | None:
+        """The message of the member's finding `backup_behind`."""
+        verdict: Json = json.loads(node.request(CLIENT_PORT, "/health?verbose", None, 30)[1])["verdict"]
+        return next((each["text"] for each in verdict["findings"] if each["cause"] == "backup_behind"), None)
+
+    def wait_for_finding(self, node: Node) -> str:
+        return self.wait(f"the finding backup_behind on {node.name}", partial(self.finding, node), every=0.3)
+
+    def wait_for_no_finding(self) -> None:
+        def is_well() -> bool:
+            return not any(self.finding(node) or self.lag(node) for node in self.listed)
+
+        self.wait("the finding and the lag to end", is_well, every=0.3)
+
+    def bench(self, *flags: str) -> list[str]:
+        endpoints = ",".join(client_url(node) for node in self.listed)
+        return [str(self.binary), "bench", "put", "--endpoints", endpoints, "--output", "json", *flags]
+
+    @contextmanager
+    def load(self, puts_a_second: int) -> Iterator[None]:
+        command = self.bench("--clients", "20", "--conns", "3", "--duration", "10m", "--rate", str(puts_a_second))
+        with subprocess.Popen(command, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+            try:
+                yield
+            finally:
+                process.kill()
+
+
+class TimedWriter(Writer):
+    """Also notes when each revision was acknowledged."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self.times: dict[int, float] = {}
+        for node in cluster.listed:
+            self.follow(node)
+
+    def put(self, node: Node, key: str, value: bytes, timeout: float = 60) -> bool:
+        super().put(node, key, value, timeout)
+        with self.lock:
+            self.times[self.acknowledged[key].revision] = time.monotonic()
+        return True
+
+    def first_time_after(self, revision: int) -> float | None:
+        with self.lock:
+            return min((when for its, when in self.times.items() if its > revision), default=None)
+
+
+def peer_url(node: Node) -> str:
+    return f"http://{node.host}:{PEER_PORT}"
+
+
+def client_url(node: Node) -> str:
+    return f"http://{node.host}:{CLIENT_PORT}"
+
+
+def disk_usage(folder: Path) -> int:
+    total = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(FileNotFoundError):
+                total += Path(parent, name).stat().st_blocks * 512
+    return total

@@ -1,0 +1,165 @@
+#!/usr/bin/env python3
+"""Tries the continuous backup on real processes, with a folder and with an S3 bucket.
+
+The trials need Linux, `weed` of SeaweedFS, and etcd with `etcdutl` or `etcdctl` on the PATH. They keep their files
+under $TMPDIR. The short form gives each trial either the folder or the bucket, and only reports times. The long form
+runs each with both, and also fails if a time is too long, so it needs a machine that is not overloaded.
+"""
+
+import argparse
+import os
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import NamedTuple
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
+
+import losses
+import mistakes
+import outages
+import restores
+from processes import Failure, claim_network, interrupted
+from seaweed import Seaweed, SeaweedError
+from trial import Trial
+
+LOG_LINES = 15
+FOLDER, BUCKET = "folder", "bucket"
+
+
+class Kind(NamedTuple):
+    play: Callable[[Trial], None]
+    short: list[str]
+    long: tuple[str, ...] = (FOLDER, BUCKET)
+
+
+KINDS = {
+    kind.play.__name__: kind
+    for kind in (
+        Kind(losses.three_lost, [FOLDER]),
+        Kind(losses.one_lost, [FOLDER]),
+        Kind(restores.plain_history, [FOLDER]),
+        Kind(restores.secret_history, [BUCKET]),
+        Kind(outages.dead, [BUCKET], (BUCKET,)),
+        Kind(outages.hanging, [BUCKET], (BUCKET,)),
+        Kind(outages.crawling, [BUCKET], (BUCKET,)),
+        Kind(outages.overflow, [], (BUCKET,)),
+        Kind(outages.idle, [BUCKET], (BUCKET,)),
+        Kind(mistakes.no_access, [BUCKET]),
+        Kind(mistakes.wrong_key, [FOLDER]),
+        Kind(mistakes.other_cluster, [BUCKET]),
+        Kind(mistakes.copied_cluster, [FOLDER]),
+        Kind(mistakes.damage, [FOLDER]),
+        Kind(restores.retention, [FOLDER]),
+        Kind(losses.recovered, [FOLDER]),
+        Kind(losses.all_killed, [BUCKET]),
+    )
+}
+
+
+def main() -> int:
+    options = parse_options()
+    for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, lambda *_: interrupted.set())
+    network, claim = claim_network()
+    with (
+        claim,
+        tempfile.TemporaryDirectory(prefix="quorate-seaweed-") as folder,
+        closing(Seaweed(f"{network}.1", Path(folder))) as service,
+        ThreadPoolExecutor(options.jobs) as pool,
+    ):
+        # The trials with a folder run while the service starts.
+        futures = [pool.submit(play, name, None, seed, options) for name, seed in chosen(options, FOLDER)]
+        try:
+            if with_bucket := chosen(options, BUCKET):
+                service.start()
+        except SeaweedError as error:
+            interrupted.set()
+            sys.exit(str(error))
+        futures += [pool.submit(play, name, service, seed, options) for name, seed in with_bucket]
+        passed = sum(future.result() for future in as_completed(futures))
+    print(f"{passed} passed, {len(futures) - passed} {'unfinished' if interrupted.is_set() else 'failed'}")
+    return int(passed < len(futures))
+
+
+def chosen(options: argparse.Namespace, place: str) -> list[tuple[str, int]]:
+    """The names and seeds of the trials to run with that place of the backup."""
+    return [
+        (name, seed)
+        for seed in range(options.seed, options.seed + options.trials)
+        for name in options.names or KINDS
+        if place in (KINDS[name].long if options.long or options.names else KINDS[name].short)
+    ]
+
+
+def parse_options() -> argparse.Namespace:
+    kinds = "\n".join(f"  {name:16}{kind.play.__doc__}" for name, kind in KINDS.items())
+    parser = argparse.ArgumentParser(
+        description=__doc__, epilog=f"kinds of trials:\n{kinds}", formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("quorate", type=Path, metavar="QUORATE", help="the program to test")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="the kinds to run, with folder and bucket (all)")
+    parser.add_argument("--long", action="store_true", help="the long form, with more load and 1,000 restores")
+    parser.add_argument("--restores", type=int, metavar="N", help="restores of each history (6, or 250 with --long)")
+    parser.add_argument("--trials", type=int, default=1, metavar="N", help="trials of each kind (1)")
+    parser.add_argument("--seed", type=int, default=1, metavar="N", help="the first of the consecutive seeds (1)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="trials to run side by side (16, or 2 with --long)")
+    parser.add_argument("--logs", type=Path, metavar="DIR", help="a folder for the whole logs of failed trials")
+    options = parser.parse_intermixed_args()
+    if unknown := [name for name in options.names if name not in KINDS]:
+        parser.error(f"{unknown[0]} is no kind of trial; the kinds are {', '.join(KINDS)}")
+    if any(number is not None and number < 1 for number in (options.restores, options.trials, options.jobs)):
+        parser.error("--restores, --trials and --jobs must be at least 1")
+    if not (options.quorate.is_file() and os.access(options.quorate, os.X_OK)):
+        parser.error(f"{options.quorate} is not a program")
+    options.restores = options.restores or (250 if options.long else 6)
+    options.jobs = options.jobs or (2 if options.long else 16)
+    return options
+
+
+def play(name: str, service: Seaweed | None, seed: int, options: argparse.Namespace) -> bool:
+    """Runs one trial, prints its outcome, and removes its processes and files. Returns whether it has passed."""
+    if interrupted.is_set():
+        return False
+    title = f"{name} with a {BUCKET if service else FOLDER}, seed {seed}"
+    began = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="quorate-backup-") as folder, ExitStack() as cleanup:
+        binary, chance = options.quorate.resolve(), random.Random(title)
+        trial = Trial(binary, Path(folder), service, chance, options.long, options.restores, cleanup)
+        try:
+            KINDS[name].play(trial)
+        except Exception as error:  # noqa: BLE001 (the other trials go on)
+            if not interrupted.is_set():
+                reason = str(error) if isinstance(error, Failure) else traceback.format_exc()
+                report(f"FAILED {title}: {reason}", *last_lines(trial, options.logs and options.logs / title))
+            return False
+    report("; ".join([f"ok     {title}: {time.monotonic() - began:.0f} s", *trial.figures]))
+    return True
+
+
+def last_lines(trial: Trial, copies: Path | None) -> list[str]:
+    lines = []
+    for cluster in trial.clusters:
+        for node in cluster.nodes:
+            lines += [f"    {node.folder.name}: {line}" for line in node.log().splitlines()[-LOG_LINES:]]
+            if copies:
+                copies.mkdir(parents=True, exist_ok=True)
+                shutil.copy(node.folder / "log", copies / f"{cluster.folder.name}-{node.folder.name}.log")
+    return lines
+
+
+def report(*lines: str) -> None:
+    print("".join(f"{line}\n" for line in lines), end="", flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,146 @@
+"""Trials in which a cluster loses all its members, or most of them."""
+
+import re
+import shutil
+import time
+from contextlib import nullcontext
+from functools import partial
+
+from backed import BackedCluster, TimedWriter, make_key, peer_url
+from history import read_state
+from processes import Failure, Node, Unanswered
+from restored import Restorer, Way
+from trial import WATCH_SECONDS, Trial, check_text
+
+RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
+BILLION = 1_000_000_000
+
+
+def all_killed(trial: Trial) -> None:
+    """All members are killed under load and restored by hand. The new cluster continues the backup."""
+    cluster = trial.cluster()
+    nodes = cluster.begin("abc")
+    writer = trial.writer(cluster)
+    revision = lose_everything(trial, cluster, writer)
+    for node in nodes:
+        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
+        cluster.backup("restore", "--revision", str(revision), *member, *cluster.initial_cluster())
+    cluster.start_all()
+    continues(cluster, writer)
+
+
+def three_lost(trial: Trial) -> None:
+    """A managed cluster loses all volumes. It waits and says why, until it may restore itself."""
+    restore_by_itself(trial, "abc")
+
+
+def one_lost(trial: Trial) -> None:
+    """The same with one member."""
+    restore_by_itself(trial, "a")
+
+
+def restore_by_itself(trial: Trial, names: str) -> None:
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    key = cluster.key = make_key(trial.folder / "key")
+    nodes = cluster.begin(names)
+    writer = trial.writer(cluster)
+    lose_everything(trial, cluster, writer)
+    before = cluster.store.names()
+    waits(cluster, "--backup-auto-restore")
+
+    cluster.flags.append("--backup-auto-restore")
+    cluster.key = make_key(trial.folder / "wrong key")
+    waits(cluster, "another key")
+    cluster.key = key
+    cluster.url = "s3://missing/folder" if trial.service else str(trial.folder / "missing")
+    waits(cluster, "does not exist")
+    cluster.url = cluster.store.url
+    if gone := set(before) - set(cluster.store.names()):
+        raise Failure(f"members without data have deleted {gone}")
+
+    for node in trial.chance.sample(nodes, len(nodes)):
+        cluster.start(node)
+    if continues(cluster, writer) < BILLION:
+        raise Failure("the revision has not jumped")
+
+
+def recovered(trial: Trial) -> None:
+    """A managed cluster is recovered from its last member, and continues the backup."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    survivor, *lost = trial.chance.sample(cluster.begin("abc", "--backup-auto-restore"), 3)
+    writer = trial.writer(cluster)
+    writer.progress()
+    writer.verify(survivor)
+    for node in lost:
+        node.kill()
+    for node in lost:
+        node.destroy()
+        cluster.start(node)
+    cluster.wait("the survivor's advice", lambda: RECOVER_LINE.search(survivor.log()))
+    writer.allow_recovery(survivor)
+
+    def follow_advice() -> bool:
+        cluster.write_file(cluster.listed, RECOVER_LINE.findall(survivor.log())[-1])
+        return len(writer.revisions) > 1
+
+    cluster.wait("the new cluster", follow_advice, every=0.5)
+    continues(cluster, writer)
+
+
+def lose_everything(trial: Trial, cluster: BackedCluster, writer: TimedWriter) -> int:
+    """Kills all members under load, and empties their directories. Returns the last revision of the backup."""
+    with cluster.load(5000) if trial.is_long else nullcontext():
+        writer.progress()
+        safe = cluster.wait_until_safe()
+        cluster.pause(trial.chance.uniform(5, 8) if trial.is_long else trial.chance.random())
+        killed = time.monotonic()
+        cluster.kill_all()
+    for node in cluster.listed:
+        shutil.rmtree(node.data)
+    (span,) = cluster.spans()
+    if span.last < safe:
+        raise Failure(f"the backup had the revision {safe}, and ends at {span.last}")
+    (cluster_id,) = writer.revisions
+    writer.kept_until[cluster_id] = span.last
+    trial.measured("lost writes", max(0, killed - (writer.first_time_after(span.last) or killed)), limit=5)
+    return span.last
+
+
+def waits(cluster: BackedCluster, reason: str) -> None:
+    """Starts the members, checks that one gives the reason and that none serves clients, and kills them."""
+
+    def says_why(node: Node) -> bool:
+        status, text = node.probe("/readyz")
+        check_text(cluster, text + node.log())
+        return status == 503 and reason in text and reason in node.log()
+
+    cluster.start_all()
+    cluster.wait(f"the reason {reason!r}", partial(says_why, cluster.listed[0]))
+    cluster.pause(WATCH_SECONDS)
+    for node in cluster.listed:
+        try:
+            answer = node.status()
+        except Unanswered:
+            continue
+        raise Failure(f"{node.name} must wait, but it serves clients: {answer}")
+    cluster.kill_all()
+
+
+def continues(cluster: BackedCluster, writer: TimedWriter) -> int:
+    """Checks that the new cluster has the writes that must last, and a second lineage. Returns its revision."""
+    cluster.settle()
+    writer.progress()
+    writer.close()
+    for node in cluster.listed:
+        writer.verify(node)
+    revision = cluster.wait_until_safe(lineage=2)
+    state = read_state(cluster, cluster.leader(), revision)
+    cluster.wait_for_no_finding()
+    cluster.kill_all()
+    cluster.backup("verify")
+    restorer = Restorer(cluster)
+    restorer.check(Way.DIRECTORY, revision, state)
+    restorer.start(Way.DIRECTORY, "--lineage", "1")
+    return revision

@@ -1,0 +1,79 @@
+"""Restores a backup in each of the possible ways, and reads the result from a running server."""
+
+import json
+import shutil
+from enum import Enum
+
+from backed import BackedCluster, client_url, peer_url, succeed
+from history import State, current_revision, digest, read_keys, read_state
+from processes import Failure
+
+QUICK_START = ["--heartbeat-interval", "10", "--election-timeout", "100"]
+
+
+class Way(Enum):
+    DIRECTORY = "a data directory"
+    FILE = "a file, for Quorate"
+    ETCD = "a file, for etcd"
+
+
+class Restorer:
+    """Uses one spare machine beside the cluster."""
+
+    def __init__(self, cluster: BackedCluster) -> None:
+        self.cluster = cluster
+        self.node = cluster.add("restored")
+        self.file = self.node.folder / "backup.db"
+
+    def start(self, way: Way, *moment: str) -> int:
+        """Restores, starts a server on the result, and returns its revision."""
+        cluster, node = self.cluster, self.node
+        node.kill()
+        shutil.rmtree(node.data, ignore_errors=True)
+        self.file.unlink(missing_ok=True)
+        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
+        member += ["--initial-cluster", f"{node.name}={peer_url(node)}"]
+        target = member if way is Way.DIRECTORY else ["--file", str(self.file)]
+        revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *target))["revision"]
+        if way is Way.ETCD:
+            succeed([find("etcdutl", "etcdctl"), "snapshot", "restore", str(self.file), *member], {"ETCDCTL_API": "3"})
+            urls = ["--listen-peer-urls", peer_url(node), "--listen-client-urls", client_url(node)]
+            urls += ["--advertise-client-urls", client_url(node)]
+            cluster.spawn(node, [find("etcd"), *member, *urls, *QUICK_START], {})
+        else:
+            if way is Way.FILE:
+                succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member], {})
+            cluster.launch(node, QUICK_START)
+        cluster.wait("the restored server", node.status, every=0.02)
+        found = current_revision(cluster, node)
+        # Leases can end as soon as the server runs.
+        is_leased = any("lease" in key for key in read_keys(cluster, node, min(found, revision)))
+        if found < revision or (found > revision and not is_leased):
+            raise Failure(f"the restore of the revision {revision} into {way.value} has the revision {found}")
+        return revision
+
+    def expect(self, way: Way, revision: int, state: State) -> None:
+        """Fails unless the running server has that state at the revision, and the leases of its latest keys."""
+        cluster, node = self.cluster, self.node
+        keys = read_keys(cluster, node, revision)
+        # etcd has another hash.
+        found = State(state.hash, len(keys), digest(keys)) if way is Way.ETCD else read_state(cluster, node, revision)
+        if found != state:
+            raise Failure(f"the revision {revision}, restored into {way.value}, has {found} instead of {state}")
+        if way is not Way.ETCD:
+            leases = {lease["ID"] for lease in cluster.call(node, "lease/leases", {}).get("leases", [])}
+            if orphans := [key for key in read_keys(cluster, node, 0) if key.get("lease") not in {None, *leases}]:
+                raise Failure(f"the restored revision {revision} has a key without its lease: {orphans[0]}")
+        node.kill()
+
+    def check(self, way: Way, revision: int, state: State, *flags: str) -> None:
+        if (found := self.start(way, "--revision", str(revision), *flags)) != revision:
+            raise Failure(f"the revision {found} was restored instead of {revision}")
+        self.expect(way, revision, state)
+
+
+def find(*names: str) -> str:
+    for name in names:
+        if path := shutil.which(name):
+            return path
+    raise Failure(f"the program {names[-1]} is not on the PATH")

@@ -1,0 +1,87 @@
+"""Trials of what a backup can restore."""
+
+import itertools
+import time
+
+from backed import BackedCluster, make_key
+from history import History, read_state
+from processes import Failure
+from restored import Restorer, Way
+from trial import Trial, restore_refused
+
+
+def plain_history(trial: Trial) -> None:
+    """Random revisions and times are restored, across killed leaders, compactions and expiring leases."""
+    restore_history(trial, trial.cluster())
+
+
+def secret_history(trial: Trial) -> None:
+    """The same with encryption."""
+    cluster = trial.cluster()
+    cluster.key = make_key(trial.folder / "key")
+    restore_history(trial, cluster)
+
+
+def restore_history(trial: Trial, cluster: BackedCluster) -> None:
+    # Members must keep the log for the backup, although snapshots cover it.
+    cluster.begin("abc", "--snapshot-count", "100", "--snapshot-catchup-entries", "10")
+    history = History(cluster, trial.chance)
+    began = time.time()
+    for _ in range(12 if trial.is_long else 1):
+        history.write(40)
+        (leader := cluster.leader()).kill()
+        history.write(trial.chance.randrange(40))
+        cluster.start(leader)
+        history.compact()
+    expiries = history.expire_together(600 if trial.is_long else 40)
+    history.compact()
+    history.write(10)
+    ended = time.time()
+    last = cluster.wait_until_safe()
+    history.note()
+    cluster.kill_all()
+    if len(spans := cluster.spans()) != 1 or spans[0].first != 1:
+        raise Failure(f"the backup has a gap: {spans}")
+    cluster.backup("verify")
+
+    restorer = Restorer(cluster)
+    ages = [0.0]
+    for number, way in zip(range(trial.restores), itertools.cycle([Way.DIRECTORY, Way.FILE] * 2 + [Way.ETCD])):
+        if number % 3 == 2:
+            ages.append(restore_moment(restorer, history, way, trial.chance.uniform(began, ended)))
+        else:
+            revision = trial.chance.choice(expiries if number % 7 == 0 else range(1, last + 1))
+            restorer.check(way, revision, history.states[revision])
+    trial.figures.append(f"{trial.restores} restores among {last} revisions")
+    trial.measured("the oldest write that a restore by time lacked", max(ages), limit=1)
+
+
+def restore_moment(restorer: Restorer, history: History, way: Way, moment: float) -> float:
+    second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(moment))
+    revision = restorer.start(way, "--time", f"{second}.{int(moment % 1 * 1000):03}Z")
+    restorer.expect(way, revision, history.states[revision])
+    return history.check_moment(moment, revision)
+
+
+def retention(trial: Trial) -> None:
+    """Old objects are deleted, and what is listed can be restored."""
+    cluster = trial.cluster()
+    (node,) = cluster.begin("a", "--backup-retention", "4s")
+    numbers = itertools.count()
+    cluster.put("old")
+    first = cluster.wait_until_safe()
+    old = {name for name in cluster.store.names() if not name.endswith("/000000000000")}
+
+    def is_deleted() -> bool:
+        cluster.put(f"new/{next(numbers)}")
+        return not old & set(cluster.store.names()) and any(span.first > first for span in cluster.spans()[:1])
+
+    cluster.wait("the old objects to be deleted", is_deleted, every=0.3)
+    last = cluster.wait_until_safe()
+    states = {revision: read_state(cluster, node, revision) for revision in range(1, last + 1)}
+    node.kill()
+    cluster.backup("verify")
+    restore_refused(cluster, ["--revision", str(first)], "backup list")
+    restorer = Restorer(cluster)
+    for revision in (cluster.spans()[0].first, last):
+        restorer.check(Way.DIRECTORY, revision, states[revision])
