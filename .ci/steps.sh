@@ -183,6 +183,13 @@ step_backups() {
     script migration
 }
 
+# A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
+step_continuous_backup() {
+    needs_s3 && build_release && check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
+}
+
+needs_s3() { have weed || needs_conda seaweedfs=4.18; }
+
 # The same random calls get the same answers from Debian's etcd and from Quorate.
 step_differences() {
     needs etcd:etcd-server && build_release || return
@@ -329,12 +336,11 @@ step_packages() {
 # The Helm chart renders and refuses bad values, and the plain manifests are current.
 step_chart() { { have helm || needs_conda kubernetes-helm=4.2.0; } && check "the chart" tests/kubernetes/chart_render.sh; }
 
-# The chart installs on a real Kubernetes, and a lost volume heals.
+# On a real Kubernetes, the chart survives a lost volume, a killed leader and the loss of all volumes, and grows.
 step_chart_heals() {
-    { [ "$(id -u)" -eq 0 ] && [ -d /sys/fs/cgroup/memory ] && have micromamba ||
-        skip "it needs root, control groups of version 1, and micromamba"; } &&
-        needs ip:iproute2 && build_release &&
-        check "a lost volume under the chart" timeout 900 tests/kubernetes/chart.sh "$quorate" short
+    needs ip:iproute2 openssl || return
+    { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes" || return
+    needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
 }
 
 ## Fuzzing
