@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_connections::LogThrottle;
 use quorate_node::managed::Backup;
 use tokio::sync::watch;
 
@@ -45,10 +46,18 @@ impl Restoring {
     /// The function that the restore calls with the bytes that it has read, and all bytes.
     pub fn progress(&self, managed: &Managed) -> impl Fn(u64, u64) -> ControlFlow<()> + Send + use<> {
         let (shared, is_wanted) = (Arc::clone(&managed.shared), Arc::downgrade(&self.is_wanted));
+        let said = LogThrottle::once_in(Duration::from_secs(10));
         move |done, total| {
             let percent = u128::from(done) * 100 / u128::from(total.max(1));
-            *shared.waiting.lock() =
-                Some(format!("{} restores the backup: {percent} % are read", shared.name).into());
+            let stage = match percent {
+                ..99 => format!("{percent} % are read"),
+                _ => "it has read it, and writes its data directory".to_owned(),
+            };
+            let text = format!("{} restores the backup: {stage}", shared.name);
+            if said.is_due((), Instant::now()) {
+                tracing::info!("{text}");
+            }
+            *shared.waiting.lock() = Some(text.into());
             match is_wanted.strong_count() {
                 0 => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
