@@ -8,11 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_node::storage::predecessor::Predecessor;
+use quorate_raft::Index;
 
 use crate::bucket::{Bucket, Creation, Object};
 use crate::envelope::Keys;
 use crate::error::{ArchiveError, Damage, or_damage};
-use crate::names::{BaseName, Lineage, MOST, OBJECTS_IN_A_FOLDER, Piece};
+use crate::names::{BaseName, Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER, Piece};
 use crate::objects::{BaseEnd, LogObject, Part};
 
 /// A continuous backup in a folder or a bucket. Its calls block. Clones share the connection.
@@ -84,7 +85,7 @@ impl Archive {
     }
 
     /// True if the lineage has no objects. A failed write to a file system can leave empty folders.
-    pub(crate) fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
+    fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
         Ok(self.newest_log(lineage)?.is_empty() && self.bases(lineage)?.is_empty())
     }
 
@@ -124,8 +125,7 @@ impl Archive {
     pub(crate) fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
         let (listing, mut tip) = (self.newest_log(lineage)?, None);
         for (number, object) in listing.iter().rev() {
-            let read = self.reading([object]).next_as(LogObject::decode);
-            let sound = or_damage(read)?.map(|object| (*number, object));
+            let sound = self.log_object(object)?.map(|object| (*number, object));
             let last = tip.as_ref().map_or(*number, |tip: &Tip| tip.last);
             if tip.insert(Tip { lineage, last, sound }).sound.is_ok() {
                 break;
@@ -176,11 +176,16 @@ impl Archive {
         }
     }
 
+    /// Reads one object of a log.
+    pub(crate) fn log_object(&self, object: &Object) -> Result<Result<LogObject, Damage>, ArchiveError> {
+        or_damage(self.reading([object]).next_as(LogObject::decode))
+    }
+
     /// Reads the end of a base.
     pub(crate) fn base_end(&self, base: &Base) -> Result<BaseEnd, ArchiveError> {
         let end = base.end()?;
         let is_named_so =
-            |end: &BaseEnd| end.meta.id.index == base.name.point.index && end.meta.id.term.0 < MOST;
+            |end: &BaseEnd| end.meta.id.index == base.name.point.index && end.meta.id.term.0 < NUMBER_LIMIT;
         self.reading([end])
             .next_as(|bytes| BaseEnd::decode(bytes).filter(is_named_so))
     }
@@ -209,6 +214,13 @@ impl Base {
     /// True if its end was written. It may have lost parts since.
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.pieces.last_key_value(), Some((Piece::End(_), _)))
+    }
+
+    /// True if one of these is finished, and has entries after `last`.
+    pub(crate) fn any_after(bases: &[Self], last: Index) -> bool {
+        bases
+            .iter()
+            .any(|base| base.is_finished() && base.name.point.index > last)
     }
 
     /// Its last object.

@@ -13,7 +13,8 @@
 //! - A lineage is one history without a gap. Its next log object has one name, which only one writer can create, and
 //!   a writer continues an object only if its own log has that object's last entries. So two clusters never share a
 //!   lineage, even if one is a copy of the other.
-//! - A base counts once its last object exists, which is written after all others were read back.
+//! - A base counts once its last object exists, which is written after all others were read back, and after the log
+//!   has reached it.
 //! - Each object has a checksum that covers its name. No content of an object can make this crate panic.
 //! - A restore gives the state that was asked for, or an error.
 //!
@@ -30,6 +31,8 @@ mod archive;
 mod bucket;
 mod envelope;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod names;
 mod objects;
 mod replay;
@@ -43,8 +46,8 @@ pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
 pub use envelope::{Keys, KeysError};
 pub use error::{ArchiveError, Damage};
 pub use objects::{Point, Writer};
-pub use replay::{Goal, Moment, Replayed, Workshop};
+pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use shipper::{Head, Shipment, Shipper, Source};
 pub use survey::{Loss, Span, Survey};
 pub use timeline::Timeline;
-pub use upkeep::{Member, Policy, Snapshot, Upkeep};
+pub use upkeep::{HeadState, Member, Policy, Snapshot, Upkeep};

@@ -71,7 +71,7 @@ impl Lineage {
     /// The lowest number of an object in this folder.
     pub(crate) fn parse_log_folder(self, folder: &str) -> Option<u64> {
         let first = number(folder.rsplit_once('/')?.1)?.checked_mul(OBJECTS_IN_A_FOLDER)?;
-        (first < MOST && self.log_folder(first) == folder).then_some(first)
+        (first < NUMBER_LIMIT && self.log_folder(first) == folder).then_some(first)
     }
 
     pub(crate) fn log_object(self, object: u64) -> String {
@@ -118,11 +118,11 @@ impl BaseName {
 }
 
 fn number(digits: &str) -> Option<u64> {
-    digits.parse().ok().filter(|number| *number < MOST)
+    digits.parse().ok().filter(|number| *number < NUMBER_LIMIT)
 }
 
 /// Numbers from a bucket are below this, so that counting on from them cannot overflow.
-pub(crate) const MOST: u64 = 1 << 63;
+pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
 /// As many as the clouds list in one response.
 pub(crate) const OBJECTS_IN_A_FOLDER: u64 = 1000;
 

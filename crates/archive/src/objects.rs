@@ -8,9 +8,9 @@ use prost::Message as _;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::codec::{Incarnation, stored};
 use quorate_raft::entry::weight_of;
-use quorate_raft::{Entry, EntryId, Index, SnapshotMeta, Term};
+use quorate_raft::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
-use crate::names::MOST;
+use crate::names::NUMBER_LIMIT;
 
 /// A state in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +47,17 @@ pub(crate) struct LogObject {
     pub(crate) points: Vec<Point>,
     /// The bytes of the entries in all earlier objects of the lineage.
     pub(crate) bytes_before: u64,
+    /// The last entries up to its end, which may begin in earlier objects or before the lineage.
+    pub(crate) recent: Recent,
+}
+
+/// The checksums of the last entries up to some index. They tell copies of a cluster apart, which ids do not: both
+/// can elect a leader of the same term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Recent {
+    /// The newest first.
+    sums: [u32; COMPARED],
+    known: usize,
 }
 
 /// The last object of a base.
@@ -121,6 +132,37 @@ impl Writer {
     }
 }
 
+impl Recent {
+    /// Takes the first checksums, which are those of the newest entries.
+    pub(crate) fn of(newest_first: impl IntoIterator<Item = u32>) -> Self {
+        let mut recent = Self::default();
+        for (place, sum) in recent.sums.iter_mut().zip(newest_first) {
+            *place = sum;
+            recent.known += 1;
+        }
+        recent
+    }
+
+    /// The checksums after these further entries.
+    pub(crate) fn after(&self, entries: &[Entry]) -> Self {
+        let newer = entries.iter().rev().map(Self::checksum);
+        Self::of(newer.chain(self.sums().iter().copied()))
+    }
+
+    pub(crate) fn sums(&self) -> &[u32] {
+        &self.sums[..self.known]
+    }
+
+    /// It leaves out what two releases may encode differently.
+    pub(crate) fn checksum(entry: &Entry) -> u32 {
+        let term = crc32c::crc32c(&entry.id.term.0.to_le_bytes());
+        match &entry.payload {
+            Payload::Command(command) => crc32c::crc32c_append(term, command),
+            Payload::Noop | Payload::Configuration(_) | Payload::Stripped => term,
+        }
+    }
+}
+
 impl LogObject {
     /// The index of its last entry.
     pub(crate) fn last(&self) -> Index {
@@ -155,6 +197,7 @@ impl LogObject {
                 .collect(),
             terms: self.entries.iter().map(|entry| entry.id.term.0).collect(),
             bodies: self.entries.iter().map(body).collect(),
+            recent: self.recent.sums().to_vec(),
         };
         wire.encode_to_vec()
     }
@@ -162,7 +205,7 @@ impl LogObject {
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let wire = WireLog::decode(bytes).ok()?;
         let are_terms_possible = wire.terms.is_sorted() && wire.terms.len() == wire.bodies.len();
-        (are_terms_possible && wire.after.max(wire.bytes_before) < MOST).then_some(())?;
+        (are_terms_possible && wire.after.max(wire.bytes_before) < NUMBER_LIMIT).then_some(())?;
         let entry = |((index, term), body)| {
             let (id, payload) = (
                 EntryId::new(Index(index), Term(term)),
@@ -186,6 +229,7 @@ impl LogObject {
             start: points.next()?,
             points: points.collect(),
             bytes_before: wire.bytes_before,
+            recent: Recent::of(wire.recent),
         })
     }
 }
@@ -231,6 +275,8 @@ struct WireLog {
     /// As the log stores them.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     bodies: Vec<Bytes>,
+    #[prost(fixed32, repeated, tag = "8")]
+    recent: Vec<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -272,6 +318,8 @@ impl From<WirePoint> for Point {
     }
 }
 
+/// The number of entries at the end of a lineage that are compared with a member's log.
+pub(crate) const COMPARED: usize = 16;
 /// The end of the year 9999. Later times cannot be printed.
 const LAST_MILLISECOND: u64 = 253_402_300_799_999;
 
@@ -290,7 +338,8 @@ mod tests {
         ) {
             let (terms, bodies) = entries.into_iter().map(|(term, body)| (term, Bytes::from(body))).unzip();
             let points = vec![WirePoint { index: after, revision: 0, millis }];
-            let wire = WireLog { cluster: 1, directories, after, bytes_before, points, terms, bodies };
+            let recent = vec![7; directories.len()];
+            let wire = WireLog { recent, cluster: 1, directories, after, bytes_before, points, terms, bodies };
             if let Some(object) = LogObject::decode(wire.encode_to_vec().into()) {
                 prop_assert!(object.last() >= object.after && object.bytes_through() >= bytes_before);
                 prop_assert!(object.reached().to_string().ends_with("Z)"));

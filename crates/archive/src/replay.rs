@@ -2,6 +2,7 @@
 //!
 //! - The newest lineage that has the moment is used, and its newest base up to that moment.
 //! - If that base is damaged, an earlier one and more of the log take its place.
+//! - A damaged log object does no harm if the base has all its entries.
 //! - The machine's segments are written to a disk, so the state need not fit into memory.
 
 use std::fmt;
@@ -20,7 +21,7 @@ use quorate_wal::Disk;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Watch, bytes_of};
 use crate::error::{ArchiveError, Damage, or_damage};
-use crate::names::{Lineage, MOST};
+use crate::names::{Lineage, NUMBER_LIMIT};
 use crate::objects::{BaseEnd, LogObject, Point};
 
 /// The state that a restore is to give.
@@ -46,8 +47,8 @@ pub enum Moment {
     Time(SystemTime),
 }
 
-/// The means of a restore. Each attempt gets new ones.
-pub trait Workshop<M> {
+/// The machine and the disk into which a state is restored. Each attempt gets new ones.
+pub trait Workspace<M> {
     /// A machine in its initial state.
     fn machine(&mut self) -> M;
 
@@ -62,7 +63,7 @@ pub trait Workshop<M> {
 pub struct Replayed<M: Machine> {
     applier: Applier<M, Nobody>,
     snapshots: Snapshots,
-    /// The last point that is known up to the state. It is the state's own unless a revision was asked for.
+    /// The last point that is known up to the state. It is the state's own if a time was asked for.
     pub point: Point,
     /// The members at that time.
     pub members: Arc<Configuration>,
@@ -72,6 +73,8 @@ pub struct Replayed<M: Machine> {
     pub lineage: u64,
     /// The number of lineages after that one.
     pub later_lineages: u64,
+    /// True if a later lineage has writes up to the moment, and no base from which they could be restored.
+    pub skips_writes: bool,
     /// The cluster whose backup the restored one may continue.
     pub predecessor: Option<Predecessor>,
 }
@@ -124,59 +127,29 @@ impl Archive {
     pub fn replay<M: Machine>(
         &self,
         goal: Goal,
-        workshop: &mut dyn Workshop<M>,
+        workspace: &mut dyn Workspace<M>,
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
         let lineages = self.lineages()?;
         // Before anything else is read: if the old cluster writes after this, the new one must not take its place.
         let predecessor = self.newest_tip(&lineages)?.and_then(|tip| tip.predecessor());
-        let (bases, mut failure) = (self.choose(goal, &lineages)?, None);
-        for (base, next) in bases.iter().rev() {
-            let log = self.log(base.name.lineage, base.name.log.object..MOST)?;
-            let expected = log.range(..next).map(|(_, object)| object);
-            let mut meter = Meter::new(base.bytes().saturating_add(bytes_of(expected)), watch);
-            match or_damage(self.load(base, workshop, &mut meter))? {
-                Err(damage) => drop(failure.get_or_insert(damage)),
-                Ok(mut state) => {
-                    if !self.apply_log(&mut state, base, &log, goal.moment, &mut meter)? {
-                        break;
-                    }
-                    state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
-                    state.predecessor = predecessor;
-                    return Ok(state);
-                }
-            }
-        }
-        Err(failure.map_or(ArchiveError::NotKept(goal.to_string()), ArchiveError::Damaged))
-    }
-
-    /// The bases from which the goal can be reached, the oldest first. Each comes with the number of a log object near
-    /// the goal.
-    fn choose(&self, goal: Goal, lineages: &[Lineage]) -> Result<Vec<(Base, u64)>, ArchiveError> {
         let mut is_empty = true;
-        for lineage in lineages.iter().rev() {
+        for (at, lineage) in lineages.iter().enumerate().rev() {
             let mut bases = self.bases(*lineage)?;
             bases.retain(Base::is_finished);
             is_empty &= bases.is_empty();
-            let usable = bases
-                .iter()
-                .rposition(|base| goal.moment.follows(&base.name.point));
-            let Some(newest) = usable.filter(|_| goal.lineage.is_none_or(|wanted| wanted == lineage.0))
-            else {
-                continue;
-            };
-            let next = bases.get(newest + 1).map(|base| base.name.log.object);
-            if let (Moment::Revision(revision), None) = (goal.moment, next)
-                && bases[newest].name.point.revision < revision
-                && self.ends_before(*lineage, revision)?
+            if goal.lineage.is_none_or(|wanted| wanted == lineage.0)
+                && let Some(mut state) = self.replay_lineage(&bases, goal.moment, workspace, watch)?
             {
-                continue;
+                state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
+                state.predecessor = predecessor;
+                if goal.lineage.is_none() && !matches!(goal.moment, Moment::Revision(_)) {
+                    for later in &lineages[at + 1..] {
+                        state.skips_writes |= self.has_begun(*later, goal.moment)?;
+                    }
+                }
+                return Ok(state);
             }
-            bases.truncate(newest + 1);
-            return Ok(bases
-                .into_iter()
-                .map(|base| (base, next.unwrap_or(MOST)))
-                .collect());
         }
         Err(match is_empty {
             true => ArchiveError::Empty,
@@ -184,27 +157,76 @@ impl Archive {
         })
     }
 
+    /// Restores from the finished bases of one lineage. Returns `None` if that does not have the moment.
+    fn replay_lineage<M: Machine>(
+        &self,
+        bases: &[Base],
+        moment: Moment,
+        workspace: &mut dyn Workspace<M>,
+        watch: &mut Watch<'_>,
+    ) -> Result<Option<Replayed<M>>, ArchiveError> {
+        let Some(newest) = bases.iter().rposition(|base| moment.follows(&base.name.point)) else {
+            return Ok(None);
+        };
+        let (name, next) = (bases[newest].name, bases.get(newest + 1));
+        if let (Moment::Revision(revision), None) = (moment, next)
+            && name.point.revision < revision
+            && self.ends_before(name.lineage, revision)?
+        {
+            return Ok(None);
+        }
+        let (near_goal, mut failure) = (next.map_or(NUMBER_LIMIT, |next| next.name.log.object), None);
+        for base in bases[..=newest].iter().rev() {
+            let log = self.log(name.lineage, base.name.log.object..NUMBER_LIMIT)?;
+            let expected = log.range(..near_goal).map(|(_, object)| object);
+            let mut meter = Meter::new(base.bytes().saturating_add(bytes_of(expected)), watch);
+            match or_damage(self.load(base, workspace, &mut meter))? {
+                Err(damage) => drop(failure.get_or_insert(damage)),
+                Ok(mut state) => {
+                    let has_moment = self.apply_log(&mut state, base, &log, moment, &mut meter)?;
+                    return Ok(has_moment.then_some(state));
+                }
+            }
+        }
+        failure.map_or(Ok(None), |damage| Err(damage.into()))
+    }
+
+    /// True if it is certain without a restore that the log does not reach this revision.
     fn ends_before(&self, lineage: Lineage, revision: u64) -> Result<bool, ArchiveError> {
-        Ok(self.tip(lineage)?.is_none_or(|tip| match tip.sound {
-            Ok((number, object)) => number == tip.last && object.reached().revision < revision,
-            Err(_) => false,
+        Ok(self.tip(lineage)?.is_none_or(|tip| {
+            tip.sound.is_ok_and(|(number, object)| {
+                // A full object can end between two points.
+                let end = object.reached();
+                number == tip.last && end.index == object.last() && end.revision < revision
+            })
         }))
+    }
+
+    /// True if the log of a lineage begins at the moment or before it, or may do so.
+    fn has_begun(&self, lineage: Lineage, moment: Moment) -> Result<bool, ArchiveError> {
+        let Some((_, first)) = self.log(lineage, 0..NUMBER_LIMIT)?.pop_first() else {
+            return Ok(false);
+        };
+        let first = self.log_object(&first)?.ok();
+        Ok(first.is_none_or(|first| moment.follows(&first.start)))
     }
 
     fn load<M: Machine>(
         &self,
         base: &Base,
-        workshop: &mut dyn Workshop<M>,
+        workspace: &mut dyn Workspace<M>,
         meter: &mut Meter<'_, '_>,
     ) -> Result<Replayed<M>, ArchiveError> {
-        let (end, machine) = (self.base_end(base)?, workshop.machine());
+        let (end, machine) = (self.base_end(base)?, workspace.machine());
         if end.kind != machine.kind() {
             let kind = end
                 .kind
                 .map(|kind| format!("the data of {}", kind.escape_debug()));
-            return Err(ArchiveError::OtherKind(kind.unwrap_or_else(|| RAW.to_owned())));
+            return Err(ArchiveError::OtherKind(
+                kind.unwrap_or_else(|| WITHOUT_KIND.to_owned()),
+            ));
         }
-        let disk = workshop.disk().map_err(ArchiveError::local)?;
+        let disk = workspace.disk().map_err(ArchiveError::local)?;
         disk.create_dir(Path::new(SNAPSHOTS_DIR))
             .map_err(ArchiveError::local)?;
         let snapshots = Snapshots::of(disk);
@@ -221,6 +243,7 @@ impl Archive {
             cluster: end.cluster.0,
             lineage: base.name.lineage.0,
             later_lineages: 0,
+            skips_writes: false,
             predecessor: None,
         };
         self.receive(base, &end, &state.snapshots, meter)?;
@@ -280,38 +303,55 @@ impl Archive {
         let mut reading = self.reading(log.values());
         // For a time, entries wait here until a point says that they are early enough.
         let mut waiting: Vec<Entry> = Vec::new();
-        for (expected, (number, listed)) in (base.name.log.object..).zip(log) {
+        // The damage since the last sound object. The next sound one shows whether the state needs those entries.
+        let (mut expected, mut skipped) = (base.name.log.object, None);
+        for (number, listed) in log {
             if state.has_reached(moment) {
                 break;
             }
-            let last = waiting.last().map_or(state.last(), |entry| entry.id);
-            let read = match *number == expected {
-                true => or_damage(reading.next_as(LogObject::decode))?,
-                false => Err(Damage::missing(&base.name.lineage.log_object(expected))),
-            };
-            let read = read.and_then(|object| {
-                continuation(object, last).ok_or_else(|| Damage::new(&listed.name, ASIDE))
-            });
-            let reached = state.point;
-            let object = read.map_err(|damage| ArchiveError::Broken { damage, reached })?;
+            if *number != expected {
+                skipped.get_or_insert(Damage::missing(&base.name.lineage.log_object(expected)));
+            }
+            expected = number + 1;
             meter.count(listed)?;
+            let last = waiting.last().map_or(state.last(), |entry| entry.id);
+            let object = match or_damage(reading.next_as(LogObject::decode))?.map(|it| rest_after(it, last)) {
+                Ok(Some(object)) => object,
+                Ok(None) => {
+                    skipped.get_or_insert(Damage::new(&listed.name, NOT_CONTINUED));
+                    break;
+                }
+                Err(damage) => {
+                    skipped.get_or_insert(damage);
+                    continue;
+                }
+            };
+            skipped = None;
             waiting.extend(object.entries);
             let early = object
                 .points
                 .iter()
                 .take_while(|point| moment.follows(point))
                 .count();
-            state.point = object.points[..early].last().copied().unwrap_or(state.point);
+            let dated = object.points[..early].last().unwrap_or(&state.point).index;
             let through = match moment {
-                Moment::Time(_) => waiting.partition_point(|entry| entry.id.index <= state.point.index),
+                Moment::Time(_) => waiting.partition_point(|entry| entry.id.index <= dated),
                 Moment::Latest | Moment::Revision(_) => waiting.len(),
             };
             state
                 .apply(waiting.drain(..through), moment)
                 .map_err(ArchiveError::local)?;
+            let applied = object.points[..early]
+                .iter()
+                .rfind(|point| point.index <= state.last().index);
+            state.point = applied.copied().unwrap_or(state.point);
             if early < object.points.len() {
                 break;
             }
+        }
+        if let Some(damage) = skipped {
+            let reached = state.point;
+            return Err(ArchiveError::Broken { damage, reached });
         }
         Ok(match moment {
             Moment::Revision(revision) => state.revision() == revision,
@@ -321,7 +361,7 @@ impl Archive {
 }
 
 /// What an object has after the entry `last`, unless something is missing in between.
-fn continuation(mut object: LogObject, last: EntryId) -> Option<LogObject> {
+fn rest_after(mut object: LogObject, last: EntryId) -> Option<LogObject> {
     let is_equal = |entry: &Entry| entry.id.index != last.index || entry.id == last;
     let fits = object.after <= last.index && object.entries.iter().all(is_equal);
     object.entries.retain(|entry| entry.id.index > last.index);
@@ -394,5 +434,5 @@ impl<T> Respond<T> for Nobody {
     fn respond(self, _value: T) {}
 }
 
-const RAW: &str = "the keys of a server, or the data of a raw machine";
-const ASIDE: &str = "does not continue the entries before it";
+const WITHOUT_KIND: &str = "the keys of a server, or the data of a raw machine";
+const NOT_CONTINUED: &str = "does not continue the entries before it";

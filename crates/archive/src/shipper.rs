@@ -7,6 +7,7 @@
 //! | is of this cluster, and ends before this member's log, or with damage | begins the next |
 //! | is of this cluster's [`Predecessor`], which has not written since the restore | begins the next |
 //! | ends with entries that this member lacks, or is of another cluster | writes nothing |
+//! | has once had other entries than this member's log, and can no longer be compared | writes nothing |
 //!
 //! The leader runs it, but nothing depends on there being only one: committed entries are the same on all members.
 
@@ -16,11 +17,11 @@ use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
-use crate::archive::{Archive, Tip};
+use crate::archive::{Archive, Base, Tip};
 use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
-use crate::objects::{LogObject, Point, Writer};
+use crate::objects::{COMPARED, LogObject, Point, Recent, Writer};
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub struct Shipper {
     /// The size of the entries after which an object ends.
     object_bytes: u64,
     head: Option<Head>,
+    /// The lineage in which it has found other entries than in the log. A compaction must not lift that refusal.
+    diverged: Option<Lineage>,
 }
 
 /// The end of the lineage that a shipper continues.
@@ -38,6 +41,7 @@ pub struct Head {
     pub(crate) next: Cursor,
     last: Index,
     reached: Point,
+    recent: Recent,
 }
 
 /// What a member has to ship.
@@ -63,7 +67,7 @@ pub enum Shipment {
     /// All entries up to the last point were shipped.
     All,
     /// The next step has more to do.
-    Some,
+    Partial,
 }
 
 impl Head {
@@ -88,6 +92,7 @@ impl Head {
             },
             last: object.last(),
             reached: object.reached(),
+            recent: object.recent,
         }
     }
 }
@@ -100,6 +105,7 @@ impl Shipper {
             archive,
             object_bytes,
             head: None,
+            diverged: None,
         }
     }
 
@@ -137,21 +143,35 @@ impl Shipper {
             }
             Some(head) => self.head = self.append(source, head, goal)?,
         }
+        self.diverged.take_if(|_| self.head.is_some());
         Ok(match self.head.is_some_and(|head| head.last >= goal.index) {
             true => Shipment::All,
-            false => Shipment::Some,
+            false => Shipment::Partial,
         })
     }
 
     /// Follows the table at the top. Returns `None` if another writer was faster.
-    fn open(&self, source: &Source<'_>, goal: Point) -> Result<Option<Head>, ArchiveError> {
+    fn open(&mut self, source: &Source<'_>, goal: Point) -> Result<Option<Head>, ArchiveError> {
         let lineages = self.archive.lineages()?;
+        let newest = lineages.last().copied();
+        // A base is finished only after the log has reached it, so the log that is read next must reach each of these.
+        let bases = newest.map_or(Ok(Vec::new()), |newest| self.archive.bases(newest))?;
         let tip = self.archive.newest_tip(&lineages)?;
-        let continued = tip.map(|tip| continuation(&tip, source)).transpose()?.flatten();
-        let next = match (lineages.last(), continued) {
-            (Some(newest), Some(head)) if head.lineage == *newest => return Ok(Some(head)),
-            (Some(newest), _) if self.archive.is_unused(*newest)? => *newest,
-            (newest, _) => Lineage(newest.map_or(1, |newest| newest.0 + 1)),
+        if let Some(tip) = &tip {
+            let (number, object) = tip.sound.as_ref().map_err(Clone::clone)?;
+            let is_whole = *number == tip.last && !Base::any_after(&bases, object.last());
+            if self.may_continue(tip, object, source)? && is_whole && Some(tip.lineage) == newest {
+                if *number == 0 {
+                    self.refuse_overwrites(tip.lineage, object)?;
+                }
+                return Ok(Some(Head::after(tip.lineage, *number, object)));
+            }
+        }
+        let next = match newest {
+            // Its folders may be those of a creation that has failed, or that is under way.
+            Some(newest) if bases.is_empty() && tip.is_none_or(|tip| tip.lineage < newest) => newest,
+            Some(Lineage(newest)) => Lineage(newest + 1),
+            None => Lineage(1),
         };
         let first = LogObject {
             writer: source.writer.clone(),
@@ -160,14 +180,56 @@ impl Shipper {
             start: goal,
             points: Vec::new(),
             bytes_before: 0,
+            recent: read_recent(source.log, goal.index)?,
         };
         let head = self.create(next, 0, &first)?;
-        // All safety rests on this condition, which some imitations of S3 ignore.
-        if head.is_some() && self.create(next, 0, &first)?.is_some() {
-            self.archive.bucket.delete(&[next.log_object(0)])?;
-            return Err(ArchiveError::Overwrites);
+        if head.is_some() {
+            self.refuse_overwrites(next, &first)?;
         }
         Ok(head)
+    }
+
+    /// True if this member's log has the end of a lineage, and false if it may only begin the next one.
+    fn may_continue(
+        &mut self,
+        tip: &Tip,
+        object: &LogObject,
+        source: &Source<'_>,
+    ) -> Result<bool, ArchiveError> {
+        if !source.writer.is_related_to(&object.writer) {
+            let is_replaced = source.predecessor.is_some_and(|predecessor| {
+                let is_unchanged = predecessor.end.is_none_or(|end| end == (tip.lineage.0, tip.last));
+                predecessor.cluster == object.writer.cluster && is_unchanged
+            });
+            return match is_replaced {
+                true => Ok(false),
+                false => Err(ArchiveError::OtherCluster(object.writer.cluster.0)),
+            };
+        }
+        if object.last() > source.stored {
+            return Err(ArchiveError::Diverged);
+        }
+        let own = read_recent(source.log, object.last())?;
+        let (own, theirs) = (own.sums(), object.recent.sums());
+        let is_proven = !theirs.is_empty() && own.starts_with(theirs);
+        let differs = own.iter().zip(theirs).any(|(own, theirs)| own != theirs);
+        if differs {
+            self.diverged = Some(tip.lineage);
+        }
+        match !is_proven && self.diverged == Some(tip.lineage) {
+            true => Err(ArchiveError::Diverged),
+            false => Ok(is_proven),
+        }
+    }
+
+    /// Creates the first object of a lineage once more. All safety rests on the failure of that, and some imitations
+    /// of S3 ignore the condition. No writer adds a second object before it has passed this test.
+    fn refuse_overwrites(&self, lineage: Lineage, first: &LogObject) -> Result<(), ArchiveError> {
+        if self.create(lineage, 0, first)?.is_some() {
+            self.archive.bucket.delete(&[lineage.log_object(0)])?;
+            return Err(ArchiveError::Overwrites);
+        }
+        Ok(())
     }
 
     /// Writes the next object. Returns `None` if the log has lost its entries, or another writer was faster.
@@ -187,6 +249,7 @@ impl Shipper {
         let object = LogObject {
             writer: source.writer.clone(),
             after: head.last,
+            recent: head.recent.after(&entries),
             entries,
             start: head.reached,
             points,
@@ -208,35 +271,16 @@ impl Shipper {
     }
 }
 
-/// The head at which this member continues a lineage, or `None` if it may begin the next one.
-fn continuation(tip: &Tip, source: &Source<'_>) -> Result<Option<Head>, ArchiveError> {
-    let (number, object) = tip.sound.as_ref().map_err(Clone::clone)?;
-    if !source.writer.is_related_to(&object.writer) {
-        let is_replaced = source.predecessor.is_some_and(|predecessor| {
-            let is_unchanged = predecessor.end.is_none_or(|end| end == (tip.lineage.0, tip.last));
-            predecessor.cluster == object.writer.cluster && is_unchanged
-        });
-        return match is_replaced {
-            true => Ok(None),
-            false => Err(ArchiveError::OtherCluster(object.writer.cluster.0)),
+/// The checksums of the entries up to `last`, as far as the log still has them.
+fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
+    let mut sums = Vec::new();
+    for index in (1..=last.0).rev().take(COMPARED).map(Index) {
+        let Some(entries) = read(log, index, index, 0)? else {
+            break;
         };
+        sums.extend(entries.iter().map(Recent::checksum));
     }
-    if object.last() > source.stored {
-        return Err(ArchiveError::Diverged);
-    }
-    // Equal ids are not enough: two copies of a cluster can elect leaders of the same term.
-    let mut is_proven = false;
-    for entry in object.entries.iter().rev().take(COMPARED) {
-        match read(source.log, entry.id.index, entry.id.index, 0)? {
-            Some(own) if own.first() != Some(entry) => return Err(ArchiveError::Diverged),
-            own => is_proven |= own.is_some(),
-        }
-    }
-    // The first object has nothing to compare. Without it, each change of the leader could cost a lineage.
-    if object.entries.is_empty() {
-        is_proven = read(source.log, object.last(), object.last(), 0)?.is_some();
-    }
-    Ok((is_proven && *number == tip.last).then(|| Head::after(tip.lineage, *number, object)))
+    Ok(Recent::of(sums))
 }
 
 /// Some entries of the log from `from` on, or `None` if it no longer has that one.
@@ -248,6 +292,4 @@ fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Ve
     }
 }
 
-/// The number of entries at the end of a lineage that are compared with the log.
-const COMPARED: usize = 16;
 const READ_BYTES: u64 = 1 << 20;

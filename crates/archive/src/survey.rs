@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Watch, bytes_of};
 use crate::error::{ArchiveError, Damage, or_damage};
-use crate::names::{Lineage, MOST};
+use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
 use crate::objects::{LogObject, Point};
 
 /// What an archive can restore, and what it has lost.
@@ -16,7 +16,7 @@ pub struct Survey {
     pub spans: Vec<Span>,
     /// The objects that are damaged or missing. Of several missing ones in a row, the first is named.
     pub damage: Vec<Damage>,
-    /// The spans that this damage costs.
+    /// The spans that this damage costs, and the lineages that have entries and no base.
     pub losses: Vec<Loss>,
     /// The number of objects.
     pub objects: u64,
@@ -60,6 +60,8 @@ struct Contents {
     log: LogListing,
     /// The number after that of the last log object, damaged or not.
     end: u64,
+    /// True if it has entries and no base, although its first one is neither under way nor expired.
+    lacks_base: bool,
     damage: Vec<Damage>,
 }
 
@@ -88,10 +90,11 @@ impl Archive {
     }
 
     fn contents(&self) -> Result<(Vec<Contents>, Survey), ArchiveError> {
-        let (mut all, mut survey) = (Vec::new(), Survey::default());
-        for lineage in self.lineages()? {
-            // The log comes first. A base that is written meanwhile then needs none of it, and one that expires is gone.
-            let mut log = self.log(lineage, 0..MOST)?;
+        let (mut all, mut survey) = (Vec::<Contents>::new(), Survey::default());
+        let lineages = self.lineages()?;
+        for &lineage in &lineages {
+            // A cluster deletes a base before its log. In this order, no listed base lacks objects that have expired.
+            let mut log = self.log(lineage, 0..NUMBER_LIMIT)?;
             let bases = self.bases(lineage)?;
             let objects = log
                 .values()
@@ -105,6 +108,12 @@ impl Archive {
                     .filter(Base::is_finished)
                     .map(|base| (base, true)),
             );
+            let is_excused = match lineages.last() == Some(&lineage) {
+                // A folder of objects takes half an hour, and the first object stays until a base has expired.
+                true => end <= OBJECTS_IN_A_FOLDER && log.contains_key(&0),
+                false => all.iter().all(|earlier| earlier.bases.is_empty()),
+            };
+            let lacks_base = bases.is_empty() && end > 1 && !is_excused;
             let needed = bases.iter().map(|(base, _)| base.name.log.object).min();
             log.retain(|number, _| *number >= needed.unwrap_or(end));
             let after_objects = needed.into_iter().chain(log.keys().map(|number| number + 1));
@@ -117,6 +126,7 @@ impl Archive {
                 bases,
                 log,
                 end,
+                lacks_base,
                 damage,
             });
         }
@@ -136,7 +146,7 @@ impl Archive {
         let (mut reading, mut previous) = (self.reading(contents.log.values()), None);
         for (number, listed) in std::mem::take(&mut contents.log) {
             let read = or_damage(reading.next_as(LogObject::decode))?.and_then(|object| match previous {
-                Some((before, last)) if before + 1 == number && last != object.after => Err(Damage::new(
+                Some((before, last)) if before + 1 == number && last < object.after => Err(Damage::new(
                     &listed.name,
                     "does not continue the object before it",
                 )),
@@ -169,7 +179,7 @@ impl Archive {
             .iter()
             .map(|(base, _)| base.name.log.object)
             .min()
-            .unwrap_or(MOST);
+            .unwrap_or(NUMBER_LIMIT);
         contents.bases = kept;
         contents.damage.retain(|damage| {
             let mut objects = gone.iter().flat_map(|(base, _)| base.pieces.values());
@@ -210,10 +220,7 @@ impl Archive {
                     continue;
                 }
             };
-            let (end, reached) = self.run_from(from, contents)?;
-            let last = reached
-                .filter(|reached| reached.index > first.index)
-                .unwrap_or(first);
+            let (end, last) = self.run_from(from, first, contents)?;
             let mut span = Span {
                 lineage,
                 cluster,
@@ -226,7 +233,7 @@ impl Archive {
                     (span.first, span.last, span.bases) =
                         (earlier.first, last.max(earlier.last), earlier.bases + 1);
                 }
-                // A base can be ahead of the log for a moment, which is no loss.
+                // A base that was finished after the log was listed is no loss.
                 Some((earlier, end)) if end >= contents.end => survey.spans.push(earlier),
                 None if number == 0 => {}
                 Some(_) | None => {
@@ -242,7 +249,9 @@ impl Archive {
             open = Some((span, end));
         }
         let after = open.map(|(span, _)| span.last);
-        if open.map_or(!bases.is_empty(), |(_, end)| end < contents.end) {
+        if open.map_or(!bases.is_empty() || contents.lacks_base, |(_, end)| {
+            end < contents.end
+        }) {
             survey.losses.push(Loss {
                 lineage,
                 after,
@@ -253,21 +262,49 @@ impl Archive {
         Ok(())
     }
 
-    /// The first number from `from` on whose object is missing or damaged, and the last point before it.
-    fn run_from(&self, from: u64, contents: &mut Contents) -> Result<(u64, Option<Point>), ArchiveError> {
-        let end = (from..MOST)
-            .find(|number| !contents.log.contains_key(number))
-            .unwrap_or(from);
-        for last in (from..end).rev() {
-            match or_damage(self.reading([&contents.log[&last]]).next_as(LogObject::decode))? {
-                Ok(object) => return Ok((last + 1, Some(object.reached()))),
+    /// Follows the log from a base as a restore does. Returns the first number that it cannot pass, and the last point.
+    fn run_from(
+        &self,
+        mut from: u64,
+        base: Point,
+        contents: &mut Contents,
+    ) -> Result<(u64, Point), ArchiveError> {
+        let (mut last, mut point) = (base.index, base);
+        loop {
+            let run = from..(from..NUMBER_LIMIT)
+                .find(|number| !contents.log.contains_key(number))
+                .unwrap_or(from);
+            let mut end = from;
+            if let Some((number, object)) = self.first_sound(run.rev(), contents)? {
+                (end, last) = (number + 1, last.max(object.last()));
+                if object.reached().index > point.index {
+                    point = object.reached();
+                }
+            }
+            let later = Vec::from_iter(contents.log.range(end..).map(|(number, _)| *number));
+            match self.first_sound(later, contents)? {
+                Some((number, object)) if object.after <= last => from = number,
+                Some(_) | None => return Ok((end, point)),
+            }
+        }
+    }
+
+    /// The first of these listed objects that can be read. The damaged ones before it are taken out of the log.
+    fn first_sound(
+        &self,
+        numbers: impl IntoIterator<Item = u64>,
+        contents: &mut Contents,
+    ) -> Result<Option<(u64, LogObject)>, ArchiveError> {
+        for number in numbers {
+            match self.log_object(&contents.log[&number])? {
+                Ok(object) => return Ok(Some((number, object))),
                 Err(damage) => {
-                    contents.log.remove(&last);
+                    contents.log.remove(&number);
                     contents.damage.push(damage);
                 }
             }
         }
-        Ok((from, None))
+        Ok(None)
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! - A base is due if the lineage has none from which the log leads to its end, if the log since the last one is large,
 //!   or if the last one is old and something has changed.
+//! - A base is finished only once its writer's log has reached it in the lineage. So it is of that lineage's history,
+//!   even if a copy of the cluster writes there too.
 //! - The newest base that is older than the retention stays, with everything after it. So each moment of the retention
 //!   can be restored, and the latest state never expires.
 
@@ -15,7 +17,7 @@ use quorate_raft::{Index, SnapshotMeta};
 
 use crate::archive::{Archive, Base};
 use crate::error::{ArchiveError, or_damage};
-use crate::names::{BaseName, Lineage, MOST, Piece};
+use crate::names::{BaseName, Cursor, Lineage, NUMBER_LIMIT, Piece};
 use crate::objects::{Answer, BaseEnd, LogObject, Part, Point};
 use crate::shipper::Head;
 
@@ -67,6 +69,18 @@ pub struct Upkeep {
     archive: Archive,
     policy: Policy,
     known: Option<Known>,
+    /// A base whose parts were written and read back, and which waits for the log.
+    written: Option<(Base, BaseEnd)>,
+}
+
+/// What the upkeep knows of the head that it was given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeadState {
+    /// Nothing speaks against it.
+    Current,
+    /// Its lineage is gone, is no longer the newest, or has a base beyond it. The shipper must
+    /// [`forget`](crate::Shipper::forget) it.
+    Outdated,
 }
 
 /// The findings of the last check.
@@ -74,7 +88,7 @@ pub struct Upkeep {
 struct Known {
     lineage: Lineage,
     at: SystemTime,
-    /// The log objects before this one were read back, or are another leader's.
+    /// The log objects before this one were read back.
     read_back: u64,
     /// The newest base from which the log leads to the head, and its bytes.
     base: Option<(BaseName, u64)>,
@@ -108,6 +122,7 @@ impl Upkeep {
             archive,
             policy,
             known: None,
+            written: None,
         }
     }
 
@@ -119,11 +134,10 @@ impl Upkeep {
 
     /// Makes the next step look at the bucket first, because others may have changed it.
     pub fn forget(&mut self) {
-        self.known = None;
+        (self.known, self.written) = (None, None);
     }
 
-    /// Does one piece of work, if any is due. Returns false if the lineage of `head` is gone or is no longer the newest:
-    /// the shipper must [`forget`](crate::Shipper::forget) it then.
+    /// Does one piece of work, if any is due.
     ///
     /// # Errors
     /// If the bucket or the member fails. The next step tries again.
@@ -132,35 +146,43 @@ impl Upkeep {
         head: &Head,
         now: SystemTime,
         member: &mut dyn Member,
-    ) -> Result<bool, ArchiveError> {
-        // A clock that was set back must not put the work off.
-        let age = |since: SystemTime| now.duration_since(since).unwrap_or_else(|early| early.duration());
+    ) -> Result<HeadState, ArchiveError> {
         let known = self.known.filter(|known| known.lineage == head.lineage);
-        let Some(known) = known.filter(|known| age(known.at) < self.policy.check_every) else {
+        self.written.take_if(|_| known.is_none());
+        let Some(known) = known.filter(|known| distance(now, known.at) < self.policy.check_every) else {
             self.known = self.check(head, now, known)?;
-            return Ok(self.known.is_some());
+            return Ok(self.known.map_or(HeadState::Outdated, |_| HeadState::Current));
         };
         let is_due = known.base.is_none_or(|(base, bytes)| {
             let since = head.next.bytes.saturating_sub(base.log.bytes);
-            let is_old = age(base.point.time) >= self.policy.base_every() && head.last() > base.point.index;
+            let is_old =
+                distance(now, base.point.time) >= self.policy.base_every() && head.last() > base.point.index;
             is_old || since >= self.policy.base_after_bytes.max(bytes.saturating_mul(2))
         });
-        if is_due {
-            let base = self.write_base(head, member)?;
-            let base = Some((base.name, base.bytes()));
-            self.known = Some(Known {
-                base,
-                is_tidy: false,
-                ..known
-            });
-        } else if !known.is_tidy {
-            self.expire(head.lineage, now)?;
-            self.known = Some(Known {
-                is_tidy: true,
-                ..known
-            });
+        if is_due && self.written.is_none() {
+            self.written = Some(self.write_base(head, member)?);
         }
-        Ok(true)
+        match &self.written {
+            Some((base, _)) if base.name.point.index > head.last() => {}
+            Some((base, end)) => {
+                let finished = self.finish_base(base.clone(), end);
+                // If only the bucket has failed, the parts need not be written again.
+                self.written
+                    .take_if(|_| !matches!(finished, Err(ArchiveError::Bucket(_))));
+                let (base, is_tidy) = (Some(finished?), false);
+                self.known = Some(Known {
+                    base,
+                    is_tidy,
+                    ..known
+                });
+            }
+            None if known.is_tidy => {}
+            None => {
+                self.expire(head.lineage, now)?;
+                self.known.iter_mut().for_each(|known| known.is_tidy = true);
+            }
+        }
+        Ok(HeadState::Current)
     }
 
     /// Looks whether the latest state can still be restored, and reads back the log since the last check.
@@ -174,11 +196,12 @@ impl Upkeep {
         if self.archive.lineages()?.last() != Some(&lineage) {
             return Ok(None);
         }
-        let mut base = self
-            .archive
-            .bases(lineage)?
-            .into_iter()
-            .rfind(|base| base.end().is_ok());
+        let bases = self.archive.bases(lineage)?;
+        if Base::any_after(&bases, head.last()) {
+            return Ok(None);
+        }
+        let whole = bases.into_iter().filter(|base| base.end().is_ok());
+        let mut base = whole.max_by_key(|base| base.name.log.object);
         let from = base.as_ref().map_or(next, |base| base.name.log.object);
         let log = self.archive.log(lineage, from.min(next - 1)..next)?;
         if !log.contains_key(&(next - 1)) {
@@ -188,7 +211,10 @@ impl Upkeep {
         let mut reading = self.archive.reading(unread.clone().map(|(_, object)| object));
         let mut is_sound = (from..next).all(|number| log.contains_key(&number));
         for _ in unread {
-            is_sound &= or_damage(reading.next_as(LogObject::decode))?.is_ok();
+            is_sound &= is_readable(reading.next_as(LogObject::decode))?;
+        }
+        if let (None, Some(base)) = (last, &base) {
+            is_sound &= is_readable(self.archive.base_end(base))?;
         }
         // Damage that an earlier check has found is not read again.
         let was_given_up = last.is_some_and(|last| last.base.is_none());
@@ -196,18 +222,20 @@ impl Upkeep {
         Ok(Some(Known {
             lineage,
             at: now,
-            read_back: next,
+            // The last leader's newest objects wait for the second check, because nothing is safe before the first.
+            read_back: last.map_or(next.saturating_sub(INHERITED), |_| next),
             base: base.map(|base| (base.name, base.bytes())),
             is_tidy: false,
         }))
     }
 
-    fn write_base(&self, head: &Head, member: &mut dyn Member) -> Result<Base, ArchiveError> {
+    /// Writes the parts of a base, and reads them back.
+    fn write_base(&self, head: &Head, member: &mut dyn Member) -> Result<(Base, BaseEnd), ArchiveError> {
         // Attempts that fail again and again must not fill the bucket.
         let bases = self.archive.bases(head.lineage)?;
-        bases
-            .iter()
-            .filter(|base| !base.is_finished())
+        let unfinished = bases.iter().rev().filter(|base| !base.is_finished());
+        unfinished
+            .skip(SPARED)
             .try_for_each(|base| self.delete_base(base))?;
         let snapshot = member.snapshot(head.last())?;
         let name = BaseName {
@@ -222,12 +250,33 @@ impl Upkeep {
             meta: snapshot.meta,
             listed_chunks: snapshot.files.is_listed().then(|| snapshot.files.chunks()),
         };
-        let mut base = self.write_parts(name, snapshot.files, member)?;
+        let base = self.write_parts(name, snapshot.files, member)?;
         let mut go_on = || member.goes_on().then_some(()).ok_or(ArchiveError::Stopped);
         self.archive.read_parts(&base, |_, _| go_on())?;
+        Ok((base, end))
+    }
+
+    /// Writes the last object of a base, unless what it relies on has changed. Returns its name and its bytes.
+    fn finish_base(&self, mut base: Base, end: &BaseEnd) -> Result<(BaseName, u64), ArchiveError> {
+        let listed = self.archive.bases(base.name.lineage)?;
+        let has_parts = |listed: &Base| base.pieces.keys().all(|part| listed.pieces.contains_key(part));
+        if !listed
+            .iter()
+            .any(|listed| listed.name == base.name && has_parts(listed))
+        {
+            return Err(ArchiveError::Stopped);
+        }
+        // If the end of the log was deleted and written again, its objects end at other entries.
+        let Cursor { object: next, bytes } = base.name.log;
+        for before in self.archive.log(base.name.lineage, next - 1..next)?.values() {
+            let before = self.archive.log_object(before)?;
+            if before.is_ok_and(|before| before.bytes_through() != bytes) {
+                return Err(ArchiveError::Stopped);
+            }
+        }
         self.add(&mut base, Piece::End, &end.encode())?;
         self.archive.base_end(&base)?;
-        Ok(base)
+        Ok((base.name, base.bytes()))
     }
 
     /// Takes the files, so that the member can delete them as soon as they are copied.
@@ -262,25 +311,26 @@ impl Upkeep {
     }
 
     /// Deletes everything before the newest base that is older than the retention.
-    fn expire(&self, own: Lineage, now: SystemTime) -> Result<(), ArchiveError> {
+    fn expire(&mut self, own: Lineage, now: SystemTime) -> Result<(), ArchiveError> {
         let mut lineages = self.archive.lineages()?;
         lineages.retain(|lineage| *lineage <= own);
         let mut bases = Vec::new();
         for lineage in &lineages {
             bases.extend(self.archive.bases(*lineage)?);
         }
-        // Only those at the beginning count, so that one wrong clock cannot expire the bases before its own.
-        let is_old = |base: &Base| {
-            now.duration_since(base.name.point.time)
-                .is_ok_and(|age| age >= self.policy.retention)
-        };
-        let old = bases.iter().take_while(|base| is_old(base)).count();
-        let Some(at) = bases[..old].iter().rposition(|base| base.end().is_ok()) else {
+        // A base that a slow clock has dated must not expire the young ones before it, so the search ends at the first
+        // young one. It passes over a base from the far future, which would otherwise keep everything for ever.
+        let is_far = |base: &&Base| distance(now, base.name.point.time) >= self.policy.retention;
+        let far = bases.iter().take_while(is_far).count();
+        let is_old = |base: &Base| base.name.point.time < now && base.end().is_ok();
+        let Some(at) = bases[..far].iter().rposition(is_old) else {
             return Ok(());
         };
         let (expired, kept) = (&bases[..at], &bases[at]);
         if !expired.is_empty() && or_damage(self.read_back(kept))?.is_err() {
-            // An earlier base takes its place, and the next check finds out whether a new one is due.
+            // An earlier base takes its place, and a check finds out whether a new one is due.
+            self.known
+                .take_if(|known| known.base.is_some_and(|(name, _)| name == kept.name));
             return self.delete_base(kept);
         }
         expired.iter().try_for_each(|base| self.delete_base(base))?;
@@ -288,10 +338,10 @@ impl Upkeep {
             .into_iter()
             .filter(|lineage| *lineage < kept.name.lineage)
         {
-            self.delete_log(lineage, 0..MOST)?;
+            self.delete_log(lineage, 0..NUMBER_LIMIT)?;
         }
-        // A base that another leader has begun earlier may have a later point. One object more stays, so that a
-        // shipper finds the end of the log.
+        // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
+        // stays too: in an idle cluster it is the end of the log.
         let later = bases[at..]
             .iter()
             .filter(|base| base.name.lineage == kept.name.lineage);
@@ -320,3 +370,21 @@ impl Upkeep {
             .delete(&Vec::from_iter(objects.map(|object| object.name)))?)
     }
 }
+
+/// The time between two readings of clocks. A clock that was set back must not put any work off.
+fn distance(now: SystemTime, then: SystemTime) -> Duration {
+    now.duration_since(then).unwrap_or_else(|early| early.duration())
+}
+
+/// False if a restore with this member's keys could not use the object.
+fn is_readable<T>(read: Result<T, ArchiveError>) -> Result<bool, ArchiveError> {
+    match read {
+        Err(ArchiveError::WrongKey) => Ok(false),
+        read => Ok(or_damage(read)?.is_ok()),
+    }
+}
+
+/// The number of unfinished bases that stay until they expire. Another leader may be about to finish one of them.
+const SPARED: usize = 2;
+/// The number of log objects that a new leader reads back: those of ten minutes, at one in two seconds.
+const INHERITED: u64 = 300;

@@ -1,0 +1,308 @@
+//! A member: the real storage and applier on a disk in memory, and the two loops that a leader runs on them.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use quorate_archive::{
+    ArchiveError, Head, HeadState, Point, Shipment, Shipper, Snapshot, Source, Timeline, Upkeep, Workspace,
+    Writer,
+};
+use quorate_node::apply::{Applier, ApplyTask, Respond};
+use quorate_node::saver::{SaveStep, Saver, SaverOutput};
+use quorate_node::storage::{Beginning, Identity, Options, Storage, bootstrap_at};
+use quorate_node::{Machine, SnapshotPolicy};
+use quorate_raft::{Entry, EntryId, GroupId, HardState, Index, NodeId, Payload, Write, WriteSeq};
+use quorate_wal::{Disk, MemDisk};
+
+use crate::bucket::Client;
+use crate::model::{Cluster, Kind, Subject};
+use crate::world::World;
+
+pub(crate) struct Member {
+    pub(crate) cluster: usize,
+    pub(crate) number: u64,
+    pub(crate) node: RefCell<Node>,
+    /// Each comes with the term in which it has last run, and the upkeep also with the lineage.
+    shipper: RefCell<(Shipper, u64)>,
+    upkeep: RefCell<(Upkeep, (u64, u64))>,
+    pub(crate) shipping: Arc<Client>,
+    pub(crate) leading: Cell<Option<Leading>>,
+    /// The seconds by which its clock is ahead.
+    pub(crate) skew: Cell<i64>,
+    /// The lineage in which its shipper has found other entries than in its log.
+    pub(crate) diverged: Cell<Option<u64>>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Leading {
+    pub(crate) term: u64,
+    /// True if another member has been elected since, so that this one learns of no more entries.
+    pub(crate) is_stale: bool,
+    pub(crate) head: Option<Head>,
+    pub(crate) covered: Option<u64>,
+    is_outdated: bool,
+}
+
+impl Leading {
+    pub(crate) fn deposed(self) -> Self {
+        Self {
+            is_stale: true,
+            ..self
+        }
+    }
+}
+
+pub(crate) struct Node {
+    pub(crate) disk: MemDisk,
+    storage: Storage,
+    applier: Applier<Subject, Nobody>,
+    pub(crate) timeline: Timeline,
+    /// The index up to which its log is committed.
+    pub(crate) stored: Index,
+    compacted: Index,
+    writes: u64,
+    snapshot: Option<(EntryId, Point)>,
+}
+
+struct Nobody;
+
+impl<T> Respond<T> for Nobody {
+    fn respond(self, _value: T) {}
+}
+
+impl Node {
+    /// A member that has the first state of its cluster.
+    pub(crate) fn begin(cluster: &Cluster, number: u64, kind: Kind) -> Self {
+        let (disk, first) = (MemDisk::new(), &cluster.history[0]);
+        let (id, segments) = (first.entry.id, kind.segments());
+        if id != EntryId::ZERO {
+            let (disk, options): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), options(cluster, number));
+            let filled = bootstrap_at(&disk, options, &[], Beginning { id, segments }, |segments| {
+                for (position, record) in first.state.records() {
+                    segments.append(position, record).unwrap();
+                }
+                Ok(Box::new(first.state.chunks().into_iter().map(Ok)))
+            });
+            filled.unwrap();
+        }
+        Self::open(disk, cluster, number, kind, (id.index, id.index))
+    }
+
+    /// The node that starts from a copy of this one's disk, as after a loss of power.
+    pub(crate) fn restarted(&self, cluster: &Cluster, number: u64, kind: Kind) -> Self {
+        let disk = self.disk.fork();
+        disk.lose_unsynced();
+        Self::open(disk, cluster, number, kind, (self.compacted, self.stored))
+    }
+
+    fn open(disk: MemDisk, cluster: &Cluster, number: u64, mut kind: Kind, log: (Index, Index)) -> Self {
+        let (storage, opened) = Storage::open(Arc::new(disk.clone()), options(cluster, number)).unwrap();
+        let (start, policy) = (&opened.stored.snapshot, SnapshotPolicy::default());
+        Self {
+            applier: Applier::new(kind.machine(), storage.snapshots(), start, policy).unwrap(),
+            disk,
+            storage,
+            timeline: Timeline::default(),
+            compacted: log.0,
+            stored: log.1,
+            writes: 0,
+            snapshot: None,
+        }
+    }
+
+    pub(crate) fn applied(&self) -> Index {
+        self.applier.applied().index
+    }
+
+    pub(crate) fn apply(&mut self, cluster: &Cluster, last: Index) {
+        let entries = cluster.entries(self.applied(), last);
+        let task = ApplyTask::<Nobody, _> {
+            entries,
+            ..ApplyTask::default()
+        };
+        self.applier.process(task).unwrap();
+    }
+
+    /// Stores the entries up to `last`, and after them one that is never committed.
+    pub(crate) fn store(&mut self, cluster: &Cluster, last: Index) {
+        let mut entries = cluster.entries(self.stored, last);
+        let Some(EntryId { index, term }) = entries.last().map(|entry| entry.id) else {
+            return;
+        };
+        entries.push(Entry {
+            id: EntryId::new(index.next(), term),
+            payload: Payload::Command("uncommitted".into()),
+        });
+        (self.writes, self.stored) = (self.writes + 1, last);
+        let write = Write {
+            seq: WriteSeq(self.writes),
+            reset: None,
+            hard_state: Some(HardState { term, vote: None }),
+            entries,
+        };
+        self.storage.append(&[write]).unwrap();
+        self.storage.sync().unwrap();
+    }
+
+    pub(crate) fn present(&self, clock: Duration) -> Point {
+        let index = self.applied();
+        Point::new(index, self.applier.machine().archived_revision(index), clock)
+    }
+
+    pub(crate) fn save(&mut self, cluster: &Cluster, clock: Duration) {
+        self.store(cluster, self.applied());
+        let mut saver = Saver::new(self.storage.snapshots(), None);
+        let mut next = self.applier.begin_snapshot_again().map(SaveStep::Begin);
+        while let Some(step) = next.take() {
+            for output in saver.step(step, Duration::ZERO, self.applied()).unwrap() {
+                if let SaverOutput::Reply(reply) = output {
+                    next = self.applier.on_saver(reply, 100);
+                } else if let SaverOutput::Saved { meta, .. } = output {
+                    self.snapshot = Some((meta.id, self.present(clock)));
+                }
+            }
+        }
+    }
+
+    /// Deletes the log up to `index`, as far as the last snapshot allows.
+    pub(crate) fn compact(&mut self, cluster: &Cluster, index: Index) {
+        let index = index.min(self.snapshot.map_or(Index::ZERO, |(id, _)| id.index));
+        if index > self.compacted {
+            self.compacted = index;
+            self.storage.compact(cluster.at(index).unwrap().entry.id).unwrap();
+            self.storage.sync().unwrap();
+        }
+    }
+}
+
+fn options(cluster: &Cluster, number: u64) -> Options {
+    Options {
+        directory: "memory".to_owned(),
+        identity: Identity {
+            cluster: cluster.id,
+            node: NodeId(number),
+            incarnation: cluster.directory(number),
+        },
+        group: GroupId(1),
+        configuration: cluster.history[0].members.as_ref().clone(),
+        wal: quorate_wal::Options {
+            segment_bytes: 16 << 10,
+            ..quorate_wal::Options::new(number.into())
+        },
+    }
+}
+
+impl Member {
+    pub(crate) fn new(world: &World, cluster: usize, number: u64, node: Node) -> Self {
+        let connect = || world.store.connect(cluster, &world.cluster(cluster).keys);
+        let ((archive, shipping), policy) = (connect(), world.profile.policy);
+        Self {
+            cluster,
+            number,
+            node: RefCell::new(node),
+            shipper: RefCell::new((Shipper::new(archive, policy.object_bytes), 0)),
+            upkeep: RefCell::new((Upkeep::new(connect().0, policy), (0, 0))),
+            shipping,
+            leading: Cell::new(None),
+            skew: Cell::new(0),
+            diverged: Cell::new(None),
+        }
+    }
+
+    pub(crate) fn lead(&self, term: u64) {
+        self.leading.set(Some(Leading {
+            term,
+            ..Leading::default()
+        }));
+    }
+
+    /// True while one of its calls to the bucket waits.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.shipper.try_borrow().is_err() || self.upkeep.try_borrow().is_err()
+    }
+
+    pub(crate) fn clock(&self, world: &World) -> Duration {
+        Duration::from_secs(world.now.get().as_secs().saturating_add_signed(self.skew.get()))
+    }
+
+    /// Runs a step of the shipper, if this member leads. Returns the head before the step, and the outcome.
+    pub(crate) fn ship(&self, world: &World) -> Option<(Option<Head>, Result<Shipment, ArchiveError>)> {
+        let (leading, mut running) = (self.leading.get()?, self.shipper.try_borrow_mut().ok()?);
+        let (shipper, led) = &mut *running;
+        if std::mem::replace(led, leading.term) != leading.term || leading.is_outdated {
+            shipper.forget();
+            self.record(leading.term, |leading| {
+                (leading.head, leading.is_outdated) = (None, false);
+            });
+        }
+        let (node, cluster) = (self.node.borrow(), world.cluster(self.cluster));
+        let points = Vec::from_iter(node.timeline.points().chain([node.present(self.clock(world))]));
+        let writer = Writer {
+            cluster: cluster.id,
+            directories: (1..=3).map(|number| cluster.directory(number)).collect(),
+        };
+        let source = Source {
+            writer: &writer,
+            predecessor: cluster.predecessor,
+            log: &node.storage.reader(),
+            stored: node.stored,
+            points: &points,
+        };
+        drop((node, cluster));
+        let (before, outcome) = (shipper.head(), shipper.step(&source));
+        self.record(leading.term, |leading| leading.head = shipper.head());
+        Some((before, outcome))
+    }
+
+    /// Runs a step of the upkeep, if this member leads and has a head.
+    pub(crate) fn keep_up(&self, world: &World) -> Option<Result<HeadState, ArchiveError>> {
+        let leading = self.leading.get().filter(|leading| !leading.is_outdated)?;
+        let (term, head, mut running) = (leading.term, leading.head?, self.upkeep.try_borrow_mut().ok()?);
+        let (upkeep, led) = &mut *running;
+        if std::mem::replace(led, (term, head.lineage())) != *led {
+            upkeep.forget();
+        }
+        let now = SystemTime::UNIX_EPOCH + self.clock(world);
+        let outcome = upkeep.step(&head, now, &mut Leader(self, world, term));
+        self.record(term, |leading| {
+            (leading.is_outdated, leading.covered) = (outcome == Ok(HeadState::Outdated), upkeep.covered());
+        });
+        Some(outcome)
+    }
+
+    fn record(&self, term: u64, change: impl FnOnce(&mut Leading)) {
+        if let Some(mut leading) = self.leading.get().filter(|leading| leading.term == term) {
+            change(&mut leading);
+            self.leading.set(Some(leading));
+        }
+    }
+}
+
+/// A member as the leader of a term.
+struct Leader<'a>(&'a Member, &'a World, u64);
+
+impl quorate_archive::Member for Leader<'_> {
+    fn snapshot(&mut self, index: Index) -> Result<Snapshot, ArchiveError> {
+        let Self(member, world, _) = *self;
+        let (mut node, cluster) = (member.node.borrow_mut(), world.cluster(member.cluster));
+        if node.snapshot.is_none_or(|(id, _)| id.index < index) {
+            let last = index.max(node.applied());
+            node.apply(&cluster, last);
+            node.save(&cluster, member.clock(world));
+        }
+        let ((id, point), snapshots) = (node.snapshot.unwrap(), node.storage.snapshots());
+        Ok(Snapshot {
+            cluster: cluster.id,
+            kind: node.applier.machine().kind(),
+            meta: snapshots.meta(id).unwrap(),
+            point,
+            files: snapshots.send(id).unwrap(),
+            id: world.rng.below(u64::MAX),
+        })
+    }
+
+    fn goes_on(&mut self) -> bool {
+        self.0.leading.get().is_some_and(|leading| leading.term == self.2)
+    }
+}
