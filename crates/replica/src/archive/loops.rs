@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate_archive::{ArchiveError, Member, Shipment, Shipper, Snapshot, Source, Upkeep, Writer};
+use quorate_archive::{ArchiveError, HeadState, Member, Shipment, Shipper, Snapshot, Source, Upkeep, Writer};
 use quorate_node::health::TICK;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Index, Status, Term};
@@ -52,8 +52,8 @@ impl Archiving {
             match (&outcome, shipper.head()) {
                 (Err(_), _) => pace.fail(LONGEST_PAUSE),
                 (Ok(Shipment::All), _) => pace.succeed(begun + SHIP_EVERY),
-                (Ok(Shipment::Some), Some(_)) => pause = Duration::ZERO,
-                (Ok(Shipment::Some | Shipment::Nothing), _) => {}
+                (Ok(Shipment::Partial), Some(_)) => pause = Duration::ZERO,
+                (Ok(Shipment::Partial | Shipment::Nothing), _) => {}
             }
             if let Some(head) = shipper.head().filter(|_| before.is_none()) {
                 tracing::info!(url = %self.url, lineage = head.lineage(), "this member writes the backup");
@@ -124,7 +124,7 @@ impl Archiving {
                 (Err(_), None) => pace.fail(LONGEST_PAUSE.max(begun.elapsed())),
             }
             self.shared.lock().record(term, |leading| {
-                leading.is_outdated = outcome == Ok(false);
+                leading.is_outdated = outcome == Ok(HeadState::Outdated);
                 (leading.covered, leading.upkeep_error) = (upkeep.covered(), outcome.err());
             });
         }

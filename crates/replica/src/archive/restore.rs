@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_archive::{Archive, ArchiveError, Goal, Replayed, Watch, Workshop};
+use quorate_archive::{Archive, ArchiveError, Goal, Replayed, Watch, Workspace};
 use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
@@ -148,7 +148,7 @@ struct InFolder<F> {
     machine: F,
 }
 
-impl<M, F: Fn() -> M> Workshop<M> for InFolder<F> {
+impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
     fn machine(&mut self) -> M {
         (self.machine)()
     }
