@@ -322,6 +322,11 @@ impl World {
             Ok(restored) => {
                 assert!(newest.is_none_or(|span| span.lineage <= restored.lineage));
                 assert!(moment != Moment::Latest || newest.unwrap().last.index <= restored.last.index);
+                let lacks_end = |loss: &Loss| loss.lineage == restored.lineage && loss.before.is_none();
+                assert!(
+                    moment != Moment::Latest || !survey.losses.iter().any(lacks_end),
+                    "it hides a loss"
+                );
             }
             Err(ArchiveError::Empty | ArchiveError::NotKept(_)) => assert_eq!(newest, None),
             Err(ArchiveError::Damaged(damage) | ArchiveError::Broken { damage, .. }) => {

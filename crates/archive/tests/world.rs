@@ -331,7 +331,7 @@ impl World {
                 self.settle();
                 member
                     .skew
-                    .set(*self.rng.pick(&[0, 0, 9, -9, 100_000_000, -100_000_000]));
+                    .set(*self.rng.pick(&[0, 9, -9, 100_000_000, 100_000_000, -100_000_000]));
                 self.tell(&member, &format!("is ahead by {} s", member.skew.get()));
             }
             Trouble::Harm => {
@@ -365,6 +365,7 @@ impl World {
         let Ok(restored) = self.calmly(|| self.restore(&self.store, moment.into())) else {
             return;
         };
+        (0..self.rng.below(2) * 20).for_each(|_| self.event());
         if self.rng.percent(60) {
             self.living().into_iter().for_each(|cluster| self.lose(cluster));
         }
