@@ -4,8 +4,8 @@
 //! ids, and it begins that cluster once it sees that all have agreed. An id agrees only once, so two clusters never
 //! share one, however late or divided the answers are.
 //!
-//! No empty cluster begins while a backup exists or may exist. If it may be restored, the first member with data does
-//! that alone, and the others join it.
+//! No empty cluster begins while a backup exists or may exist. If it may be restored, all agree to that in the same way.
+//! Then the first member that keeps data restores it alone, and the others join it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -124,7 +124,7 @@ impl Applicant {
     #[must_use]
     pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
         // One that would begin a cluster alone asks itself, because no other would notice a second process with its name.
-        let is_alone = wanted.members().len() == 1 || self.backup == Backup::Restorable;
+        let is_alone = wanted.members().len() == 1;
         let asked = wanted
             .members()
             .iter()
@@ -170,28 +170,10 @@ impl Applicant {
             match &self.backup {
                 Backup::Unknown(reason) => Wait::ForBackup(reason.clone()),
                 Backup::Kept => Wait::ForPermission,
-                Backup::Restorable => return self.restore(wanted, answers),
                 Backup::Absent if !declared.is_empty() => Wait::Declared(declared),
-                Backup::Absent => return self.agree(wanted, answers),
+                Backup::Absent | Backup::Restorable => return self.agree(wanted, answers),
             }
         })
-    }
-
-    /// Works towards a restored cluster. All wanted members are without data, and have the same list.
-    fn restore(&self, wanted: &Wanted, answers: &Answers) -> Step {
-        let has_agreed =
-            |member| matches!(answers.of(member), Some(State::Vacant(it)) if it.agreed.is_some());
-        let mut members = wanted.members().iter();
-        match members.find(|member| member.kind == MemberKind::Full) {
-            // An empty cluster that was agreed on before the backup was seen must not begin beside the restored one.
-            _ if self.agreed.is_some() => Step::Withdraw,
-            Some(first) if first.name != self.name => Step::Wait(Wait::ForRestore(first.name.clone())),
-            Some(first) if answers.of(first).is_none() => {
-                Step::Wait(Wait::ForAnswers(vec![self.name.clone()]))
-            }
-            Some(_) if !wanted.members().iter().any(has_agreed) => Step::Restore,
-            Some(_) | None => Step::Wait(Wait::ForAgreement),
-        }
     }
 
     /// The place that a running node has for this applicant.
@@ -213,24 +195,29 @@ impl Applicant {
         own.is_some_and(|state| !matches!(state, State::Vacant(it) if it.candidate == self.candidate))
     }
 
-    /// Works towards a new cluster. All wanted members are without data, and have the same list.
+    /// Works towards an empty or a restored cluster. All wanted members are without data, and have the same list.
     fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
         let vacancy = |member| match self.state_of(member, wanted, answers)? {
             State::Vacant(vacancy) => Some((vacancy.candidate, (member, vacancy.agreed))),
             State::Member(_) => None,
         };
         let all: BTreeMap<_, _> = wanted.members().iter().filter_map(vacancy).collect();
-        let cluster = ClusterId(
-            all.keys()
-                .fold(CLUSTER_OFFSET, |sum, node| sum.wrapping_add(node.0)),
-        );
+        let restores = self.backup == Backup::Restorable;
+        // Nobody may take the agreement to a restore for one to an empty cluster.
+        let offset = CLUSTER_OFFSET + u64::from(restores);
+        let cluster = ClusterId(all.keys().fold(offset, |sum, node| sum.wrapping_add(node.0)));
         let agreements = || all.values().map(|(_, agreed)| *agreed);
         match &self.agreed {
             Some((place, list)) if place.cluster != cluster || *list != wanted.digest() => {
                 return Step::Withdraw;
             }
             Some((place, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
-                return Step::Begin(place.clone());
+                let mut members = wanted.members().iter();
+                return match members.find(|member| restores && member.kind == MemberKind::Full) {
+                    None => Step::Begin(place.clone()),
+                    Some(first) if first.name == self.name => Step::Restore,
+                    Some(first) => Step::Wait(Wait::ForRestore(first.name.clone())),
+                };
             }
             // Whoever has agreed to another cluster is about to change its id.
             None if all.len() == wanted.members().len()
