@@ -16,7 +16,7 @@ fn run(seed: u64, trace_lines: usize) -> Report {
 #[test]
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [1, 2, 3, 4, 8, 10, 12, 16, 20, 29, 33, 5169] {
+    for seed in [0, 1, 2, 3, 4, 8, 10, 12, 16, 20, 29, 33, 37, 5169] {
         marks.add(&run(seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);

@@ -175,6 +175,8 @@ mutants! {
     M123 Healing "A member whose majority is lost deletes its directory, whatever its log holds.";
     M124 Healing "A removal counts on members that were heard a moment ago.";
     M125 Healing "Working voters are removed while the listed ones are missing.";
+    M126 Healing "A backup that cannot be read counts as empty.";
+    M127 Healing "The first member restores the backup before the others have agreed to that process.";
 }
 
 impl fmt::Display for Mutant {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Former, Recovery};
+use quorate_node::managed::{Backup, Former, Recovery};
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, RoleKind, Stage, Status};
 
 use super::HealingMark;
@@ -235,7 +235,7 @@ impl World {
         !others.is_empty()
     }
 
-    /// True if there has been a cluster, and no survivor can be named for it.
+    /// True if there has been a cluster, no survivor can be named for it, and no restore may begin by itself.
     fn needs_backup(&self, subject: Option<ClusterId>) -> bool {
         let are_listed = |members: &Configuration| {
             let mut names = members.voters().iter().map(|node| name_of(members, *node));
@@ -251,7 +251,12 @@ impl World {
             !aside.is_empty() || data.as_ref().is_some_and(|data| !(runs && is_blank(data)))
         };
         let has_survivor = subject.and_then(|cluster| self.survivor(cluster)).is_some();
-        !has_survivor && (self.says_existing() || self.listed_hosts().any(has_past))
+        let is_forbidden = match self.bucket.contents() {
+            Backup::Restorable => false,
+            Backup::Kept => true,
+            Backup::Absent | Backup::Unknown(_) => self.says_existing(),
+        };
+        !has_survivor && (is_forbidden || self.listed_hosts().any(has_past))
     }
 
     /// The status of the leader with the highest term.

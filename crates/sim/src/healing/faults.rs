@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_node::managed::{Recovery, Wanted};
 
+use super::bucket::Bucket;
 use super::process::Process;
 use super::volume::{Condition, Data, Volume};
 use super::world::{Event, Host, LETTERS, Local, World, letter, name_in};
@@ -88,6 +89,9 @@ pub(super) fn draw_profile(seed: u64, options: &Options) -> Profile {
     profile.strike_every = Duration::from_millis(rng.between(1_000, 6_000));
     profile.strike_lasts = Duration::from_millis(*rng.pick(&[500, 3_000, 12_000, 20_000]));
     profile.losses = *rng.pick(&[Losses::Tolerable, Losses::Tolerable, Losses::Any]);
+    if Bucket::of(seed).exists() {
+        profile.losses = Losses::Any;
+    }
     profile.witnesses = *rng.pick(&[Chance::NEVER, Chance::NEVER, Chance::percent(100)]);
     profile.node.limits.max_message_bytes = *rng.pick(&[200, 1 << 20]);
     (profile.wanted, profile.node.leases) = (Chance::NEVER, None);
@@ -241,7 +245,10 @@ impl World {
                 .for_each(|host| self.crash(host, rng.span(Duration::ZERO, lasts)));
         } else if fault == Fault::LostDirectory {
             hosts.retain(|other| *other != host);
-            let more = *rng.pick(&[0, 0, 0, 0, 1, 1, hosts.len()]);
+            let more = match self.bucket.exists() {
+                true => *rng.pick(&[0, 1, hosts.len(), hosts.len()]),
+                false => *rng.pick(&[0, 0, 0, 0, 1, 1, hosts.len()]),
+            };
             for host in [host].into_iter().chain(hosts.into_iter().take(more)) {
                 self.destroy(host, rng.span(Duration::ZERO, lasts), |own| {
                     own.volume = Volume::default()

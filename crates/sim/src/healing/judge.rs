@@ -110,27 +110,8 @@ impl World {
         {
             return Ok(());
         }
-        let (founders, name) = (place.members.members(), letter(self.hosts[host].name));
-        let mut is_unlisted = false;
-        for (at, other) in self.hosts.iter().enumerate() {
-            let mut founding = founders.iter().filter_map(|node| self.ledger.drawn_by.get(node));
-            let has_stand_in = founding.any(|by| *by != at && self.hosts[*by].name == other.name);
-            let is_asked = list.named(letter(other.name)).is_some() && !has_stand_in;
-            if let Process::Starting(Entrance::Begin(theirs)) = &other.process {
-                is_unlisted |= !is_asked && theirs.members.members().is_disjoint(&founders);
-            }
-            for data in other.volume.all() {
-                let is_apart = self.ledger.of(data.cluster).founders.is_disjoint(&founders);
-                // After its host has agreed, an old copy may be put back, or a leader that no list has may add it.
-                let is_later = data.condition == Condition::Stale || founders.contains(&data.node);
-                is_unlisted |= (!is_asked || is_later || other.list.named(name).is_none()) && is_apart;
-                let write = self.ledger.last_write_in(data).filter(|_| is_asked && !is_later);
-                ServiceRule::NeverEmpty.require(write.is_none(), || {
-                    let (holder, write) = (letter(other.name), write.unwrap_or_default());
-                    format!("{name} begins an empty cluster, and {holder} has the acknowledged write {write}")
-                })?;
-            }
-        }
+        let founders = place.members.members();
+        let is_unlisted = self.judge_vacancy(host, &founders, list)? | self.judge_backup(host, &founders)?;
         let had_writes = self
             .ledger
             .clusters
@@ -143,6 +124,40 @@ impl World {
             (false, false) => self.reach(HealingMark::Begun),
         }
         Ok(())
+    }
+
+    /// No cluster begins, empty or restored, while a host that was asked has a write. True if one that nobody could ask
+    /// has another cluster.
+    pub(super) fn judge_vacancy(
+        &self,
+        host: usize,
+        founders: &BTreeSet<NodeId>,
+        list: &Wanted,
+    ) -> Checked<bool> {
+        let name = letter(self.hosts[host].name);
+        let mut is_unlisted = false;
+        for (at, other) in self.hosts.iter().enumerate() {
+            let mut founding = founders.iter().filter_map(|node| self.ledger.drawn_by.get(node));
+            let has_stand_in = founding.any(|by| *by != at && self.hosts[*by].name == other.name);
+            let is_asked = list.named(letter(other.name)).is_some() && !has_stand_in;
+            if let Process::Starting(Entrance::Begin(theirs)) = &other.process {
+                is_unlisted |= !is_asked && theirs.members.members().is_disjoint(founders);
+            } else if let Process::Starting(Entrance::Restore(theirs)) = &other.process {
+                is_unlisted |= !is_asked && theirs.founders.is_disjoint(founders);
+            }
+            for data in other.volume.all() {
+                let is_apart = self.ledger.of(data.cluster).founders.is_disjoint(founders);
+                // After its host has agreed, an old copy may be put back, or a leader that no list has may add it.
+                let is_later = data.condition == Condition::Stale || founders.contains(&data.node);
+                is_unlisted |= (!is_asked || is_later || other.list.named(name).is_none()) && is_apart;
+                let write = self.ledger.last_write_in(data).filter(|_| is_asked && !is_later);
+                ServiceRule::NeverEmpty.require(write.is_none(), || {
+                    let (holder, write) = (letter(other.name), write.unwrap_or_default());
+                    format!("{name} begins a new cluster, and {holder} has the acknowledged write {write}")
+                })?;
+            }
+        }
+        Ok(is_unlisted)
     }
 
     pub(super) fn judge_joining(&self, host: usize, place: &Place) -> Checked {

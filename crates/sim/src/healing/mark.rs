@@ -38,4 +38,7 @@ marks! {
     Waiting "waiting" "The run ended with processes that rightly waited for a backup.";
     CopyUnnoticed "copy-unnoticed" "The run ended early: an old copy met a peer that remembered no more.";
     DataUnlisted "data-unlisted" "The run ended early: a list led to none of the members of a cluster that had data.";
+    BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
+    BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";
+    Restored "restored" "An applicant restored the backup as a cluster of itself alone.";
 }

@@ -189,6 +189,7 @@ impl World {
                 member.proposed.insert(ticket);
                 let command = Bytes::from_static(b"write");
                 self.step(host, Input::Propose(vec![Proposal { ticket, command }]))?;
+                self.ship(host);
             }
         }
         Ok(())

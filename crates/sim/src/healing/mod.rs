@@ -8,6 +8,7 @@
 //!        ├─ member     a running core and its disk
 //!        ├─ links      connections and their handshakes
 //!        ├─ volume     what outlasts a process
+//!        ├─ bucket     the continuous backup, and the applicants' looks at it
 //!        ├─ faults     what goes wrong, and the person who edits the lists
 //!        ├─ judge      what must be true at each decision and commit
 //!        └─ ending     what must be true once the faults have ended
@@ -15,6 +16,7 @@
 //!
 //! Left out: snapshots, leases, the files of a directory, and members that move to another address.
 
+mod bucket;
 mod ending;
 mod faults;
 mod judge;

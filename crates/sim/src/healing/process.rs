@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{
-    Action, Answers, Applicant, Former, Keeper, Place, ROUND, Standing, Step, Wait, Wanted,
+    Action, Answers, Applicant, Former, Keeper, Place, ROUND, Standing, State, Step, Wait, Wanted,
 };
 use quorate_raft::{Configuration, Input, NodeId, Precondition, Status, Ticket};
 
 use super::HealingMark;
+use super::bucket::Restore;
 use super::member::Member;
 use super::volume::{Condition, Data};
 use super::world::{Checked, Local, World, letter, name_in};
@@ -30,6 +31,7 @@ pub(super) enum Entrance {
     Begin(Place),
     Join(Place),
     Recover,
+    Restore(Box<Restore>),
 }
 
 pub(super) struct Applying {
@@ -65,6 +67,10 @@ impl World {
             Process::Starting(Entrance::Begin(place)) => (place.clone(), place.members),
             Process::Starting(Entrance::Join(place)) => (place, Configuration::unknown()),
             Process::Starting(Entrance::Recover) => return self.recover(host),
+            Process::Starting(Entrance::Restore(restore)) => {
+                self.end_restore(host, &restore);
+                return self.open(host);
+            }
             Process::Starting(Entrance::Outdated) => {
                 self.apply(host);
                 return Ok(());
@@ -105,14 +111,21 @@ impl World {
         }
     }
 
-    /// Goes on as an applicant with a new id.
+    /// Goes on as an applicant that knows nothing of the backup yet.
     fn apply(&mut self, host: usize) {
+        self.hosts[host].look = self.first_look();
+        self.apply_again(host);
+    }
+
+    /// Goes on as an applicant with a new id.
+    fn apply_again(&mut self, host: usize) {
         let (candidate, own) = (NodeId(self.draw_id()), &self.hosts[host]);
         let former = match own.volume.former() {
             Former::Nothing if self.says_existing() => Former::Declared,
             former @ (Former::Nothing | Former::Declared | Former::Unknown | Former::Cluster(_)) => former,
         };
-        let applicant = Applicant::new(letter(own.name), candidate, former);
+        let mut applicant = Applicant::new(letter(own.name), candidate, former);
+        applicant.set_backup(own.look.seen.clone());
         let applying = Applying {
             standing: applicant.standing(&own.list).encode(),
             applicant,
@@ -122,12 +135,13 @@ impl World {
             format!("applies as {candidate}, with the past {former:?}")
         });
         self.ledger.drawn_by.insert(candidate, host);
+        self.hosts[host].candidate = Some(candidate);
         self.turn(host, Process::Applying(Box::new(applying)));
         self.after(Duration::ZERO, host, Local::Ask);
     }
 
     /// An id that is short enough to read, and long enough to be unique.
-    fn draw_id(&mut self) -> u64 {
+    pub(super) fn draw_id(&mut self) -> u64 {
         self.rng.between(1, 1 << 44)
     }
 
@@ -143,6 +157,7 @@ impl World {
         }
         let alone = Configuration::new([node], []).and_then(|alone| alone.with_info([(node, listed.info())]));
         let data = old.recovered(cluster, node, alone.expect("a survivor is no witness"));
+        self.bucket.note_recovery(cluster, old.cluster);
         self.ledger.begin(cluster, [node].into());
         self.ledger.drawn_by.insert(node, host);
         self.set_aside(host);
@@ -152,9 +167,13 @@ impl World {
     }
 
     pub(super) fn ask(&mut self, host: usize) {
+        self.look(host);
         let (now, own) = (self.now(), &mut self.hosts[host]);
         let addresses = match &mut own.process {
-            Process::Applying(applying) => applying.applicant.questions(&own.list),
+            Process::Applying(applying) => {
+                applying.applicant.set_backup(own.look.seen.clone());
+                applying.applicant.questions(&own.list)
+            }
             Process::Member(member) => {
                 let status = member.node.status();
                 member
@@ -225,7 +244,7 @@ impl World {
                 {
                     return Ok(());
                 }
-                self.take(host, step, &list)
+                self.take(host, step, &list, &answers)
             }
             Process::Member(member) => {
                 let status = member.node.status();
@@ -245,23 +264,35 @@ impl World {
     }
 
     /// Carries out the step of an applicant.
-    fn take(&mut self, host: usize, step: Step, list: &Wanted) -> Checked {
+    fn take(&mut self, host: usize, step: Step, list: &Wanted, answers: &Answers) -> Checked {
         let entrance = match step {
             Step::Wait(wait) => {
                 self.note(host, || format!("waits: {wait:?}"));
                 if matches!(wait, Wait::OtherList(_)) {
                     self.reach(HealingMark::OtherList);
-                } else if wait == Wait::ForAgreement {
+                } else if matches!(wait, Wait::ForBackup(_)) {
+                    self.reach(HealingMark::BackupUnread);
+                } else if wait == Wait::ForPermission {
+                    self.reach(HealingMark::BackupKept);
+                } else if matches!(wait, Wait::ForAgreement | Wait::ForRestore(_)) {
                     self.lie_in_wait(host);
                 }
                 return Ok(());
             }
             Step::Withdraw => {
                 self.reach(HealingMark::Withdrawn);
-                self.apply(host);
+                self.apply_again(host);
                 return Ok(());
             }
-            Step::Restore => unreachable!("no applicant is told of a backup"),
+            Step::Restore => {
+                let others = answers.0.values().filter_map(|standing| match &standing.state {
+                    State::Vacant(vacancy) => Some(vacancy.candidate),
+                    State::Member(_) => None,
+                });
+                let founders = others.chain(self.hosts[host].candidate).collect();
+                let restore = self.begin_restore(host, founders, list)?;
+                restore.map_or(Entrance::Outdated, Entrance::Restore)
+            }
             Step::Begin(place) => {
                 self.note(host, || {
                     format!("begins the cluster {} of {}", place.cluster, place.members)
@@ -337,8 +368,13 @@ impl World {
     }
 
     fn enter(&mut self, host: usize, process: Process) {
+        let delay = match process {
+            Process::Starting(Entrance::Restore(_)) => self.rng.span(Duration::ZERO, LONGEST_RESTORE),
+            Process::Starting(_) | Process::Down | Process::Applying(_) | Process::Member(_) => {
+                self.rng.tail(Duration::from_millis(1), Duration::from_millis(10))
+            }
+        };
         self.turn(host, process);
-        let delay = self.rng.tail(Duration::from_millis(1), Duration::from_millis(10));
         self.after(delay, host, Local::Start);
         self.lie_in_wait(host);
     }
@@ -365,5 +401,6 @@ impl World {
     }
 }
 
+const LONGEST_RESTORE: Duration = Duration::from_secs(4);
 /// The time for one question and its answer, as in production.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -9,6 +9,7 @@ use quorate_node::managed::Wanted;
 use quorate_raft::{Configuration, Envelope, NodeId, ReadLog};
 
 use super::HealingMark;
+use super::bucket::{Bucket, Look};
 use super::ending::Ending;
 use super::faults::{self, Faults};
 use super::judge::Ledger;
@@ -34,6 +35,7 @@ pub(super) struct World {
     /// First one for each name, in their order, and then the twins.
     pub(super) hosts: Vec<Host>,
     pub(super) faults: Faults,
+    pub(super) bucket: Bucket,
     pub(super) ledger: Ledger,
     pub(super) ending: Ending,
     pub(super) marks: Marks,
@@ -60,6 +62,9 @@ pub(super) struct Host {
     /// The time at which its present life began.
     pub(super) turned: Time,
     pub(super) round: Round,
+    /// The id under which it has last applied.
+    pub(super) candidate: Option<NodeId>,
+    pub(super) look: Look,
 }
 
 /// A host in one of its lives.
@@ -112,6 +117,7 @@ impl World {
             hosts: (0..faults.names).map(|name| Host::new(name, &list, 0)).collect(),
             profile,
             faults,
+            bucket: Bucket::of(seed),
             ledger: Ledger::default(),
             ending: Ending::default(),
             marks: Marks::new(),
@@ -247,6 +253,8 @@ impl Host {
             life: 0,
             turned: Time::START,
             round: Round::default(),
+            candidate: None,
+            look: Look::default(),
         }
     }
 
