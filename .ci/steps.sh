@@ -38,7 +38,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs tests/healing)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -53,14 +53,14 @@ step_scripts() {
     needs_conda actionlint=1.7.12 && check "workflows" actionlint
 }
 
-# The library builds without the feature `tls`, and then has no crate for it.
+# The library builds without the features `tls` and `archive`, and then has no crate for them.
 step_no_tls() { check "the library without TLS" builds_without_tls; }
 
 builds_without_tls() {
     local tree
     cargo check --quiet --package quorate --no-default-features || return
     tree=$(cargo tree --package quorate --no-default-features --edges normal --prefix none) || return
-    ! grep -E '^(quorate-tls|rustls|ring|rcgen|x509-parser)' <<<"$tree"
+    ! grep -E '^(quorate-tls|rustls|ring|rcgen|x509-parser|object_store|zstd)' <<<"$tree"
 }
 
 ## Tests in Rust
@@ -80,7 +80,7 @@ step_unit_tests() { check "unit tests" cargo test --lib --bins --no-fail-fast --
 
 # The tests that are too long for `cargo test`, and the tests of the tools.
 step_long_tests() {
-    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt})
+    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt,archive})
     QUORATE_LONG_TESTS=1 PROPTEST_CASES=500 \
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
@@ -182,6 +182,13 @@ step_backups() {
     script snapshot
     script migration
 }
+
+# A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
+step_continuous_backup() {
+    needs_s3 && build_release && check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
+}
+
+needs_s3() { have weed || needs_conda seaweedfs=4.18; }
 
 # The same random calls get the same answers from Debian's etcd and from Quorate.
 step_differences() {
@@ -329,12 +336,11 @@ step_packages() {
 # The Helm chart renders and refuses bad values, and the plain manifests are current.
 step_chart() { { have helm || needs_conda kubernetes-helm=4.2.0; } && check "the chart" tests/kubernetes/chart_render.sh; }
 
-# The chart installs on a real Kubernetes, and a lost volume heals.
+# On a real Kubernetes, the chart survives a lost volume, a killed leader and the loss of all volumes, and grows.
 step_chart_heals() {
-    { [ "$(id -u)" -eq 0 ] && [ -d /sys/fs/cgroup/memory ] && have micromamba ||
-        skip "it needs root, control groups of version 1, and micromamba"; } &&
-        needs ip:iproute2 && build_release &&
-        check "a lost volume under the chart" timeout 900 tests/kubernetes/chart.sh "$quorate" short
+    needs ip:iproute2 openssl || return
+    { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes" || return
+    needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
 }
 
 ## Fuzzing

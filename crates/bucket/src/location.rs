@@ -6,11 +6,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use quorate_archive::BucketError;
+
+use crate::problem;
 
 /// A folder, or a folder in a bucket. It has no credentials, so it may be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,35 +94,62 @@ impl fmt::Display for Location {
 
 impl Location {
     /// The client of a bucket, with the settings of the environment.
-    pub(crate) fn client(&self) -> object_store::Result<Option<Arc<dyn ObjectStore>>> {
+    pub(crate) fn client(&self) -> Result<Option<Arc<dyn ObjectStore>>, BucketError> {
         let Place::Bucket(cloud, bucket) = &self.place else {
             return Ok(None);
         };
         // This fails if the program has chosen its own.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // A machine without authorities can still reach a service without TLS.
-        let client = cloud.client(bucket, &[]);
-        let without_authorities = |error| {
-            cloud
-                .client(bucket, &[(ClientConfigKey::NoSystemCertificates, "true")])
-                .map_err(|_| error)
-        };
-        client.or_else(without_authorities).map(Some)
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let mut settings = cloud.settings(variables)?;
+        // Only an endpoint that the user has written with http:// goes without TLS. The store has its own deadlines.
+        settings.extend(
+            [("allow_http", "true"), ("timeout", "2h")].map(|(name, value)| (name.into(), value.into())),
+        );
+        let client = cloud.client(bucket, &settings).or_else(|_| {
+            // A machine without authorities can still reach a service without TLS.
+            settings.push((
+                ClientConfigKey::NoSystemCertificates.as_ref().into(),
+                "true".into(),
+            ));
+            cloud.client(bucket, &settings)
+        });
+        client.map(Some).map_err(|_| problem::of_settings(self, *cloud))
     }
 }
 
 impl Cloud {
+    /// The variables for this cloud, with the names of `object_store`. It would panic at an address without a scheme, and
+    /// at the newline that a file leaves at the end of a value.
+    fn settings(
+        self,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<Vec<(String, String)>, BucketError> {
+        let prefix = match self {
+            Self::S3 => "AWS_",
+            Self::Gcs => "GOOGLE_",
+            Self::Azure => "AZURE_",
+        };
+        let own = variables.filter(|(name, _)| name.starts_with(prefix));
+        own.map(|(name, value)| {
+            let (value, is_address) = (value.trim(), ADDRESSES.contains(&name.as_str()));
+            let is_url = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+            match is_address && !is_url {
+                true => Err(problem::lasting(format!(
+                    "{name} must be a URL that begins with https:// or http://"
+                ))),
+                false => Ok((name.to_ascii_lowercase(), value.to_owned())),
+            }
+        })
+        .collect()
+    }
+
     fn client(
         self,
         bucket: &str,
-        more: &[(ClientConfigKey, &str)],
+        settings: &[(String, String)],
     ) -> object_store::Result<Arc<dyn ObjectStore>> {
-        // Only an endpoint that the user has written with http:// goes without TLS. The store has its own deadlines.
-        let own = [
-            (ClientConfigKey::AllowHttp, "true"),
-            (ClientConfigKey::Timeout, "2h"),
-        ];
-        let options = own.iter().chain(more);
         // A few quick attempts hide a closed connection or a busy moment. The caller decides about later ones.
         let retry = RetryConfig {
             max_retries: 3,
@@ -128,31 +158,28 @@ impl Cloud {
         };
         Ok(match self {
             Self::S3 => {
-                let builder = AmazonS3Builder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(AmazonS3ConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    AmazonS3Builder::from_env(),
+                    settings,
+                    AmazonS3Builder::with_config,
+                );
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
             }
             Self::Gcs => {
-                let builder = GoogleCloudStorageBuilder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(GoogleConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    GoogleCloudStorageBuilder::from_env(),
+                    settings,
+                    GoogleCloudStorageBuilder::with_config,
+                );
+                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
             }
             Self::Azure => {
-                let builder = MicrosoftAzureBuilder::from_env()
-                    .with_container_name(bucket)
-                    .with_retry(retry);
-                let builder = options.fold(builder, |builder, (key, value)| {
-                    builder.with_config(AzureConfigKey::Client(*key), *value)
-                });
-                Arc::new(builder.build()?)
+                let builder = configure(
+                    MicrosoftAzureBuilder::from_env(),
+                    settings,
+                    MicrosoftAzureBuilder::with_config,
+                );
+                Arc::new(builder.with_container_name(bucket).with_retry(retry).build()?)
             }
         })
     }
@@ -176,8 +203,24 @@ impl Cloud {
     }
 }
 
-const FORM: &str =
-    "write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+/// Gives a builder the settings whose names it knows.
+fn configure<B, K: FromStr>(builder: B, settings: &[(String, String)], set: fn(B, K, String) -> B) -> B {
+    let known = settings
+        .iter()
+        .filter_map(|(name, value)| Some((name.parse().ok()?, value.clone())));
+    known.fold(builder, |builder, (key, value)| set(builder, key, value))
+}
+
+/// The variables with the address of a service.
+const ADDRESSES: [&str; 6] = [
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AZURE_ENDPOINT",
+    "AZURE_STORAGE_ENDPOINT",
+    "GOOGLE_BASE_URL",
+];
+const FORM: &str = "this is no URL of a backup: write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
 const ENDPOINT: &str = "write s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER, and set the address of a service \
                         that imitates S3 in AWS_ENDPOINT_URL";
 
@@ -195,6 +238,20 @@ mod tests {
             ("backups/a:b", "backups/a:b"),
         ] {
             assert_eq!(text.parse::<Location>().unwrap().to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn variables_lose_their_newlines_and_an_address_needs_its_scheme() {
+        let settings =
+            |name: &str, value: &str| Cloud::S3.settings(std::iter::once((name.into(), value.into())));
+        assert_eq!(
+            settings("AWS_ACCESS_KEY_ID", "id\r\n").unwrap(),
+            [("aws_access_key_id".into(), "id".into())]
+        );
+        assert!(settings("AWS_ENDPOINT_URL", "http://host:9000\n").is_ok());
+        for address in ["host:9000", "10.0.0.1:9000", "", "http://a b"] {
+            assert!(settings("AWS_ENDPOINT_URL", address).is_err(), "{address}");
         }
     }
 
