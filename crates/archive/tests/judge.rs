@@ -124,6 +124,8 @@ impl World {
             (Diverged, Trouble::Copies) => "refused: diverged",
             (Diverged, _) => "refused: a leader that is behind",
             (Overwrites, Trouble::Overwrites) => "refused: the bucket overwrites",
+            // Another member has found that out, and has deleted the first object after it was listed.
+            (Damaged(_), Trouble::Overwrites) => "refused: the first object is gone",
             (Damaged(_), Trouble::Harm) => "refused: no object names its writer",
             _ => panic!("nothing justifies this: {error}"),
         });
