@@ -102,8 +102,10 @@ def measure(cluster, workload, seconds, **flags):
 def write(cluster, workload, patience=90, **flags):
     """Writes the data that a measurement needs. No request may fail."""
     with Client(cluster, workload, **flags) as client:
-        if client.figures(patience)["failed"]:
+        figures = client.figures(patience)
+        if figures["failed"]:
             raise Failure(client.complaint)
+        return figures
 
 
 def fill(cluster, keys, **flags):

@@ -38,6 +38,8 @@ class Cluster:
         self.ports = [{use: free_port() for use in ("client", "peer", "election")} for _ in self.members]
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent))
         self.processes = {}
+        # The figures of writing the keys for lists, once they are there.
+        self.loaded = None
 
     def __enter__(self):
         try:

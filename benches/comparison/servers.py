@@ -57,7 +57,7 @@ class Clusters:
         return self.started[key]
 
     def warm_up(self, cluster, group):
-        if isinstance(cluster, STORES) and group != "kubernetes":
+        if isinstance(cluster, STORES) and group not in ("kubernetes", "lists"):
             prime(cluster, KEYS)
         if group != "basic":
             return

@@ -3,9 +3,14 @@
 from . import limits
 from .growth import AXES
 from .results import METRICS, Metric, show
-from .workloads import HEADLINE, WORKLOADS
+from .workloads import HEADLINE, LISTS, WORKLOADS
 
+SMALL_READS = [
+    Metric("median small read, ms", ("small_reads_us", "p50"), 1000),
+    Metric("slowest small read, ms", ("small_reads_us", "max"), 1000),
+]
 EXTRAS = [
+    *SMALL_READS,
     Metric("events/s", ("watch", "per_second")),
     Metric("watchers' lag at the end, ms", ("watch", "lag_us"), 1000),
     Metric("disturbance, s", ("event_seconds",)),
@@ -36,6 +41,7 @@ def summary(results):
     text = "# Quorate beside others\n\n" + describe_runs(results)
     text += overview(results, "Requests per second", "throughput", WORKLOADS)
     text += overview(results, "Milliseconds without a write", "gap", ["outage", "outage-retry"])
+    text += lists(results)
     rows = [[title, spread(results, "machine", "limits", Metric("", (key,)))] for key, title in limits.TITLES.items()]
     text += table("Limits of the machine", ["limit", "µs"], rows)
     rows = [["1,024", spread(results, "quorate", "durable", METRICS["throughput"])]]
@@ -54,6 +60,14 @@ def overview(results, title, metric, names):
         for name in names
     ]
     return table(title, ["work", *map(results.labels.get, systems)], rows)
+
+
+def lists(results):
+    systems = results.systems()
+    rows = [(WORKLOADS[name].title, name, METRICS["p50"]) for name in LISTS]
+    rows += [(metric.title.removesuffix(", ms"), "list-reads", metric) for metric in SMALL_READS]
+    rows = [[title, *(spread(results, system, name, metric) for system in systems)] for title, name, metric in rows]
+    return table("Lists: milliseconds", ["work", *map(results.labels.get, systems)], rows)
 
 
 def cores(results):

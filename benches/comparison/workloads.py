@@ -37,6 +37,29 @@ def node_leases(cluster, options):
     return measure(cluster, "node-leases", 4 * options.seconds, clients=400, conns=5, key_space=nodes)
 
 
+def listed_keys(options):
+    return {"prefix": "/_qb-pods/", "key_size": 32, "key_space": 1000 if options.quick else 60_000}
+
+
+def load_objects(cluster, options):
+    """Writes each key of the lists twice. A cluster gets them only once, whichever workload comes first."""
+    if not cluster.loaded:
+        keys = listed_keys(options)
+        # A transaction has 50 of these values.
+        flags = {"objects": True, "val_size": 5120, "total": 2 * keys["key_space"] // 50}
+        cluster.loaded = write(cluster, "fill", clients=16, conns=1, **flags, **keys)
+        cluster.settle()
+    return cluster.loaded
+
+
+def lists(**flags):
+    def run(cluster, options):
+        load_objects(cluster, options)
+        return measure(cluster, "list", options.seconds, **flags, **listed_keys(options))
+
+    return run
+
+
 def during(cluster, options, event):
     """Measures paced puts until `event` has returned, and at least for the usual time."""
     with Client(cluster, "put", duration=ENDLESS, **PACED) as client:
@@ -119,6 +142,12 @@ WORKLOADS = {
     "lease": Workload("life of a lease, 100 clients", "basic", ETCD, saturate("lease", 100)),
     "watch": Workload("put to 10,000 watchers", "basic", ETCD, fan_out),
     "node-leases": Workload("renewal of node leases", "kubernetes", ETCD, node_leases),
+    "list-load": Workload("transaction of 50 values of 5 KiB, 16 clients", "lists", ETCD, load_objects),
+    "list-10000": Workload("list in pages of 10,000", "lists", ETCD, lists(page=10_000)),
+    "list-whole": Workload("list in one response", "lists", ETCD, lists()),
+    "list-reads": Workload("list in one response, with small reads", "lists", ETCD, lists(small_reads=True)),
+    "list-500": Workload("list in pages of 500", "lists", ETCD, lists(page=500)),
+    "list-count": Workload("count of a list's keys", "lists", ETCD, lists(count_only=True)),
     "compaction": Workload("1000 puts/s, compaction", "faults", ETCD, compaction),
     "snapshot": Workload("1000 puts/s, snapshot transfer", "faults", STORES, snapshot),
     "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
@@ -135,5 +164,6 @@ HEADLINE = {
     "outage": "milliseconds without a write after the leader is killed",
     "outage-retry": "the same, if clients try another member after 250 ms",
 }
+LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.
-GROUPS = {"basic": {}, "kubernetes": {}, "faults": {"snapshot_count": 5000}}
+GROUPS = {"basic": {}, "kubernetes": {}, "lists": {}, "faults": {"snapshot_count": 5000}}

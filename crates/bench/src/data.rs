@@ -43,6 +43,15 @@ impl Keys {
         key.into()
     }
 
+    /// Maps each place to another one, so that neighbors land far apart and no two on the same.
+    pub(crate) fn scatter(&self, place: u64) -> u64 {
+        // The golden ratio spreads multiples most evenly. A step without a common divisor reaches every place.
+        let count = u128::from(self.count);
+        let step = (count * 618 / 1000..).find(|step| common_divisor(*step, count) == 1);
+        let scattered = u128::from(place) * step.expect("the number after the count has none") % count;
+        u64::try_from(scattered).expect("it is below the count")
+    }
+
     /// Checks that each client can have `width` keys of its own.
     ///
     /// # Errors
@@ -74,6 +83,10 @@ impl Keys {
     }
 }
 
+fn common_divisor(a: u128, b: u128) -> u128 {
+    if b == 0 { a } else { common_divisor(b, a % b) }
+}
+
 /// Fresh random bytes, which no store can compress.
 pub fn random_value(size: usize) -> Bytes {
     let mut value = vec![0; size];
@@ -101,6 +114,34 @@ pub(crate) fn node_lease(node: u64, size: usize) -> Bytes {
     value.into()
 }
 
+/// A value like an object of Kubernetes: fields that all objects share, with fresh random bytes as every fifth part.
+pub(crate) fn object(_place: u64, size: usize) -> Bytes {
+    let (mut value, mut random) = (Vec::with_capacity(size), fastrand::Rng::new());
+    let mut names = fastrand::Rng::with_seed(0);
+    while value.len() < size {
+        let end = value.len() + 4 * RANDOM_BYTES;
+        while value.len() < end {
+            value.extend(names.choice(FIELDS).expect("there are fields").as_bytes());
+        }
+        value.truncate(end);
+        value.extend(std::iter::repeat_with(|| random.u8(..)).take(RANDOM_BYTES));
+    }
+    value.truncate(size);
+    value.into()
+}
+
+/// The length of each random part of an [`object`], which is that of an id or a digest.
+const RANDOM_BYTES: usize = 32;
+const FIELDS: [&str; 8] = [
+    r#""f:metadata":{"f:labels":{"#,
+    r#""f:containers":{"#,
+    r#""f:imagePullPolicy":{},"#,
+    r#""f:resources":{"f:limits":{"#,
+    r#""f:terminationMessagePath":{},"#,
+    r#""f:volumeMounts":{"#,
+    r#""f:lastTransitionTime":{},"#,
+    r#""f:status":{}},"#,
+];
 const OWNER_FIELD: &str = r#"{"f:metadata":{"f:ownerReferences":{".":{},"k:{\"uid\":\""#;
 const SPEC_FIELDS: &str =
     r#"\"}":{}}},"f:spec":{"f:holderIdentity":{},"f:leaseDurationSeconds":{},"f:renewTime":{}}}"#;
@@ -146,11 +187,21 @@ mod tests {
     }
 
     #[test]
+    fn scattering_reaches_each_key_once() {
+        for count in [1, 2, 13, 1024, 60_000] {
+            let mut places = Vec::from_iter((0..count).map(|place| keys(8, count).scatter(place)));
+            assert!(count < 13 || !places.is_sorted());
+            places.sort_unstable();
+            assert!(places.into_iter().eq(0..count));
+        }
+    }
+
+    #[test]
     fn values_have_their_size_and_never_repeat() {
         assert_ne!(random_value(16), random_value(16));
         assert_ne!(node_lease(1, 600)[500..], node_lease(1, 600)[500..]);
         for size in [0, 30, 600] {
-            assert_eq!(node_lease(1, size).len(), size);
+            assert_eq!((node_lease(1, size).len(), object(1, size).len()), (size, size));
         }
     }
 }

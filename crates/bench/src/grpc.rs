@@ -159,6 +159,8 @@ impl Deframer {
         if part.len() == length {
             return Some(part);
         }
+        // Growing by steps would copy a long message, and hold up the other calls of the thread meanwhile.
+        let _ = self.partial.try_reserve_exact(length - self.partial.len());
         self.partial.extend_from_slice(&part);
         (self.partial.len() == length).then(|| std::mem::take(&mut self.partial).into())
     }

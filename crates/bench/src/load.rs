@@ -34,6 +34,11 @@ pub trait Workload: Send + Sync {
     fn finish(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async { Ok(0) })
     }
+
+    /// The latencies of the small reads that were sent beside the requests.
+    fn small_reads(&self) -> Vec<Duration> {
+        Vec::new()
+    }
 }
 
 /// One connection of a workload, shared by some clients.
@@ -177,6 +182,8 @@ impl Run {
         outcome.longest_gap = self.counters.longest_gap.load(Relaxed);
         outcome.events = self.workload.finish().await;
         outcome.watch_lag = started.elapsed().saturating_sub(outcome.elapsed);
+        outcome.small_reads = self.workload.small_reads();
+        outcome.small_reads.sort_unstable();
         Ok(outcome)
     }
 

@@ -78,7 +78,36 @@ pub(crate) enum Command {
     #[command(after_help = "Example:\n  quorate bench fill --key-space 1000000 --clients 16")]
     #[command(mut_arg("total", |arg| arg.help("Total number of transactions [default: enough for all keys]")))]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
-    Fill(Writes),
+    Fill {
+        #[command(flatten)]
+        writes: Writes,
+        /// Write the keys in scattered order, with values of which only a fifth is random, as Kubernetes' objects are
+        #[arg(long)]
+        objects: bool,
+    },
+    /// List all keys, as `bench fill` with the same --key-size and --key-space wrote them; all pages count as one request
+    #[command(after_help = "Example:\n  quorate bench list --key-space 1000000 --page 500 --total 3")]
+    #[command(mut_arg("total", |arg| arg.help("Total number of lists [default: 1, or no limit with --duration]")))]
+    #[command(mut_arg("prefix", |arg| arg.default_value("")))]
+    List {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        lists: Lists,
+    },
+}
+
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Lists {
+    /// Keys in each response [default: all in one]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub(crate) page: Option<NonZeroU64>,
+    /// Ask only for the number of keys
+    #[arg(long, conflicts_with = "page")]
+    pub(crate) count_only: bool,
+    /// Read single keys on the connection of each list while it runs, and report their latency too
+    #[arg(long)]
+    pub(crate) small_reads: bool,
 }
 
 #[derive(Args)]

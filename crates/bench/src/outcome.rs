@@ -30,6 +30,8 @@ pub(crate) struct Outcome {
     pub(crate) events: Result<u64, String>,
     /// The time from the end of the last request until all watchers had all events.
     pub(crate) watch_lag: Duration,
+    /// The latencies of the small reads beside the requests, ascending.
+    pub(crate) small_reads: Vec<Duration>,
 }
 
 impl Outcome {
@@ -42,6 +44,7 @@ impl Outcome {
             errors: BTreeMap::new(),
             events: Ok(0),
             watch_lag: Duration::ZERO,
+            small_reads: Vec::new(),
         }
     }
 

@@ -57,6 +57,12 @@ fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
             millis(micros(outcome.watch_lag)),
         );
     }
+    if let Some([p50, p99, max]) = small_reads(outcome).map(|all| all.map(millis)) {
+        let count = outcome.small_reads.len();
+        text += &format!(
+            "{count} small reads took {p50} ms in the median, {p99} ms at p99, and {max} ms at most\n"
+        );
+    }
     text
 }
 
@@ -76,7 +82,7 @@ pub(crate) fn to_json(name: &str, load: &Load, outcome: &Outcome) -> Value {
         }),
         Err(error) => json!({ "error": error }),
     };
-    json!({
+    let mut report = json!({
         "workload": name,
         "clients": load.clients,
         "connections": load.conns,
@@ -93,7 +99,17 @@ pub(crate) fn to_json(name: &str, load: &Load, outcome: &Outcome) -> Value {
         "histogram_us": histogram(outcome),
         "longest_gap_us": outcome.longest_gap,
         "watch": watch,
-    })
+    });
+    if let Some([p50, p99, max]) = small_reads(outcome) {
+        report["small_reads_us"] = json!({ "p50": p50, "p99": p99, "max": max });
+    }
+    report
+}
+
+/// The median, the p99 and the highest latency of the small reads in microseconds, if there were any.
+fn small_reads(outcome: &Outcome) -> Option<[u64; 3]> {
+    let last = outcome.small_reads.len().checked_sub(1)?;
+    Some([50, 99, 100].map(|percent| micros(outcome.small_reads[last * percent / 100])))
 }
 
 /// Pairs of an upper bound in microseconds and a number of requests. Each bound is twice the one before it.

@@ -1,13 +1,14 @@
 //! The workloads for etcd's API, and their preparation.
 
+mod lists;
 mod requests;
 mod tally;
 mod watchers;
 
 use crate::connection::{Cluster, Connection};
-use crate::data::{Keys, node_lease, random_value};
+use crate::data::{Keys, node_lease, object, random_value};
 use crate::load::{self, INTERRUPTED, Session, Workload};
-use crate::options::{Command, Common, Load};
+use crate::options::{Command, Common, Lists, Load};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -15,9 +16,10 @@ use quorate_etcd_api::etcdserverpb::WatchCreateRequest;
 use requests::EtcdSession;
 use std::num::NonZeroU64;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use watchers::Watchers;
 
 #[derive(Clone, Copy)]
@@ -30,6 +32,7 @@ enum Operation {
     Watch { watchers: NonZeroU64 },
     NodeLeases { watchers: NonZeroU64 },
     Fill,
+    List(Lists),
 }
 
 #[derive(Clone)]
@@ -37,6 +40,7 @@ struct EtcdWorkload {
     operation: Operation,
     cluster: Cluster,
     keys: Keys,
+    /// True if the keys are not taken in turn. A fill still writes each of them once.
     is_random: bool,
     value_size: usize,
     /// Makes a value for a place in the key space, of a size.
@@ -44,13 +48,17 @@ struct EtcdWorkload {
     /// The latest known revision of each key. It is empty if the workload needs none.
     revisions: Arc<[AtomicI64]>,
     watchers: Option<Arc<Watchers>>,
+    small_reads: Arc<Mutex<Vec<Duration>>>,
 }
 
 /// Reaches the cluster, and writes the keys that the workload expects.
 pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn Workload>)> {
     let is_random = matches!(
         command,
-        Command::Put { random: true, .. } | Command::Range { random: true, .. } | Command::Mixed { .. }
+        Command::Put { random: true, .. }
+            | Command::Range { random: true, .. }
+            | Command::Mixed { .. }
+            | Command::Fill { objects: true, .. }
     );
     let (operation, folder, Common { mut load, cluster }, value_size) = parts(command);
     let mut workload = EtcdWorkload {
@@ -62,10 +70,17 @@ pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn W
         value: |_, size| random_value(size),
         revisions: Arc::default(),
         watchers: None,
+        small_reads: Arc::default(),
     };
     match operation {
         Operation::Put | Operation::Range { .. } => {}
-        Operation::Fill => load.total = load.total.or(NonZeroU64::new(workload.batches())),
+        Operation::Fill => {
+            load.total = load.total.or(NonZeroU64::new(workload.batches()));
+            if is_random {
+                workload.value = object;
+            }
+        }
+        Operation::List(_) => load.total = load.total.or(load.duration.is_none().then_some(NonZeroU64::MIN)),
         Operation::Lease => workload.keys.check_shares(1)?,
         Operation::Mixed { .. } => workload.fill(&load).await?,
         Operation::Txn => {
@@ -93,8 +108,9 @@ fn parts(command: Command) -> (Operation, &'static str, Common, usize) {
         Command::Range {
             common, serializable, ..
         } => return (Operation::Range { serializable }, "", common, 0),
+        Command::List { common, lists } => return (Operation::List(lists), "", common, 0),
         Command::Put { writes, .. } => (Operation::Put, "", writes),
-        Command::Fill(writes) => (Operation::Fill, "", writes),
+        Command::Fill { writes, .. } => (Operation::Fill, "", writes),
         Command::Mixed { writes, reads } => (Operation::Mixed { reads }, "", writes),
         Command::Txn(writes) => (Operation::Txn, "txn/", writes),
         Command::Lease(writes) => (Operation::Lease, "lease/", writes),
@@ -126,6 +142,7 @@ impl EtcdWorkload {
         };
         let fill = Self {
             operation: Operation::Fill,
+            is_random: false,
             ..self.clone()
         };
         let outcome = load::run(&load, Arc::new(fill), "fill").await?;
@@ -184,6 +201,7 @@ impl Workload for EtcdWorkload {
         let name = match self.operation {
             Operation::Range { serializable: true } => return "range, serializable".to_owned(),
             Operation::Range { serializable: false } => return "range, linearizable".to_owned(),
+            Operation::List(lists) => return lists.describe(),
             Operation::Put => "put",
             Operation::Mixed { reads } => &format!("mixed, {reads}% reads"),
             Operation::Txn => "txn",
@@ -219,6 +237,13 @@ impl Workload for EtcdWorkload {
                 None => Ok(0),
             }
         })
+    }
+
+    fn small_reads(&self) -> Vec<Duration> {
+        self.small_reads
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 

@@ -53,6 +53,7 @@ impl EtcdSession {
         };
         match self.workload.operation {
             Operation::Range { .. } => return self.get(place).await,
+            Operation::List(lists) => return Box::pin(self.list(lists)).await,
             Operation::Mixed { reads } if fastrand::u8(..100) < reads => return self.get(place).await,
             Operation::Put | Operation::Mixed { .. } => _ = self.put(place, None).await?,
             Operation::Txn => _ = self.compare_and_put(keys.own_places(turn, TXN_KEYS)).await?,
@@ -63,7 +64,7 @@ impl EtcdSession {
         Ok(Answer::Done)
     }
 
-    async fn get(&self, place: u64) -> Result<Answer, Status> {
+    pub(super) async fn get(&self, place: u64) -> Result<Answer, Status> {
         let (key, known) = (self.workload.keys.at(place), self.workload.revision(place));
         let request = encode(&RangeRequest {
             key: key.clone(),
@@ -116,6 +117,10 @@ impl EtcdSession {
         let places = batch * size..((batch + 1) * size).min(self.workload.keys.count());
         let puts = places
             .clone()
+            .map(|place| match self.workload.is_random {
+                true => self.workload.keys.scatter(place),
+                false => place,
+            })
             .map(|place| operation(Request::RequestPut(self.put_request(place))));
         let request = TxnRequest {
             success: puts.collect(),
