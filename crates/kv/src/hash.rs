@@ -10,6 +10,7 @@ use std::sync::Arc;
 use prost::Message;
 
 use crate::index::{Bookmark, Entry};
+use crate::log::Caching;
 use crate::reader::IN_MEMORY;
 use crate::record::Position;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
@@ -175,9 +176,11 @@ impl Reader {
             }
         }
         let mut hash = hashing.hash.hash;
-        for found in self.store.log.prefetch(covered.into_iter())? {
-            hash = crc32c::crc32c_append(hash, found.read()?.block());
-        }
+        self.store
+            .log
+            .read_many(covered.into_iter(), Caching::Bypass, |record| {
+                hash = crc32c::crc32c_append(hash, record.block());
+            })?;
         (hashing.hash.hash, hashing.last) = (hash, cursor.bookmark());
         // The rest of this key is too new. Without the jump, a key that is written between all steps would never end.
         if hashing.last.position.main > hashing.hash.revision {

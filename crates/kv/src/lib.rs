@@ -84,7 +84,7 @@ pub use key_range::{KeyRange, KeyRanges};
 pub use keyspace::Keyspace;
 pub use lease::{Lease, LeaseCheckpoint};
 pub use lease_clock::LeaseClock;
-pub use listing::{KeyOutline, Listing, ListingSummary};
+pub use listing::{KeyOutline, Listing, ListingPart, ListingSummary};
 pub use log::Storage;
 pub use log_entry::LogEntry;
 pub use lost::LostVersion;

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_segments::{Place, ReadError, Segments};
+use quorate_segments::{Place, ReadError, Segments, read_scattered};
 
 use crate::cache::Cache;
 use crate::record::{Position, Record};
@@ -38,6 +38,11 @@ impl Storage {
             response_bytes: usize::MAX,
         }
     }
+
+    fn place(&self, position: Position) -> Result<Place, Error> {
+        let place = self.segments.place(stored(position)).map_err(unreadable)?;
+        place.ok_or_else(|| missing(position))
+    }
 }
 
 /// The records of all revisions, without those that compactions have removed.
@@ -54,6 +59,15 @@ enum Backend {
 pub(crate) enum Found {
     Memory(Record),
     File(Place),
+}
+
+/// The part that the cache has in a reading of many records.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Caching {
+    /// They are looked up in it, and kept in it.
+    Use,
+    /// None, because they would only push out the records that are read often.
+    Bypass,
 }
 
 impl RevisionLog {
@@ -117,25 +131,20 @@ impl RevisionLog {
 
     /// Looks up a record that the index names. No file is read.
     pub(crate) fn find(&self, position: Position) -> Result<Found, Error> {
-        let missing = || Error::Unreadable(format!("a record of revision {} is missing", position.main));
         let (storage, cache) = match &*self.0 {
             Backend::Memory(records) => {
                 return lock(records)
                     .get(&position)
                     .cloned()
                     .map(Found::Memory)
-                    .ok_or_else(missing);
+                    .ok_or_else(|| missing(position));
             }
             Backend::Files(storage, cache) => (storage, cache),
         };
         if let Some(record) = lock(cache).get(position) {
             return Ok(Found::Memory(record));
         }
-        let place = storage
-            .segments
-            .place(stored(position))
-            .map_err(unreadable)?
-            .ok_or_else(missing)?;
+        let place = storage.place(position)?;
         match place.in_memory() {
             Some(_) => parse(place.position(), place.read()).map(Found::Memory),
             None => Ok(Found::File(place)),
@@ -144,25 +153,52 @@ impl RevisionLog {
 
     /// Reads a record for a client, who may soon want it again.
     pub(crate) fn read(&self, found: Found) -> Result<Record, Error> {
-        let record = found.read()?;
-        if let (Found::File(_), Backend::Files(_, cache)) = (&found, &*self.0) {
-            lock(cache).insert(record.clone());
+        match found {
+            Found::Memory(record) => Ok(record),
+            Found::File(_) => Ok(self.keep(found.read()?)),
         }
-        Ok(record)
     }
 
-    /// Looks up records, and tells the disk of all of them, so that it can fetch them at the same time.
-    pub(crate) fn prefetch(&self, positions: impl Iterator<Item = Position>) -> Result<Vec<Found>, Error> {
+    /// Reads records that the index names, and shows them to `each` in the given order.
+    pub(crate) fn read_many(
+        &self,
+        positions: impl Iterator<Item = Position>,
+        caching: Caching,
+        mut each: impl FnMut(Record),
+    ) -> Result<(), Error> {
+        if let (Backend::Files(storage, _), Caching::Bypass) = (&*self.0, caching) {
+            let places = positions.map(|position| storage.place(position));
+            for (position, block) in read_scattered(&places.collect::<Result<Vec<_>, _>>()?) {
+                each(parse(position, block)?);
+            }
+            return Ok(());
+        }
         let all: Vec<Found> = positions
             .map(|position| self.find(position))
             .collect::<Result<_, _>>()?;
-        // The first is read at once anyway.
-        for found in all.iter().skip(1) {
-            if let Found::File(place) = found {
-                place.will_need();
-            }
+        let in_file = |found: &Found| match found {
+            Found::File(place) => Some(place.clone()),
+            Found::Memory(_) => None,
+        };
+        let places = Vec::from_iter(all.iter().filter_map(in_file));
+        let mut blocks = read_scattered(&places);
+        for found in all {
+            each(match found {
+                Found::Memory(record) => record,
+                Found::File(_) => {
+                    let (position, block) = blocks.next().expect("each place has its record");
+                    self.keep(parse(position, block)?)
+                }
+            });
         }
-        Ok(all)
+        Ok(())
+    }
+
+    fn keep(&self, record: Record) -> Record {
+        if let Backend::Files(_, cache) = &*self.0 {
+            lock(cache).insert(record.clone());
+        }
+        record
     }
 
     /// True if the records from this revision on are among the newest, which are in memory.
@@ -235,6 +271,10 @@ fn loaded(position: quorate_segments::Position) -> Position {
         main: Revision(position.main.cast_signed()),
         sub: position.sub,
     }
+}
+
+fn missing(position: Position) -> Error {
+    Error::Unreadable(format!("a record of revision {} is missing", position.main))
 }
 
 fn unreadable(error: impl fmt::Display) -> Error {

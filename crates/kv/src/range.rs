@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::budget::ResponseBudget;
 use crate::index::Entry;
+use crate::log::Caching;
 use crate::store::Store;
 use crate::{
     Error, KeyRange, KeyValue, Listing, Projection, Range, RangeResponse, Revision, RevisionFilter,
@@ -200,7 +201,8 @@ impl Store {
         let size =
             |(key, entry): &Chosen| key.len() + KEY_OVERHEAD + if has_values { entry.value_bytes } else { 0 };
         let reservation = budget.reserve(chosen.iter().map(size).sum(), &self.response_bytes)?;
-        let mut kvs = self.load_unbounded(chosen, projection)?;
+        let mut kvs = Vec::with_capacity(chosen.len());
+        self.load_each(chosen, projection, caching_for(chosen.len()), |kv| kvs.push(kv))?;
         if let Some((reservation, first)) = reservation.zip(kvs.first_mut()) {
             reservation.tie_to(first);
         }
@@ -222,23 +224,34 @@ impl Store {
         chosen.iter().map(load).collect()
     }
 
-    /// As [`Self::load`], for a caller who has bounded the memory.
-    pub(crate) fn load_unbounded(
+    /// Shows versions to `each` as clients see them, for a caller who has bounded the memory.
+    pub(crate) fn load_each(
         &self,
         chosen: &[Chosen],
         projection: Projection,
-    ) -> Result<Vec<KeyValue>, Error> {
+        caching: Caching,
+        mut each: impl FnMut(KeyValue),
+    ) -> Result<(), Error> {
         if projection != Projection::KeysAndValues {
-            let key_only = |(key, entry): &Chosen| entry.to_key_only(key.clone());
-            return Ok(chosen.iter().map(key_only).collect());
+            chosen
+                .iter()
+                .for_each(|(key, entry)| each(entry.to_key_only(key.clone())));
+            return Ok(());
         }
-        let mut kvs = Vec::with_capacity(chosen.len());
-        for part in chosen.chunks(SHORT_RANGE) {
-            for found in self.log.prefetch(part.iter().map(|(_, entry)| entry.position))? {
-                kvs.push(self.log.read(found)?.to_key_value());
-            }
-        }
-        Ok(kvs)
+        chosen.chunks(SHORT_RANGE).try_for_each(|part| {
+            let positions = part.iter().map(|(_, entry)| entry.position);
+            self.log
+                .read_many(positions, caching, |record| each(record.to_key_value()))
+        })
+    }
+}
+
+/// Only the keys of a short range are worth keeping, because only such a range is answered from the cache at once.
+pub(crate) fn caching_for(keys: usize) -> Caching {
+    if keys <= SHORT_RANGE {
+        Caching::Use
+    } else {
+        Caching::Bypass
     }
 }
 

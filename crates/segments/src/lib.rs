@@ -67,7 +67,7 @@ pub use background::{Background, Load};
 pub use error::{Damage, ListError, OpenError, ReadError, SegmentsError};
 pub use list::SegmentList;
 pub use open::OnDamage;
-pub use place::Place;
+pub use place::{Place, read_scattered};
 pub use position::Position;
 pub use records::Records;
 pub use repair::{Owner, Wanted};

@@ -134,14 +134,15 @@ impl Place {
 
     /// Has the disk fetch the record. Whoever reads many places calls this for all of them first.
     pub fn will_need(&self) {
-        if let Location::File {
-            segment,
-            offset,
-            length,
-        } = &self.location
+        self.will_need_bytes(self.stored_length());
+    }
+
+    /// Has the disk fetch this many bytes from the beginning of the record on.
+    fn will_need_bytes(&self, length: usize) {
+        if let Location::File { segment, offset, .. } = &self.location
             && let Some(file) = &segment.file
         {
-            file.will_need(*offset, u64::from(*length));
+            file.will_need(*offset, length as u64);
         }
     }
 
@@ -202,26 +203,93 @@ impl Place {
     }
 }
 
-/// Reads many records. Those that lie side by side are read at once.
-pub(crate) fn read_all(places: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
-    places.chunk_by(Place::touches).flat_map(|stretch| {
-        let length = stretch.iter().map(Place::stored_length).sum();
-        let bytes = match &stretch[0].location {
-            Location::File { segment, offset, .. } if stretch.len() > 1 => segment.read(*offset, length).ok(),
+/// Reads records that may lie anywhere, and returns them in the given order. The disk is told of all of them first,
+/// in the order of their files, so that it can fetch them at the same time.
+///
+/// Each record is unpacked only when the iterator comes to it.
+pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
+    let reading = Reading::of(places);
+    // A single one is read at once anyway.
+    if reading.runs.len() > 1 {
+        reading.runs.iter().for_each(Run::will_need);
+    }
+    reading
+}
+
+/// Many records that are being read, in any order. Those that lie side by side are read at once.
+pub(crate) struct Reading<'a> {
+    /// The places that are left, each with the number of its run and its offset in that.
+    places: std::vec::IntoIter<(&'a Place, usize, usize)>,
+    runs: Vec<Run<'a>>,
+}
+
+/// Records that lie side by side.
+struct Run<'a> {
+    first: &'a Place,
+    length: usize,
+    /// Their stored bytes, once they were read. `Some(None)` if that has failed.
+    bytes: Option<Option<Vec<u8>>>,
+}
+
+impl<'a> Reading<'a> {
+    pub(crate) fn of(places: &'a [Place]) -> Reading<'a> {
+        // The order of positions is that of the files.
+        let mut order = Vec::from_iter(0..places.len());
+        order.sort_unstable_by_key(|at| places[*at].position);
+        let mut located = Vec::from_iter(places.iter().map(|place| (place, 0, 0)));
+        let mut runs = Vec::new();
+        for run in order.chunk_by(|a, b| places[*a].touches(&places[*b])) {
+            let mut length = 0;
+            for at in run {
+                located[*at] = (&places[*at], runs.len(), length);
+                length += places[*at].stored_length();
+            }
+            runs.push(Run {
+                first: &places[run[0]],
+                length,
+                bytes: None,
+            });
+        }
+        let places = located.into_iter();
+        Reading { places, runs }
+    }
+}
+
+impl Iterator for Reading<'_> {
+    type Item = (Position, Result<Bytes, ReadError>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (place, run, start) = self.places.next()?;
+        let record = match (&place.location, self.runs[run].bytes()) {
+            (Location::File { segment, offset, .. }, Some(bytes)) => segment
+                .unpack(
+                    place.position,
+                    *offset,
+                    &bytes[start..start + place.stored_length()],
+                )
+                .or_else(|_| place.read()),
+            // Alone, or after an error, which may be that of another record.
+            (Location::File { .. } | Location::Memory(_), _) => place.read(),
+        };
+        Some((place.position, record))
+    }
+}
+
+impl Run<'_> {
+    fn will_need(&self) {
+        self.first.will_need_bytes(self.length);
+    }
+
+    /// The stored bytes, if there are several records and the disk can read them.
+    fn bytes(&mut self) -> Option<&[u8]> {
+        let read = || match &self.first.location {
+            Location::File {
+                segment,
+                offset,
+                length,
+            } if self.length > *length as usize => segment.read(*offset, self.length).ok(),
             Location::File { .. } | Location::Memory(_) => None,
         };
-        let mut start = 0;
-        stretch.iter().map(move |place| {
-            let end = start + place.stored_length();
-            let record = match (&place.location, &bytes) {
-                (Location::File { segment, offset, .. }, Some(bytes)) => segment
-                    .unpack(place.position, *offset, &bytes[start..end])
-                    .or_else(|_| place.read()),
-                // Alone, or after an error, which may be that of another record.
-                (Location::File { .. } | Location::Memory(_), _) => place.read(),
-            };
-            start = end;
-            (place.position, record)
-        })
-    })
+        self.bytes.get_or_insert_with(read).as_deref()
+    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_wal::locks::Mutex;
 
 use crate::error::ReadError;
-use crate::place::read_all;
+use crate::place::Reading;
 use crate::position::Position;
 use crate::state::State;
 
@@ -42,7 +42,7 @@ impl Iterator for Records {
             self.next = next;
             // The lock is free again here, because reading files may take long.
             let mut bytes = 0;
-            for (position, record) in read_all(&places) {
+            for (position, record) in Reading::of(&places) {
                 // Few stored bytes can be many unpacked ones, and each error may have waited for other members.
                 bytes += record.as_ref().map_or(MAX_UNPACKED, Bytes::len);
                 self.read.push_back((position, record));

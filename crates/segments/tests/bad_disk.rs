@@ -6,8 +6,10 @@ use std::sync::Arc;
 use crate::common::*;
 use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
-use quorate_segments::{Background, Options, Position, ReadError, SegmentList, Segments, SegmentsError};
-use quorate_wal::{Disk, MemDisk};
+use quorate_segments::{
+    Background, Options, Position, ReadError, SegmentList, Segments, SegmentsError, read_scattered,
+};
+use quorate_wal::{Disk, DiskOp, MemDisk};
 
 fn at(main: u64) -> Position {
     Position::new(main, 0)
@@ -63,6 +65,42 @@ fn unreadable_records_are_named_and_can_be_repaired() {
             .iter()
             .all(|(position, record)| *record == object(position.main))
     );
+}
+
+#[test]
+fn scattered_records_come_as_asked_and_an_unreadable_one_fails_alone() {
+    let (disk, list) = stored(200);
+    let disk = BusyDisk::new(&disk);
+    let (segments, _background) = open_on(&disk, &list);
+    // All but every 50th, in another order, and one of them twice.
+    let mains = (0..200)
+        .map(|number| number * 77 % 200)
+        .filter(|main| main % 50 != 0);
+    let places = Vec::from_iter(
+        mains
+            .chain([7])
+            .map(|main| segments.place(at(main)).unwrap().unwrap()),
+    );
+    let together =
+        || Vec::from_iter(read_scattered(&places).map(|(position, record)| (position, record.ok())));
+    let alone = || Vec::from_iter(places.iter().map(|place| (place.position(), place.read().ok())));
+
+    let before = disk.disk.count(DiskOp::Read);
+    let sound = together();
+    assert!(
+        disk.disk.count(DiskOp::Read) - before < 20,
+        "neighbors are read at once"
+    );
+    assert!(
+        sound
+            .iter()
+            .all(|(position, record)| *record == Some(object(position.main)))
+    );
+    assert_eq!(sound, alone());
+
+    break_a_segment(&disk);
+    assert_ne!(together(), sound);
+    assert_eq!(together(), alone());
 }
 
 /// The segment is rewritten for those that were repaired, although the disk cannot read the others.

@@ -65,6 +65,9 @@ fn each_workload_is_answered_and_keeps_to_its_prefix() {
         let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
         cluster.leader().await?;
         for (line, requests, events) in [
+            ("fill --objects", 2, None),
+            ("list --total 9 --page 40 --small-reads", 9, None),
+            ("list --count-only", 1, None),
             ("fill", 2, None),
             ("put --total 200 --random", 200, None),
             ("mixed --total 200", 200, None),

@@ -2,12 +2,14 @@
 //!
 //! - All keys are those of one moment, whatever is written or compacted meanwhile.
 //! - A listing keeps no index, because writes would have to copy it. Each step takes a newer [`Reader`].
+//! - A step only chooses keys. Their values are read apart from it, so several threads can read for one listing.
 
 mod sorted;
 
 use crate::budget::ResponseBudget;
 use crate::index::Entry;
-use crate::range::{Chosen, KEY_OVERHEAD, Tally};
+use crate::log::Caching;
+use crate::range::{Chosen, KEY_OVERHEAD, Tally, caching_for};
 use crate::record::Position;
 use crate::store::Store;
 use crate::{Error, KeyValue, LeaseId, Projection, Range, RangeResponse, Reader, Revision};
@@ -15,7 +17,7 @@ use sorted::Sorted;
 
 /// A range that is read in steps. It keeps compacted versions from being removed, so drop it when it is done.
 ///
-/// Call [`Self::measure`] once, and then [`Self::read`] until [`Self::is_done`].
+/// Call [`Self::measure`] once, and then [`Self::take`] until [`Self::is_done`].
 #[derive(Clone, Debug)]
 pub struct Listing {
     /// In key order, its keys are those that have not been read yet.
@@ -29,6 +31,34 @@ pub struct Listing {
     next_bytes: usize,
     /// `None` if the keys are in the order of the index.
     sorted: Option<Box<Sorted>>,
+    caching: Caching,
+}
+
+/// Some consecutive keys of a [`Listing`], whose values are not read yet. It protects them as its listing does.
+#[derive(Debug)]
+pub struct ListingPart {
+    chosen: Vec<Chosen>,
+    bytes: usize,
+    projection: Projection,
+    caching: Caching,
+    pinned: Store,
+}
+
+impl ListingPart {
+    /// The bytes for which the keys count. Neither the part's memory nor a compact encoding of the keys takes more.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Reads the keys, and shows them to `each` in order. This may wait for a disk.
+    ///
+    /// # Errors
+    /// [`Error::Unreadable`].
+    pub fn read(&self, each: impl FnMut(KeyValue)) -> Result<(), Error> {
+        self.pinned
+            .load_each(&self.chosen, self.projection, self.caching, each)
+    }
 }
 
 /// What is known of a range before any value is read.
@@ -81,6 +111,7 @@ impl Listing {
             pinned: store.without_index(),
             left: 0,
             next_bytes: 0,
+            caching: Caching::Use,
             range,
         }
     }
@@ -102,28 +133,37 @@ impl Listing {
         self.measure_in(self.store_of(reader)?, sort_bytes, &size)
     }
 
-    /// Reads the next keys, of at most `max_bytes`. Returns none if [`Self::next_bytes`] is more than that.
+    /// Takes the next keys, of at most `max_bytes`. The part has none if [`Self::next_bytes`] is more than that.
     ///
     /// # Errors
     /// As [`Self::measure`].
-    pub fn read(
+    pub fn take(
         &mut self,
         reader: &Reader,
         max_bytes: usize,
         sort_bytes: usize,
-    ) -> Result<Vec<KeyValue>, Error> {
-        let store = self.store_of(reader)?;
-        let chosen = self.choose(store, max_bytes, sort_bytes)?;
-        store.load_unbounded(&chosen, self.range.projection)
+    ) -> Result<ListingPart, Error> {
+        let mut chosen = self.choose(self.store_of(reader)?, max_bytes, sort_bytes)?;
+        chosen.shrink_to_fit();
+        Ok(ListingPart {
+            bytes: chosen
+                .iter()
+                .map(|(key, entry)| weight(&self.range, key, entry))
+                .sum(),
+            chosen,
+            projection: self.range.projection,
+            caching: self.caching,
+            pinned: self.pinned.clone(),
+        })
     }
 
-    /// True if all keys have been read.
+    /// True if all keys have been taken.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.left == 0
     }
 
-    /// The size of the key that did not fit into the last [`Self::read`].
+    /// The size of the key that did not fit into the last [`Self::take`].
     #[must_use]
     pub fn next_bytes(&self) -> usize {
         self.next_bytes
@@ -153,7 +193,8 @@ impl Listing {
         let ListingSummary { count, more, bytes } = self.measure_in(store, budget.left(), &size)?;
         let reservation = budget.reserve(bytes, &store.response_bytes)?;
         let chosen = self.choose(store, usize::MAX, usize::MAX)?;
-        let mut kvs = store.load_unbounded(&chosen, self.range.projection)?;
+        let mut kvs = Vec::with_capacity(chosen.len());
+        store.load_each(&chosen, self.range.projection, self.caching, |kv| kvs.push(kv))?;
         if let Some((reservation, first)) = reservation.zip(kvs.first_mut()) {
             reservation.tie_to(first);
         }
@@ -202,6 +243,7 @@ impl Listing {
             true => tally.count,
             false => store.index.count(&self.range.keys, self.until),
         };
+        self.caching = caching_for(count);
         Ok(ListingSummary { count, more, bytes })
     }
 
@@ -285,7 +327,7 @@ fn outline(range: &Range, key: &[u8], entry: &Entry) -> KeyOutline {
     }
 }
 
-/// The bytes for which a key counts in [`Listing::read`].
+/// The bytes for which a key counts in [`Listing::take`].
 fn weight(range: &Range, key: &[u8], entry: &Entry) -> usize {
     NUMBERS_BYTES + key.len() + outline(range, key, entry).value_bytes
 }
@@ -296,5 +338,6 @@ fn vanished() -> Error {
     )
 }
 
-/// An upper bound for the numbers of a key in any compact encoding.
-const NUMBERS_BYTES: usize = 64;
+/// An upper bound for the numbers of a key, in a [`ListingPart`] and in any compact encoding.
+const NUMBERS_BYTES: usize = 96;
+const _: () = assert!(size_of::<Chosen>() <= NUMBERS_BYTES);

@@ -15,17 +15,24 @@ fn read_in_steps(
     meanwhile(keyspace);
     let size = |key: &KeyOutline| 1 + key.key_bytes + key.value_bytes;
     let summary = listing.measure(&keyspace.reader(), 300, size).unwrap();
-    let mut kvs = Vec::new();
+    let mut parts = Vec::new();
     while !listing.is_done() {
         meanwhile(keyspace);
-        kvs.extend(
+        parts.push(
             listing
-                .read(&keyspace.reader(), listing.next_bytes(), 300)
+                .take(&keyspace.reader(), listing.next_bytes(), 300)
                 .unwrap(),
         );
-        if kvs.len() % 3 == 0 {
+        if parts.len() % 3 == 0 {
             listing.shrink();
         }
+    }
+    // The parts alone must protect their values.
+    drop(listing);
+    meanwhile(keyspace);
+    let mut kvs = Vec::new();
+    for part in parts {
+        part.read(|kv| kvs.push(kv)).unwrap();
     }
     assert_eq!(
         summary.bytes,

@@ -193,6 +193,27 @@ fn a_value_in_a_file_is_left_to_a_reader_and_then_cached() {
 }
 
 #[test]
+fn a_long_list_leaves_the_cache_to_other_keys_even_in_short_pages() {
+    let mut files = Files::new();
+    files.storage.cache_bytes = 1000;
+    let mut keyspace = files.keyspace();
+    for number in 0..600 {
+        put(&mut keyspace, &format!("{number:03}"), "value");
+    }
+    files.flush();
+    let often = Range::new(single("300"));
+    let response = keyspace.reader().range(&often).unwrap();
+    for (limit, keys) in [(0, 600), (100, 100)] {
+        let list = Range {
+            limit: NonZeroUsize::new(limit),
+            ..Range::new(KeyRange::all())
+        };
+        assert_eq!(keyspace.reader().range(&list).unwrap().kvs.len(), keys);
+        assert_eq!(keyspace.range_at_once(&often).as_ref(), Some(&response));
+    }
+}
+
+#[test]
 fn a_response_is_bounded_and_the_first_of_many_keys_fit_in_any_order() {
     let mut files = Files::new();
     files.storage.response_bytes = 300_000;

@@ -102,6 +102,12 @@ impl Account {
         is_taken.then(|| Charge::taken(Arc::clone(self), share, bytes))
     }
 
+    /// Takes memory that only saves time, if half of the share stays free for those who need it.
+    pub(crate) fn try_reserve_extra(self: &Arc<Self>, share: Share, bytes: usize) -> Option<Charge> {
+        let pool = self.budget.pool(share);
+        (pool.used() + bytes <= pool.limit() / 2).then(|| self.try_reserve(share, bytes))?
+    }
+
     /// As [`Self::try_reserve`], with the error for the client. Refusals are counted and logged.
     pub(crate) fn reserve_or_refuse(self: &Arc<Self>, share: Share, bytes: usize) -> Result<Charge, Status> {
         self.try_reserve(share, bytes).ok_or_else(|| self.refusal(share))

@@ -64,6 +64,16 @@ fn large_holders_wait_in_order_and_small_ones_pass() {
 }
 
 #[test]
+fn memory_that_only_saves_time_leaves_half_of_its_share() {
+    let budget = Budget::for_tests(1024);
+    let client = connect(&budget, 1);
+    let extra = || client.account().try_reserve_extra(Share::Responses, MIB);
+    let held = Vec::from_iter(std::iter::from_fn(extra));
+    assert_eq!(held.len(), 8);
+    assert!(client.account().try_reserve(Share::Responses, 4 * MIB).is_some());
+}
+
+#[test]
 fn what_is_larger_than_its_share_gets_its_turn_and_more_memory_ends_a_wait() {
     let budget = Budget::for_tests(1024);
     let client = connect(&budget, 1);

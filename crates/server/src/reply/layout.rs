@@ -12,7 +12,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 use quorate_etcd_api::etcdserverpb as pb;
 use quorate_etcd_api::etcdserverpb::response_op::Response as Outline;
-use quorate_kv::{Error, Event, KeyOutline, Listing, Reader};
+use quorate_kv::{Error, Event, KeyOutline, Listing, ListingPart, Reader};
 
 use super::Unread;
 use crate::translate;
@@ -49,6 +49,20 @@ enum Part {
     Events(VecDeque<Arc<Event>>, bool),
 }
 
+/// The contents of one piece. Encoding them needs no reader, so any thread can do it at any time.
+#[derive(Default)]
+pub(super) struct Cut {
+    contents: Vec<Content>,
+    /// An upper bound for the length of the piece, and for the memory of the contents.
+    pub(super) bytes: usize,
+}
+
+enum Content {
+    Encoded(Bytes),
+    Keys(u32, ListingPart),
+    Events(Vec<Arc<Event>>, bool),
+}
+
 /// What a step needs to read keys.
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
@@ -61,10 +75,8 @@ type Listings = Peekable<std::vec::IntoIter<(usize, Listing)>>;
 impl Draft {
     pub(super) fn events(head: &pb::WatchResponse, events: Vec<Arc<Event>>, prev_kv: bool) -> Draft {
         let mut layout = Layout::of(head);
-        let length =
-            |event: &Arc<Event>| message::encoded_len(EVENTS, &translate::watch_event(event, prev_kv));
         layout.push(
-            events.iter().map(length).sum(),
+            events.iter().map(|event| event_length(event, prev_kv)).sum(),
             Part::Events(events.into(), prev_kv),
         );
         Draft::Measured(layout)
@@ -88,57 +100,48 @@ impl Layout {
         Self::of_operation(outline, &mut 0, &mut listings.into_iter().peekable(), source)
     }
 
-    /// Appends the next bytes to `piece`, as long as it stays within `max_bytes`. Keys are read only with a `source`.
-    pub(super) fn fill(
-        &mut self,
-        piece: &mut Vec<u8>,
-        max_bytes: usize,
-        source: Option<Source<'_>>,
-    ) -> Result<(), Error> {
+    /// Cuts off the next piece, of at most `max_bytes`. Keys are taken only with a `source`.
+    pub(super) fn cut(&mut self, max_bytes: usize, source: Option<Source<'_>>) -> Result<Cut, Error> {
+        let mut cut = Cut::default();
         while let Some(part) = self.parts.front_mut() {
-            let room = max_bytes.saturating_sub(piece.len());
-            let is_done = match (part, source) {
+            let room = max_bytes.saturating_sub(cut.bytes);
+            let (bytes, content, is_done) = match (part, source) {
                 (Part::Encoded(bytes), _) => {
-                    piece.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
-                    bytes.is_empty()
+                    let first = bytes.split_to(room.min(bytes.len()));
+                    (first.len(), Content::Encoded(first), bytes.is_empty())
                 }
                 (Part::Keys(field, listing), Some(source)) => {
-                    let kvs = listing.read(source.reader, room, source.sort_bytes)?;
-                    let kvs = Vec::from_iter(kvs.into_iter().map(translate::key_value));
-                    piece.reserve_exact(message::encoded_len_repeated(*field, &kvs) + TAIL_BYTES);
-                    message::encode_repeated(*field, &kvs, piece);
-                    listing.is_done()
+                    let keys = listing.take(source.reader, room, source.sort_bytes)?;
+                    (keys.bytes(), Content::Keys(*field, keys), listing.is_done())
                 }
-                (Part::Keys(..), None) => false,
+                (Part::Keys(..), None) => break,
                 (Part::Events(events, prev_kv), _) => {
-                    while let Some(event) = events
-                        .front()
-                        .map(|event| translate::watch_event(event, *prev_kv))
-                        && piece.len() + message::encoded_len(EVENTS, &event) <= max_bytes
+                    let (mut first, mut bytes) = (Vec::new(), 0);
+                    while let Some(length) = events.front().map(|event| event_length(event, *prev_kv))
+                        && bytes + length <= room
                     {
-                        message::encode(EVENTS, &event, piece);
-                        events.pop_front();
+                        first.extend(events.pop_front());
+                        bytes += length;
                     }
-                    events.is_empty()
+                    (bytes, Content::Events(first, *prev_kv), events.is_empty())
                 }
             };
+            cut.bytes += bytes;
+            cut.contents.push(content);
             if !is_done {
                 break;
             }
             self.parts.pop_front();
         }
-        Ok(())
+        Ok(cut)
     }
 
-    /// The fewest bytes with which [`Self::fill`] can go on, as far as that is known.
+    /// The fewest bytes with which [`Self::cut`] can go on, as far as that is known.
     pub(super) fn next_bytes(&self) -> usize {
         match self.parts.front() {
             Some(Part::Keys(_, listing)) => listing.next_bytes(),
             Some(Part::Events(events, prev_kv)) => {
-                let next = events
-                    .front()
-                    .map(|event| translate::watch_event(event, *prev_kv));
-                next.map_or(0, |event| message::encoded_len(EVENTS, &event))
+                events.front().map_or(0, |event| event_length(event, *prev_kv))
             }
             Some(Part::Encoded(_)) | None => 0,
         }
@@ -253,6 +256,31 @@ impl Layout {
     }
 }
 
+impl Cut {
+    /// Appends the bytes to `piece`. Each value is copied there as soon as it is unpacked.
+    pub(super) fn encode(self, piece: &mut Vec<u8>) -> Result<(), Error> {
+        piece.reserve_exact(self.bytes);
+        for content in self.contents {
+            match content {
+                Content::Encoded(bytes) => piece.extend_from_slice(&bytes),
+                Content::Keys(field, keys) => {
+                    keys.read(|kv| message::encode(field, &translate::key_value(kv), piece))?;
+                }
+                Content::Events(events, prev_kv) => {
+                    for event in events {
+                        message::encode(EVENTS, &translate::watch_event(&event, prev_kv), piece);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn event_length(event: &Event, prev_kv: bool) -> usize {
+    message::encoded_len(EVENTS, &translate::watch_event(event, prev_kv))
+}
+
 /// The encoded length of a key as a field of a response. No field of a key has a number above 15.
 fn field_length(field: u32, key: &KeyOutline) -> usize {
     let number = |number: i64| {
@@ -285,5 +313,3 @@ const PUT_PREV_KV: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
 const EVENTS: u32 = 11;
-/// Room for the fields after the keys of a range, so that they do not double the piece.
-const TAIL_BYTES: usize = 32;

@@ -3,8 +3,9 @@
 //! - Memory is reserved before a response is encoded, and stays charged until its bytes have been written.
 //! - A long response is one gRPC message like any other. Its length is computed from the index, and its keys are
 //!   read in pieces as the client takes them: see `layout` and `pieces`.
-//! - Reading files and compressing are left to other threads, one piece at a time.
+//! - Reading files and compressing are left to other threads. Several of them work `ahead` of a quick client.
 
+mod ahead;
 mod body;
 mod gzip;
 mod layout;

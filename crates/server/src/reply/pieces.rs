@@ -1,6 +1,7 @@
 //! Making a long message piece by piece, each in memory that was reserved for it.
 //!
 //! Between two pieces a message holds no thread and no reader. So a client that stops reading holds only its pieces.
+//! For a client that reads quickly, the next pieces are made [ahead](super::ahead), if their memory is free.
 
 use std::sync::Arc;
 
@@ -9,9 +10,10 @@ use quorate_kv::{Error, Listing, Reader};
 use tonic::Status;
 
 use super::Outline;
+use super::ahead::Ahead;
 use super::body::{Encoding, prefix};
 use super::gzip::Gzip;
-use super::layout::{Draft, Layout, Origin, Source};
+use super::layout::{Cut, Draft, Layout, Origin, Source};
 use crate::budget::{Account, Charge, Share};
 use crate::node::Node;
 use crate::routing::call::PREFIX;
@@ -32,6 +34,8 @@ pub(super) struct LongMessage {
     /// It stays the same for the whole message, so that a second pass compresses to the same bytes.
     piece_bytes: usize,
     steps: usize,
+    /// The pieces that are cut from the layout, and not taken yet.
+    ahead: Ahead,
 }
 
 #[derive(Clone)]
@@ -67,6 +71,7 @@ impl LongMessage {
             reader,
             origin,
             steps: 0,
+            ahead: Ahead::default(),
         }
     }
 
@@ -96,7 +101,7 @@ impl LongMessage {
 
     /// The next piece, unless the message [is done](Self::is_done).
     pub(super) async fn next(&mut self) -> Result<Bytes, Status> {
-        let (piece, charge) = self.step(Vec::new()).await.inspect_err(|status| {
+        let (piece, charge) = self.next_piece().await.inspect_err(|status| {
             // In the middle of a message, clients report only that it broke off.
             if self.account.budget().may_log("broken response") {
                 let (client, error) = (self.account.address(), status.message());
@@ -107,9 +112,8 @@ impl LongMessage {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.state
-            .as_ref()
-            .is_some_and(|state| state.unmeasured.is_none() && state.layout.is_done())
+        let is_cut = |state: &State| state.unmeasured.is_none() && state.layout.is_done();
+        self.ahead.is_empty() && self.state.as_ref().is_some_and(is_cut)
     }
 
     /// The whole message, without a prefix.
@@ -119,6 +123,42 @@ impl LongMessage {
             whole.extend_from_slice(&self.step(Vec::new()).await?.0);
         }
         Ok(whole.freeze())
+    }
+
+    async fn next_piece(&mut self) -> Result<(Vec<u8>, Charge), Status> {
+        self.cut_ahead().await?;
+        match self.ahead.next().await {
+            Some(made) => made?.map_err(|error| self.failure(error)),
+            None => self.step(Vec::new()).await,
+        }
+    }
+
+    /// Begins as many pieces as are wanted ahead. It never waits for memory, which the pieces before them may hold.
+    async fn cut_ahead(&mut self) -> Result<(), Status> {
+        let is_quick = self.account.response_share() == Share::FastResponses;
+        let (max_bytes, state) = (self.next_bytes(), self.state());
+        // A response that ends with its second piece must not wait behind long lists.
+        let is_long = state.layout.has_keys() && state.layout.bytes > max_bytes + FIRST_PIECE;
+        if !is_quick || !is_long || state.gzip.is_some() {
+            return Ok(());
+        }
+        let reserve = |_| self.account.try_reserve_extra(Share::FastResponses, max_bytes);
+        let charges = Vec::from_iter((0..self.ahead.wanted()).map_while(reserve));
+        let count = charges.len();
+        if count == 0 {
+            return Ok(());
+        }
+        let cut = move |state: &mut State, source: Option<Source<'_>>| {
+            let cuts = (0..count).map(|_| state.layout.cut(max_bytes, source));
+            cuts.collect::<Result<Vec<Cut>, _>>()
+        };
+        let cuts = self.on_thread(cut).await?;
+        self.settle();
+        // A cut is empty after the end, and before a value that needs a larger piece.
+        for (cut, charge) in cuts.into_iter().filter(|cut| cut.bytes > 0).zip(charges) {
+            self.ahead.begin(&self.node, cut, charge);
+        }
+        Ok(())
     }
 
     /// Appends a piece to `piece`. It is not short unless it is the last, so the first one has a key.
@@ -160,11 +200,24 @@ impl LongMessage {
     /// Appends up to `max_bytes` of the message to `piece`. Also returns their number before compression.
     async fn fill(&mut self, mut piece: Vec<u8>, max_bytes: usize) -> Result<(Vec<u8>, usize), Status> {
         let state = self.state();
-        let needs_reader = state.unmeasured.is_some() || state.layout.has_keys();
-        if !needs_reader && state.gzip.is_none() {
+        if !state.needs_reader() && state.gzip.is_none() {
             let filled = state.fill(&mut piece, max_bytes, None);
             return Ok((piece, filled.map_err(|error| self.failure(error))?));
         }
+        let fill = move |state: &mut State, source: Option<Source<'_>>| {
+            state
+                .fill(&mut piece, max_bytes, source)
+                .map(|filled| (piece, filled))
+        };
+        self.on_thread(fill).await
+    }
+
+    /// Lends the state to a thread that may block, with a reader if it has keys left.
+    async fn on_thread<T: Send + 'static>(
+        &mut self,
+        step: impl FnOnce(&mut State, Option<Source<'_>>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Status> {
+        let needs_reader = self.state().needs_reader();
         let work = match (self.steps < URGENT_STEPS && needs_reader, self.origin) {
             (true, Origin::Read) => Work::Read,
             (true, Origin::Write) => Work::ResponseToWrite,
@@ -181,12 +234,12 @@ impl LongMessage {
         let mut state = self.state.take().expect("no step is under way");
         let step = move || {
             let source = reader.as_ref().map(|reader| Source { reader, sort_bytes });
-            let filled = state.fill(&mut piece, max_bytes, source);
-            (state, filled.map(|filled| (piece, filled)))
+            let done = step(&mut state, source);
+            (state, done)
         };
-        let (state, filled) = turn.run(step).await?;
+        let (state, done) = turn.run(step).await?;
         self.state = Some(state);
-        filled.map_err(|error| self.failure(error))
+        done.map_err(|error| self.failure(error))
     }
 
     /// Charges the memory that the state keeps until the next step. Sorted keys are kept only if there is room.
@@ -213,6 +266,10 @@ impl LongMessage {
 }
 
 impl State {
+    fn needs_reader(&self) -> bool {
+        self.unmeasured.is_some() || self.layout.has_keys()
+    }
+
     fn fill(
         &mut self,
         piece: &mut Vec<u8>,
@@ -223,13 +280,14 @@ impl State {
             let (outline, listings) = *unmeasured;
             self.layout = Layout::measure(outline, listings, source)?;
         }
+        let cut = self.layout.cut(max_bytes, source)?;
         let Some(gzip) = &mut self.gzip else {
             let before = piece.len();
-            self.layout.fill(piece, before + max_bytes, source)?;
+            cut.encode(piece)?;
             return Ok(piece.len() - before);
         };
         let mut plain = Vec::new();
-        self.layout.fill(&mut plain, max_bytes, source)?;
+        cut.encode(&mut plain)?;
         gzip.compress(&plain, piece);
         if self.layout.is_done() {
             gzip.finish(piece);
@@ -249,4 +307,4 @@ const SHORT_PIECE: usize = 4 << 10;
 /// The steps that do not wait behind long lists. One large value takes two.
 const URGENT_STEPS: usize = 2;
 /// A listing counts each key for a little more than its encoding.
-const KEY_SLACK: usize = 32 << 10;
+const KEY_SLACK: usize = 48 << 10;

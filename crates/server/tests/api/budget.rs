@@ -219,6 +219,52 @@ async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pieces_that_are_made_ahead_keep_their_order_whatever_the_sizes_of_the_values() {
+    let (_cluster, mut client) = filled_member().await;
+    // Only a connection that has read much gets pieces ahead.
+    check_all(&client.range(range("k", "l")).await.kvs);
+    let sizes = [
+        0, 20_000, 5, 30_000, 200_000, 9000, 70_000, 40_000, 1000, 300_000, 60_000,
+    ];
+    let values = Vec::from_iter((0..44).map(|number| "x".repeat(sizes[number % sizes.len()] + number)));
+    for (number, value) in values.iter().enumerate() {
+        client.put(&format!("m{number:02}"), value).await;
+    }
+    for limit in [44, 20] {
+        let page = client
+            .range(RangeRequest {
+                limit,
+                ..range("m", "n")
+            })
+            .await;
+        let wanted = &values[..usize::try_from(limit).unwrap()];
+        assert!(page.kvs.iter().map(|kv| &kv.value).eq(wanted));
+        assert_eq!((page.count, page.more), (44, limit < 44));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quick_reader_that_stops_holds_a_few_pieces_until_it_leaves() {
+    let (cluster, _client) = filled_member().await;
+    let channel = narrow_channel(&cluster).await;
+    let response = channel.oneshot(raw_range("application/grpc")).await;
+    let (mut body, mut read) = (response.unwrap().into_body(), 0);
+    while read < KEYS * VALUE_BYTES / 2 {
+        read += body.frame().await.unwrap().unwrap().into_data().unwrap().len();
+    }
+    // Eight pieces ahead at most, and those in the HTTP library.
+    let bytes = held(&cluster, "responses").await + held(&cluster, "fast_responses").await;
+    assert!(bytes < 14 * VALUE_BYTES, "{bytes}");
+    drop(body);
+    let deadline = Instant::now() + PATIENCE;
+    for share in ["responses", "fast_responses"] {
+        while held(&cluster, share).await > 0 {
+            assert!(Instant::now() < deadline, "{share} are still held");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
     let (cluster, mut client) = filled_member().await;
     let mut stalled = tokio::task::JoinSet::new();
