@@ -142,7 +142,7 @@ WORKLOADS = {
     "lease": Workload("life of a lease, 100 clients", "basic", ETCD, saturate("lease", 100)),
     "watch": Workload("put to 10,000 watchers", "basic", ETCD, fan_out),
     "node-leases": Workload("renewal of node leases", "kubernetes", ETCD, node_leases),
-    "list-load": Workload("transaction of 50 values of 5 KiB, 16 clients", "lists", ETCD, load_objects),
+    "list-load": Workload("transaction of 50 large values, 16 clients", "lists", ETCD, load_objects),
     "list-10000": Workload("list in pages of 10,000", "lists", ETCD, lists(page=10_000)),
     "list-whole": Workload("list in one response", "lists", ETCD, lists()),
     "list-reads": Workload("list in one response, with small reads", "lists", ETCD, lists(small_reads=True)),
