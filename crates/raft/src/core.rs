@@ -10,6 +10,7 @@ mod settings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::candidate::patience::Patience;
 use crate::entry::{Entry, Payload};
 use crate::event::Event;
 use crate::io::{Config, ConfigError, HardState, ReadLog, Ready, SendSnapshot, Stored};
@@ -51,6 +52,11 @@ pub(crate) struct Core {
     pub(crate) promise: Promise,
     /// The wait before this node, if it leads, hands over to a voter of higher priority.
     pub(crate) transfer_backoff: TransferBackoff,
+    /// `None` if the node always waits for the election timeout.
+    pub(crate) patience: Option<Patience>,
+    /// The leader that this node has lost, until that one or another leader is heard of. If this node is elected,
+    /// witnesses are not kept waiting for it. Always `None` in a group without witnesses.
+    pub(crate) lost_leader: Option<NodeId>,
     /// The leader that this node refuses to follow, and its term. Cleared when another leader's log agrees
     /// with this one.
     refused: Option<(Term, IncompleteLeader)>,
@@ -114,6 +120,8 @@ impl Core {
             hard_state,
             promise: Promise::new(config.leases, earlier),
             transfer_backoff: TransferBackoff::new(config.election_ticks),
+            patience: None,
+            lost_leader: None,
             refused: None,
             told,
             writes: Writes {
@@ -162,6 +170,9 @@ impl Core {
     pub(crate) fn on_tick(&mut self) {
         self.requests.on_tick(self.config.election_ticks);
         self.transfer_backoff.on_tick();
+        if let Some(patience) = &mut self.patience {
+            patience.on_tick();
+        }
         let due = self.writes.persisted < self.writes.last;
         self.writes.silent_ticks = if due {
             self.writes.silent_ticks.saturating_add(1)

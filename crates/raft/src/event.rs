@@ -36,6 +36,14 @@ pub enum Event {
         /// The leader that is gone.
         leader: NodeId,
     },
+    /// The node's leader has been silent for longer than the node has learned to expect. The node looks for
+    /// another leader at once.
+    LeaderSilent {
+        /// The leader that is silent.
+        leader: NodeId,
+        /// The length of the silence.
+        ticks: u32,
+    },
     /// The node stopped leading.
     SteppedDown {
         /// The term in which it led.
@@ -154,6 +162,9 @@ impl fmt::Display for Event {
             Self::BecamePreCandidate { term } => write!(f, "is pre-candidate in term {term}"),
             Self::BecameCandidate { term } => write!(f, "is candidate in term {term}"),
             Self::LeaderGone { leader } => write!(f, "learns that the process of {leader} has ended"),
+            Self::LeaderSilent { leader, ticks } => {
+                write!(f, "takes {leader} for gone, after a silence of {ticks} ticks")
+            }
             Self::BecameLeader { term } => write!(f, "leads term {term}"),
             Self::SteppedDown { term, reason } => write!(f, "steps down from term {term}: {reason}"),
             Self::VoteGranted { term, to } => write!(f, "votes for {to} in term {term}"),

@@ -107,6 +107,9 @@ impl Follower {
         }
         self.busy_ticks = self.busy_ticks.saturating_sub(1);
         self.elapsed += 1;
+        if let Some(leader) = self.leader {
+            self.judge_silence(core, leader);
+        }
         if self.elapsed >= self.timeout && self.leader.is_some() && !core.may_campaign() {
             // This node leaves the election to the others. Meanwhile it refuses requests, since the old
             // leader may be gone.
@@ -120,6 +123,28 @@ impl Follower {
             core.requests.on_removed_without_leader();
         }
         self.campaign_if_due(core)
+    }
+
+    /// Takes `leader` for gone if it has been silent for longer than this node has learned to expect.
+    fn judge_silence(&mut self, core: &mut Core, leader: NodeId) {
+        let ticks = self.elapsed;
+        if ticks >= core.config.election_ticks {
+            core.note_lost_leader(leader);
+        } else if let Some(patience) = &mut core.patience
+            && ticks >= patience.ticks()
+        {
+            patience.on_suspicion(leader, ticks);
+            core.event(Event::LeaderSilent { leader, ticks });
+            self.await_turn(core, leader);
+        }
+    }
+
+    /// Stops following the leader `gone`, and shortens the timeout to this node's turn among the followers.
+    fn await_turn(&mut self, core: &mut Core, gone: NodeId) {
+        self.leader = None;
+        core.note_lost_leader(gone);
+        let turn = self.failover.begin(core, gone);
+        self.timeout = self.timeout.min(self.elapsed.saturating_add(turn));
     }
 
     /// Messages to or from `peer` are slow in arriving. If it is the leader, its answers are late and not lost.
@@ -186,9 +211,7 @@ impl Follower {
             return Next::Stay;
         }
         core.event(Event::LeaderGone { leader: peer });
-        self.leader = None;
-        let turn = self.failover.begin(core, peer);
-        self.timeout = self.timeout.min(self.elapsed.saturating_add(turn));
+        self.await_turn(core, peer);
         self.campaign_if_due(core)
     }
 
@@ -233,6 +256,9 @@ impl Follower {
     /// on is made in `follow`, and never stored.
     pub(crate) fn on_heartbeat(&mut self, core: &mut Core, from: NodeId, msg: Heartbeat) -> Next {
         if self.follow(core, from) {
+            if let Some(patience) = &mut core.patience {
+                patience.on_heartbeat(from);
+            }
             self.commit(core, from, msg.commit);
             if self.lost_entries {
                 // It may have forgotten a vote too, so its answer must not confirm a read of this leader.

@@ -330,6 +330,7 @@ impl Node {
             });
             return Next::Stay;
         }
+        self.core.note_heard(envelope.from, &envelope.message);
         match envelope.term.cmp(&self.core.term()) {
             Ordering::Less => self.receive_older(envelope),
             Ordering::Equal => self.deliver(envelope),

@@ -525,6 +525,7 @@ fn options(seed: u64, dice: &mut Dice) -> Options {
         seed,
         automatic: dice.chance(200),
         unique: seed.is_multiple_of(2),
+        learning: false,
         limits,
         leases: dice.chance(400).then_some(DriftBound(101_000)),
     }

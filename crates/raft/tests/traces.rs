@@ -6,8 +6,9 @@
 //!
 //! Set up a cluster and start nodes:
 //!
-//! - `cluster nodes= learners= witnesses= election= heartbeat= seed= [drift=] [auto] [unique] [limit=…]`: must
-//!   come first. With `drift`, in parts per million, leaders hold leases.
+//! - `cluster nodes= learners= witnesses= election= heartbeat= seed= [drift=] [auto] [unique] [learning]
+//!   [limit=…]`: must come first. With `drift`, in parts per million, leaders hold leases. With `learning`, nodes
+//!   learn their patience.
 //! - `store n1 TERM… [term= vote= base=]`: starts n1 from a log with entries of these terms.
 //! - `crash n1 [writes=]`, `restart n1 [committed=]`: `writes` more writes are finished before the crash;
 //!   `committed` is the commit index on the disk.
@@ -15,6 +16,7 @@
 //! Time and elections:
 //!
 //! - `tick [n1…] [count]`, `campaign n1`, `elect n1 [n2…]`, `transfer n1 [n2]`.
+//! - `idle [count]`: all nodes tick, and all messages arrive after each tick.
 //! - `gone n1 [n2…]`: n2… are told that the process of n1 has ended.
 //! - `busy n1 n2`: n1 is told that messages to or from n2 wait behind large ones.
 //! - `wait MILLISECONDS`: on all clocks. A promise to a leader lasts 1,000. `doubt n1`: n1 doubts its clock.

@@ -1,7 +1,8 @@
-//! Fast failover: electing another leader as soon as the process of the last one has ended.
+//! Fast failover: electing another leader as soon as the last one seems to be gone.
 //!
 //! When a process dies, its host refuses connections at once, long before an election timeout has passed. The
-//! caller reports that, and the followers of the dead leader ask for pre-votes without waiting.
+//! caller reports that, and the followers of the dead leader ask for pre-votes without waiting. A silence that
+//! outlasts a follower's `patience` counts as such a report.
 //!
 //! - A report changes neither term nor vote. Nodes that hear from the leader deny the pre-vote, and the
 //!   leader's next heartbeat cancels the report. So a wrong report does no harm.
@@ -34,8 +35,7 @@ impl Failover {
         self.denied = Some((asker, ask));
     }
 
-    /// The process of the leader `gone` has ended. Returns the ticks to wait while other followers have their
-    /// turn.
+    /// The leader `gone` seems to be gone. Returns the ticks to wait while other followers have their turn.
     pub(crate) fn begin(&mut self, core: &mut Core, gone: NodeId) -> u32 {
         self.awaits_turn = true;
         let turn = rank(core, gone).saturating_mul(turn_ticks(core));
@@ -75,6 +75,24 @@ impl Failover {
     /// A leader was heard of or a vote was given. Returns true if this node was waiting for its turn.
     pub(crate) fn end(&mut self) -> bool {
         std::mem::take(self).awaits_turn
+    }
+}
+
+impl Core {
+    /// Remembers that `leader` was reported gone, or has been silent for too long.
+    pub(crate) fn note_lost_leader(&mut self, leader: NodeId) {
+        let members = self.configuration();
+        let is_witness = |node: &NodeId| members.kind(*node) == MemberKind::Witness;
+        self.lost_leader = members.voters().iter().any(is_witness).then_some(leader);
+    }
+
+    /// A message of any term shows that its sender is not gone.
+    pub(crate) fn note_heard(&mut self, from: NodeId, message: &Message) {
+        self.lost_leader
+            .take_if(|lost| *lost == from || message.is_from_leader());
+        if let Some(patience) = &mut self.patience {
+            patience.on_heard(from);
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 pub(crate) mod elections;
 pub(crate) mod failover;
 pub(crate) mod fetch;
+pub(crate) mod patience;
 
 use std::collections::BTreeMap;
 

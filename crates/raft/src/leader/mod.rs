@@ -81,6 +81,10 @@ impl Leader {
             removed_members: RemovedMembers::new(),
             handover: None,
         };
+        if let Some(lost) = core.lost_leader {
+            // Otherwise witnesses would be sent nothing for an election timeout: see `witness_limit`.
+            leader.on_peer_gone(lost);
+        }
         // All committed entries are in this log, though after a restart nobody may know how many there are.
         leader.watch_newcomers(core, core.log.last().index);
         leader.begin_lease_round(core);

@@ -42,6 +42,8 @@ pub(crate) struct Options {
     pub(crate) automatic: bool,
     /// True if no two commands are equal. The nodes are told so.
     pub(crate) unique: bool,
+    /// True if the nodes learn their patience.
+    pub(crate) learning: bool,
     pub(crate) limits: Limits,
     /// The difference between clocks that is allowed for, if leaders hold leases. A promise lasts
     /// [`PROMISE`].
@@ -75,6 +77,7 @@ impl Default for Options {
             seed: 1,
             automatic: false,
             unique: false,
+            learning: false,
             limits: Limits::default(),
             leases: None,
         }
@@ -207,6 +210,9 @@ impl Cluster {
             Node::restarted(config, member.durable.stored(), committed).expect("the disk is sound");
         if self.options.unique {
             node = node.with_unique_commands(|_| true);
+        }
+        if self.options.learning {
+            node = node.with_learned_patience();
         }
         member.node = Some(node);
         self.drain(id);

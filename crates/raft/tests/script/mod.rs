@@ -155,6 +155,7 @@ fn options(args: &Args) -> Result<Options, Failure> {
         voters: args.value("nodes", 3)?,
         automatic: args.has("auto"),
         unique: args.has("unique"),
+        learning: args.has("learning"),
         ..Options::default()
     };
     options.learners = args.value("learners", 0)?;
@@ -178,6 +179,7 @@ fn options(args: &Args) -> Result<Options, Failure> {
 fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Failure> {
     match name {
         "tick" => tick(cluster, args),
+        "idle" => idle(cluster, args),
         "campaign" => campaign(cluster, args.node()?),
         "elect" => {
             args.node()?;
@@ -272,6 +274,16 @@ fn tick(cluster: &mut Cluster, args: &Args) {
         for node in args.nodes_or(cluster.running()) {
             cluster.step(node, Input::Tick);
         }
+    }
+}
+
+/// Lets all nodes tick, and delivers all messages after each tick.
+fn idle(cluster: &mut Cluster, args: &Args) {
+    for _ in 0..args.number_or(1) {
+        for node in cluster.running() {
+            cluster.step(node, Input::Tick);
+        }
+        cluster.stabilize_among(&cluster.ids());
     }
 }
 

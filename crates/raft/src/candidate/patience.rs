@@ -1,0 +1,202 @@
+//! A follower's patience: the silence after which it takes its leader for gone, learned from the heartbeats so far.
+//!
+//! A machine that freezes or is cut off refuses no connection, so only its silence shows that it is gone. Where
+//! heartbeats have always been on time, a short silence says enough. A heartbeat is late if the leader, the network
+//! or this node has paused, and short pauses announce long ones. So the patience grows at once, and shrinks slowly.
+//!
+//! - The patience is never longer than the election timeout, and it is that long until heartbeats have been observed.
+//! - Its end has the effect of a report that the leader is gone (see `failover`), and no other.
+//! - A silence as long as the election timeout teaches nothing: it was a failure, by any measure.
+
+use crate::io::Config;
+use crate::node::Node;
+use crate::types::NodeId;
+
+/// What a node has learned from the heartbeats of its leaders.
+#[derive(Clone, Debug)]
+pub(crate) struct Patience {
+    heartbeat_ticks: u32,
+    election_ticks: u32,
+    /// The time since the last heartbeat.
+    gap: Option<Silence>,
+    /// The silence of the leader that was taken for gone. It may prove to be a pause, even after an election.
+    suspicion: Option<Silence>,
+    /// The ticks of heartbeats that must be observed before the patience is shorter than the election timeout.
+    full_for: u32,
+    /// The same before it is the shortest.
+    doubled_for: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Silence {
+    of: NodeId,
+    ticks: u32,
+}
+
+impl Node {
+    /// Lets the node take its leader for gone before the election timeout, if heartbeats have been on time. It then
+    /// waits for four ticks more than the interval of heartbeats. Members that learn and members that do not work
+    /// together.
+    ///
+    /// With [`Config::leases`] this has no effect, because a promise to the leader lasts an election timeout.
+    #[must_use]
+    pub fn with_learned_patience(mut self) -> Self {
+        let config = &self.core.config;
+        self.core.patience = config.leases.is_none().then(|| Patience::new(config));
+        self
+    }
+}
+
+impl Patience {
+    fn new(config: &Config) -> Self {
+        Self {
+            heartbeat_ticks: config.heartbeat_ticks,
+            election_ticks: config.election_ticks,
+            gap: None,
+            suspicion: None,
+            full_for: FIRST_OBSERVATION,
+            doubled_for: 0,
+        }
+    }
+
+    /// The ticks for which the leader may be silent.
+    pub(crate) fn ticks(&self) -> u32 {
+        let shortest = self.heartbeat_ticks + LEEWAY;
+        match (self.full_for, self.doubled_for) {
+            (0, 0) => shortest.min(self.election_ticks),
+            (0, _) => (2 * shortest).min(self.election_ticks),
+            _ => self.election_ticks,
+        }
+    }
+
+    pub(crate) fn on_tick(&mut self) {
+        for silence in [&mut self.gap, &mut self.suspicion] {
+            let ticks = silence.map_or(0, |silence| silence.ticks + 1);
+            *silence = silence
+                .filter(|_| ticks < self.election_ticks)
+                .map(|silence| Silence { ticks, ..silence });
+        }
+    }
+
+    /// Only heartbeats are measured. Entries come at any time, and would hide that a heartbeat is late.
+    pub(crate) fn on_heartbeat(&mut self, leader: NodeId) {
+        let before = self.gap.replace(Silence { of: leader, ticks: 0 });
+        if let Some(gap) = before.filter(|gap| gap.of == leader) {
+            self.learn(gap.ticks);
+        }
+    }
+
+    /// The node takes `leader` for gone, after a silence of `ticks`.
+    pub(crate) fn on_suspicion(&mut self, leader: NodeId, ticks: u32) {
+        self.suspicion = Some(Silence { of: leader, ticks });
+    }
+
+    /// Any message refutes a suspicion: a leader that was replaced during its pause sends no more heartbeats.
+    pub(crate) fn on_heard(&mut self, from: NodeId) {
+        if let Some(pause) = self.suspicion.take_if(|silence| silence.of == from) {
+            self.learn(pause.ticks);
+        }
+    }
+
+    /// A leader was heard of again after `ticks`.
+    fn learn(&mut self, ticks: u32) {
+        self.full_for = self.full_for.saturating_sub(ticks);
+        self.doubled_for = self.doubled_for.saturating_sub(ticks);
+        match ticks.saturating_sub(self.heartbeat_ticks) {
+            // Two nodes do not tick together, so a heartbeat that is on time may be counted a tick late.
+            0 | 1 => {}
+            2 => self.doubled_for = MINUTE,
+            3 => self.full_for = self.full_for.max(10 * MINUTE),
+            LEEWAY.. => self.full_for = 60 * MINUTE,
+        }
+    }
+}
+
+/// The ticks by which a heartbeat must be late, at least, before its leader is taken for gone.
+const LEEWAY: u32 = 4;
+/// The ticks of a minute, if a tick has the usual 50 ms.
+const MINUTE: u32 = 1_200;
+/// The ticks of heartbeats that a node observes after its start, before it shortens its patience.
+const FIRST_OBSERVATION: u32 = MINUTE / 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+
+    fn started() -> Patience {
+        Patience {
+            heartbeat_ticks: 2,
+            election_ticks: 20,
+            gap: None,
+            suspicion: None,
+            full_for: FIRST_OBSERVATION,
+            doubled_for: 0,
+        }
+    }
+
+    fn quick() -> Patience {
+        let mut patience = started();
+        ticks_until_shortest(&mut patience);
+        patience
+    }
+
+    fn heartbeat_after(patience: &mut Patience, ticks: u32, leader: NodeId) {
+        (0..ticks).for_each(|_| patience.on_tick());
+        patience.on_heartbeat(leader);
+    }
+
+    fn ticks_until_shortest(patience: &mut Patience) -> u32 {
+        patience.on_heartbeat(LEADER);
+        let mut ticks = 0;
+        while patience.ticks() > 6 {
+            heartbeat_after(patience, 2, LEADER);
+            ticks += 2;
+        }
+        ticks
+    }
+
+    #[test]
+    fn only_time_with_heartbeats_shortens_the_patience() {
+        let mut patience = started();
+        (0..MINUTE).for_each(|_| patience.on_tick());
+        (0..MINUTE).for_each(|_| patience.on_heartbeat(LEADER));
+        assert_eq!(patience.ticks(), 20);
+        assert_eq!(ticks_until_shortest(&mut patience), 60);
+    }
+
+    #[test]
+    fn the_later_a_heartbeat_the_longer_it_is_remembered() {
+        for (gap, ticks, minutes) in [(3, 6, 0), (4, 12, 1), (5, 20, 10), (6, 20, 60), (19, 20, 60)] {
+            let mut patience = quick();
+            heartbeat_after(&mut patience, gap, LEADER);
+            assert_eq!(patience.ticks(), ticks, "after {gap}");
+            assert_eq!(ticks_until_shortest(&mut patience), minutes * MINUTE);
+        }
+    }
+
+    #[test]
+    fn a_failure_and_a_change_of_leaders_teach_nothing() {
+        for (gap, leader) in [(20, LEADER), (8, OTHER)] {
+            let mut patience = quick();
+            heartbeat_after(&mut patience, gap, leader);
+            assert_eq!(patience.ticks(), 6);
+        }
+    }
+
+    #[test]
+    fn a_replaced_leader_that_had_only_paused_lengthens_the_patience() {
+        for (more, ticks) in [(13, 20), (14, 6)] {
+            let mut patience = quick();
+            patience.on_suspicion(LEADER, 6);
+            for _ in 0..more {
+                heartbeat_after(&mut patience, 1, OTHER);
+                patience.on_heard(OTHER);
+            }
+            patience.on_heard(LEADER);
+            assert_eq!(patience.ticks(), ticks);
+        }
+    }
+}
