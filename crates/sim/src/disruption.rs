@@ -5,6 +5,7 @@
 //!   for.
 //! - It looks for another leader only if its own leader's process is gone, or if a leader told it to campaign.
 //!   What happens to other nodes is no reason. A report that the leader is gone changes no term (ADR 0009).
+//! - A node that learns its patience may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
 //! - A node asks for pre-votes before it campaigns, unless a leader told it to campaign.
 //!
 //! A node that breaks these rules harms no data, so no other check would notice it: it only keeps the cluster from
@@ -23,6 +24,8 @@ use crate::safety::Step;
 #[derive(Debug)]
 pub(crate) struct DisruptionCheck {
     election_ticks: u32,
+    /// The shortest silence after which the node may take its leader for gone.
+    least_patience: u32,
     heard: Option<HeardLeader>,
     /// True if the node has asked for pre-votes and has taken no other role since.
     asked: bool,
@@ -63,10 +66,16 @@ impl DisruptionCheck {
     pub(crate) fn new(election_ticks: u32) -> Self {
         Self {
             election_ticks,
+            least_patience: election_ticks,
             heard: None,
             asked: false,
             turn: TurnInputs::default(),
         }
+    }
+
+    /// The node learns its patience.
+    pub(crate) fn allow_suspicion(&mut self, heartbeat_ticks: u32) {
+        self.least_patience = heartbeat_ticks + 4;
     }
 
     /// Records an input for the core's next turn. `before` is the state of the core.
@@ -82,7 +91,13 @@ impl DisruptionCheck {
 
     /// Checks a finished turn: the core is in state `after`, and `step` holds its outputs.
     pub(crate) fn turned(&mut self, after: &View, step: &Step) -> Result<(), Violation> {
-        let turn = std::mem::take(&mut self.turn);
+        let mut turn = std::mem::take(&mut self.turn);
+        for event in &step.events {
+            if let Event::LeaderSilent { leader, .. } = event {
+                self.check_suspicion(after.id, *leader, &turn)?;
+                turn.gone.push(*leader);
+            }
+        }
         let leader_to_respect = self.leader_to_respect(&turn);
         for event in &step.events {
             self.observe(after.id, event, &turn, leader_to_respect)?;
@@ -95,6 +110,16 @@ impl DisruptionCheck {
         }
         self.heard = self.now_heard(after, &turn);
         Ok(())
+    }
+
+    fn check_suspicion(&self, node: NodeId, leader: NodeId, turn: &TurnInputs) -> Result<(), Violation> {
+        let is_recent = |heard: &HeardLeader| heard.ticks + turn.ticks < self.least_patience;
+        let heard = self
+            .heard
+            .filter(|heard| heard.leader == leader && is_recent(heard));
+        require(heard.is_none(), Invariant::LeaderSheltered, || {
+            format!("{node} takes {leader} for gone and has heard of {heard:?}")
+        })
     }
 
     /// The leader that the node must leave alone during the whole turn.
@@ -301,6 +326,27 @@ mod tests {
 
     fn broken(outcome: Result<(), Violation>) -> bool {
         outcome.is_err_and(|violation| violation.invariant == Invariant::LeaderSheltered)
+    }
+
+    #[test]
+    fn only_a_node_that_learns_may_suspect_its_leader_and_not_too_soon() {
+        let suspects = |mut disruption: DisruptionCheck, ticks| {
+            let silent = Event::LeaderSilent {
+                leader: LEADER,
+                ticks,
+            };
+            let events = vec![silent, Event::BecamePreCandidate { term: Term(1) }];
+            let inputs = (0..ticks).map(|_| DriverInput::Tick).collect();
+            turn(&mut disruption, inputs, 1, events)
+        };
+        let learning = || {
+            let mut disruption = follower();
+            disruption.allow_suspicion(2);
+            disruption
+        };
+        assert!(suspects(learning(), 6).is_ok());
+        assert!(broken(suspects(learning(), 5)));
+        assert!(broken(suspects(follower(), 6)));
     }
 
     #[test]

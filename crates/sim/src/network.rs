@@ -220,6 +220,11 @@ impl Network {
         damage
     }
 
+    #[cfg(test)]
+    pub(crate) fn set_jitter(&mut self, jitter: Duration) {
+        self.profile.jitter = jitter;
+    }
+
     /// True if no other cut has replaced this one.
     pub(crate) fn is_cut_by(&self, damage: NetworkFaultId) -> bool {
         self.cut.0 == damage

@@ -40,7 +40,7 @@ use crate::marks::Mark;
 use crate::ports::{Caller, DriverOutputs, Input, LogJob, Outbox, SimDriver, Task};
 use crate::profile::NodeProfile;
 use crate::replicated::Replicated;
-use crate::rng::{Rng, Stream};
+use crate::rng::{Chance, Rng, Stream};
 use crate::schedule::Time;
 use crate::world::Health;
 
@@ -67,6 +67,8 @@ pub(crate) struct Server {
     /// Until this time the process does everything late.
     pub(crate) slow_until: Time,
     pub(crate) clock: Clock,
+    /// True if its processes learn their patience. The others stand for earlier releases, and for timeouts that are set.
+    pub(crate) learns_patience: bool,
     /// The size of the disk while no fault fills it.
     capacity: u64,
     /// True if the disk has no room for anything.
@@ -209,6 +211,7 @@ impl Server {
             disk: MemDisk::new(),
             disk_rng: Rng::new(seed, Stream::Disk(id.0)),
             clock: Clock::new(profile, &mut rng),
+            learns_patience: Rng::new(seed, Stream::Patience(id.0)).chance(Chance::percent(85)),
             rng,
             process: None,
             paused_until: Time::START,
@@ -268,8 +271,12 @@ impl Server {
         }
         let node = Node::restarted(self.config(profile), stored.clone(), opened.committed)
             .map_err(|error| self.not_started(error))?;
-        let node = node.with_unique_commands(Replicated::is_unique);
-        let disruption = DisruptionCheck::new(profile.election_ticks);
+        let mut node = node.with_unique_commands(Replicated::is_unique);
+        let mut disruption = DisruptionCheck::new(profile.election_ticks);
+        if self.learns_patience {
+            node = node.with_learned_patience();
+            disruption.allow_suspicion(profile.heartbeat_ticks);
+        }
         let starts = PeerStarts::open(Arc::new(self.disk.clone()), "the disk");
         let starts = starts.map_err(|error| self.not_started(error))?;
         self.process = Some(Process::new(

@@ -54,13 +54,15 @@ impl World {
         let own = &mut self.hosts[host];
         let data = own.volume.data.as_mut().expect("a node starts from a directory");
         data.start = data.start.next(self.rng.number(), data.last());
+        // In a quarter of the runs the nodes learn their patience, which needs a timeout of more ticks than its least.
+        let learns = self.seed % 8 >= 6;
         let config = Config {
             id: data.node,
             group: GroupId(0),
             kind: data.kind,
             session: Session(self.rng.number()),
             seed: self.rng.number(),
-            election_ticks: ELECTION_TICKS,
+            election_ticks: ELECTION_TICKS + if learns { 2 } else { 0 },
             heartbeat_ticks: 1,
             leases: None,
             limits: Limits {
@@ -69,9 +71,14 @@ impl World {
             },
         };
         let (cluster, id, last) = (data.cluster, data.node, data.last());
+        let node = Node::restarted(config, data.stored(), data.committed).expect("the log is consistent");
         let member = Member {
             cluster,
-            node: Node::restarted(config, data.stored(), data.committed).expect("the log is consistent"),
+            node: if learns {
+                node.with_learned_patience()
+            } else {
+                node
+            },
             keeper: Keeper::new(letter(own.name), cluster, TICK * ELECTION_TICKS),
             halted_at: None,
             answered: BTreeMap::new(),

@@ -17,6 +17,8 @@ mod copies;
 mod damage;
 mod disk;
 mod events;
+#[cfg(test)]
+mod failover;
 mod faults;
 mod filling;
 mod healing;
@@ -207,6 +209,16 @@ impl World {
             } else {
                 1
             };
+        self.begin(faults_last)?;
+        while self.phase != Phase::Settled {
+            let happening = self.schedule.next().expect("clocks tick as long as nodes run");
+            self.happen(happening)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the nodes, the clients and the faults.
+    fn begin(&mut self, faults_last: Duration) -> Result<(), Violation> {
         self.faults_end = Time::START + faults_last;
         for node in (1..=self.profile.nodes).map(NodeId) {
             self.start(node)?;
@@ -218,10 +230,6 @@ impl World {
         self.keyspace_step()?;
         self.probe()?;
         self.schedule.after(faults_last, ScheduledEvent::Heal);
-        while self.phase != Phase::Settled {
-            let happening = self.schedule.next().expect("clocks tick as long as nodes run");
-            self.happen(happening)?;
-        }
         Ok(())
     }
 
