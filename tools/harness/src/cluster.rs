@@ -6,6 +6,7 @@ use super::network::plug_in;
 use super::process::Process;
 use crate::{eventually, run};
 use anyhow::{Context, bail, ensure};
+use rustix::process::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -210,6 +211,29 @@ impl Cluster {
     pub fn kill(&mut self, node: usize) -> anyhow::Result<()> {
         let process = self.nodes[node].process.take().context("the node does not run")?;
         process.kill()
+    }
+
+    /// Lets the node stand still until [`Cluster::thaw`]. Its connections stay open.
+    ///
+    /// # Errors
+    ///
+    /// If it does not run.
+    pub fn freeze(&self, node: usize) -> anyhow::Result<()> {
+        self.signal(node, Signal::STOP)
+    }
+
+    /// Lets the node go on.
+    ///
+    /// # Errors
+    ///
+    /// If it does not run.
+    pub fn thaw(&self, node: usize) -> anyhow::Result<()> {
+        self.signal(node, Signal::CONT)
+    }
+
+    fn signal(&self, node: usize, signal: Signal) -> anyhow::Result<()> {
+        let process = self.nodes[node].process.as_ref();
+        process.context("the node does not run")?.signal(signal)
     }
 
     /// Stops the node as an operator does.

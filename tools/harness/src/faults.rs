@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// The effect of one fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Outage {
-    /// The node that was killed or cut off.
+    /// The node that was killed, frozen or cut off.
     pub node: usize,
     /// Its role at that moment.
     pub role: Role,
@@ -73,14 +73,33 @@ pub async fn kill(cluster: &mut Cluster, node: usize, pause: Duration) -> anyhow
 ///
 /// If any of that does not happen.
 pub async fn cut_leader(cluster: &mut Cluster, cut: Cut, pause: Duration) -> anyhow::Result<Outage> {
+    let strike = |cluster: &Cluster, node| cluster.cut(node, cut);
+    silence_leader(cluster, strike, pause, Cluster::heal).await
+}
+
+/// Like [`cut_leader`], but the leader's process stands still.
+///
+/// # Errors
+///
+/// The same.
+pub async fn freeze_leader(cluster: &mut Cluster, pause: Duration) -> anyhow::Result<Outage> {
+    silence_leader(cluster, Cluster::freeze, pause, Cluster::thaw).await
+}
+
+async fn silence_leader(
+    cluster: &mut Cluster,
+    strike: impl FnOnce(&Cluster, usize) -> anyhow::Result<()>,
+    pause: Duration,
+    mend: fn(&Cluster, usize) -> anyhow::Result<()>,
+) -> anyhow::Result<Outage> {
     let node = cluster.leader().await?;
     let started = Instant::now();
-    cluster.cut(node, cut)?;
+    strike(cluster, node)?;
     let until_write = until_write(cluster, node, started).await?;
     let others = cluster.others(node);
     cluster.leader_among(&others).await?;
     tokio::time::sleep(pause).await;
-    cluster.heal(node)?;
+    mend(cluster, node)?;
     cluster.caught_up(node).await?;
     Ok(Outage {
         node,

@@ -52,13 +52,17 @@ impl Process {
         Ok(())
     }
 
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
     /// Asks the process to end, as an operator does, and waits for it.
     ///
     /// # Errors
     ///
     /// If it does not end.
     pub fn terminate(mut self) -> anyhow::Result<ExitStatus> {
-        kill_process(Pid::from_child(&self.child), Signal::TERM)?;
+        self.signal(Signal::TERM)?;
         let started = Instant::now();
         while started.elapsed() < super::PATIENCE {
             if let Some(status) = self.child.try_wait()? {

@@ -13,6 +13,7 @@ mod hot_paths;
 mod library;
 mod model;
 mod program;
+mod silence;
 mod sim_speed;
 mod spec_trace;
 mod storage;
@@ -39,6 +40,8 @@ enum Command {
     Storage(storage::Options),
     /// Kill and cut off members under load, and check that nothing is lost
     Torture(torture::Options),
+    /// Measure failover after a leader freezes or is cut off, or count elections under strain
+    Silence(silence::Options),
     /// Watch many keys under load while leaders are killed
     Watchers(watchers::Options),
     /// Measure the commits of a cluster that is embedded in one process
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
         Command::Crowd(options) => crowd::run(&options),
         Command::Storage(options) => storage::run(&options),
         Command::Torture(options) => torture::run(&options),
+        Command::Silence(options) => silence::run(&options),
         Command::Watchers(options) => watchers::run(&options),
         Command::Library(options) => library::run(&options),
         Command::Growth => growth::run(),
