@@ -81,6 +81,12 @@ pub struct Config {
     pub election_ticks: u32,
     /// The interval between a leader's heartbeats in ticks; 2 by default.
     pub heartbeat_ticks: u32,
+    /// Whether the node learns how long its leader may be silent. Where heartbeats have been on time, it then looks
+    /// for another leader as soon as one is four ticks late. Elsewhere it waits for the election timeout.
+    ///
+    /// Unless this is set, the node learns if `tick`, `election_ticks` and `heartbeat_ticks` have their defaults.
+    /// With `leases` it never does. Members need not agree on it.
+    pub learn_patience: Option<bool>,
     /// Lets leaders hold leases, so that they answer [`Consistency::Lease`](crate::Consistency::Lease) reads
     /// without asking anybody. The value bounds how much faster one node's clock may run than another's. Off by
     /// default.
@@ -196,9 +202,10 @@ impl Config {
             listeners: Vec::new(),
             tls: None,
             data_dir: PathBuf::new(),
-            tick: Duration::from_millis(50),
-            election_ticks: 10,
-            heartbeat_ticks: 2,
+            tick: DEFAULT_TICK,
+            election_ticks: DEFAULT_ELECTION_TICKS,
+            heartbeat_ticks: DEFAULT_HEARTBEAT_TICKS,
+            learn_patience: None,
             leases: None,
             limits: Limits::default(),
             snapshots: SnapshotPolicy::default(),
@@ -378,6 +385,12 @@ impl Config {
         self.check_sizes()
     }
 
+    pub(crate) fn learns_patience(&self) -> bool {
+        let defaults = (DEFAULT_TICK, DEFAULT_ELECTION_TICKS, DEFAULT_HEARTBEAT_TICKS);
+        self.learn_patience
+            .unwrap_or((self.tick, self.election_ticks, self.heartbeat_ticks) == defaults)
+    }
+
     /// Checks that every accepted command fits into a file of the log and into a frame. One that does not would
     /// stop every node, or never reach a peer.
     fn check_sizes(&self) -> Result<(), StartError> {
@@ -429,6 +442,9 @@ impl fmt::Debug for Config {
 pub const FIRST_GROUP: GroupId = GroupId(1);
 /// The longest timeout, 136 years. It can be added to any moment of a clock without overflow.
 pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+const DEFAULT_TICK: Duration = Duration::from_millis(50);
+const DEFAULT_ELECTION_TICKS: u32 = 10;
+const DEFAULT_HEARTBEAT_TICKS: u32 = 2;
 const MIN_TICK: Duration = Duration::from_millis(1);
 /// More than a frame holds beside its command, in bytes.
 const FRAME_OVERHEAD_BYTES: u64 = 4096;
@@ -458,6 +474,16 @@ mod tests {
         assert_eq!(refused(|config| config.request_timeout = LONGEST_TIMEOUT), None);
         let slow = |config: &mut Config| config.tick = Duration::MAX / 2;
         assert_eq!(refused(slow), Some("election_ticks"));
+    }
+
+    #[test]
+    fn a_timeout_that_is_set_is_kept_unless_the_program_asks_for_learning() {
+        let mut config = Config::new(1);
+        assert!(config.learns_patience());
+        config.election_ticks = 40;
+        assert!(!config.learns_patience());
+        config.learn_patience = Some(true);
+        assert!(config.learns_patience());
     }
 
     #[test]

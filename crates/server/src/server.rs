@@ -503,6 +503,7 @@ fn replica_config(
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
     let election_ticks = config.election_timeout.as_millis() / replica.tick.as_millis();
     replica.election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
+    replica.learn_patience = Some(config.learns_patience());
     replica.snapshots = SnapshotPolicy {
         every_entries: config.snapshot_count,
         ..SnapshotPolicy::default()

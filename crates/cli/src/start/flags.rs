@@ -99,12 +99,13 @@ pub(super) struct Cluster {
 #[derive(Args)]
 #[command(next_help_heading = "Elections and snapshots")]
 pub(super) struct RaftFlags {
-    /// Milliseconds between two heartbeats of the leader
-    #[arg(long, value_name = "MS", default_value = "100", value_parser = positive)]
-    pub(super) heartbeat_interval: NonZeroU64,
-    /// Milliseconds without a leader before a member starts an election
-    #[arg(long, value_name = "MS", default_value = "1000", value_parser = positive)]
-    pub(super) election_timeout: NonZeroU64,
+    /// Milliseconds between two heartbeats of the leader. Without this flag it is 100
+    #[arg(long, value_name = "MS", value_parser = positive)]
+    pub(super) heartbeat_interval: Option<NonZeroU64>,
+    /// Milliseconds without a leader before a member starts an election. Without this flag it is 1000, and without
+    /// `--heartbeat-interval` too, a member waits only 300 where heartbeats have been on time
+    #[arg(long, value_name = "MS", value_parser = positive)]
+    pub(super) election_timeout: Option<NonZeroU64>,
     /// Number of log entries between two snapshots. Snapshots come sooner if the entries are large, and later if
     /// the index of keys is large
     #[arg(long, value_name = "N", default_value = "10000", value_parser = or_default(10_000))]

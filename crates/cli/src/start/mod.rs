@@ -299,6 +299,8 @@ impl Options {
         let peer_urls = initial_cluster
             .listed_as(&member.name, &peer_urls)
             .unwrap_or(peer_urls);
+        let [heartbeat, election] = [self.pace.heartbeat_interval, self.pace.election_timeout]
+            .map(|millis| millis.map(|millis| Duration::from_millis(millis.get())));
         Ok(without_unused_tls(ServerConfig {
             listen_peer_urls: member.listen_peer_urls,
             listen_client_urls: [member.listen_client_urls, member.listen_client_http_urls].concat(),
@@ -317,8 +319,6 @@ impl Options {
                 false => LearnerPromotion::ByHand,
             },
             strict_reconfig_check: cluster.strict_reconfig_check,
-            heartbeat_interval: Duration::from_millis(self.pace.heartbeat_interval.get()),
-            election_timeout: Duration::from_millis(self.pace.election_timeout.get()),
             leader_patience: self.pace.leader_patience,
             snapshot_count: self.pace.snapshot_count.get(),
             snapshot_catchup_entries: self.pace.snapshot_catchup_entries.get(),
@@ -339,7 +339,7 @@ impl Options {
             },
             warn_after: self.log.warn_after(),
             corruption_checks: self.corruption.checks(),
-            ..ServerConfig::new(member.name, data_dir)
+            ..ServerConfig::new(member.name, data_dir).with_timeouts(heartbeat, election)
         }))
     }
 }
@@ -501,7 +501,7 @@ mod tests {
             "default=http://localhost:2380"
         );
         assert_eq!(config.advertise_client_urls, config.listen_client_urls);
-        assert!(config.check().is_ok());
+        assert!(config.check().is_ok() && config.learns_patience());
     }
 
     #[test]

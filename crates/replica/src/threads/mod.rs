@@ -278,7 +278,7 @@ pub(crate) fn start<M: Machine>(
     let mut applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
     applier.replay_first(opened.committed);
     let node = Node::restarted(core_config(&config, kind)?, stored, opened.committed)?;
-    let node = node.with_unique_commands(M::is_unique);
+    let node = with_patience(&config, node.with_unique_commands(M::is_unique));
     let members = node.status().configuration;
 
     let inbox = new_inbox(&config);
@@ -596,6 +596,13 @@ fn core_config(config: &Config, kind: MemberKind) -> Result<quorate_raft::Config
         }),
         limits: config.limits.clone(),
     })
+}
+
+fn with_patience(config: &Config, node: Node) -> Node {
+    match config.learns_patience() {
+        true => node.with_learned_patience(),
+        false => node,
+    }
 }
 
 fn spawn(

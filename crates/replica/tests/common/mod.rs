@@ -124,6 +124,8 @@ impl Cluster {
         config.listener = Some(Arc::clone(&self.listeners[&node]));
         config.request_timeout = PATIENCE;
         config.election_ticks = self.election_ticks.unwrap_or(config.election_ticks);
+        // Other tests load the machine without warning, and a short pause is not to change the leader.
+        config.learn_patience = Some(false);
         (self.settings)(config)
     }
 

@@ -67,7 +67,8 @@ pub struct ServerConfig {
     pub strict_reconfig_check: bool,
     /// The time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
-    /// The time without a leader after which a follower starts an election. At least five heartbeats.
+    /// The time without a leader after which a follower starts an election. At least five heartbeats. While both
+    /// have their defaults, a follower may start sooner: see [`Self::learns_patience`].
     pub election_timeout: Duration,
     /// The time that a starting member waits for a leader before it answers serializable reads from its own,
     /// perhaps outdated, data. At least four election timeouts count.
@@ -159,8 +160,8 @@ impl ServerConfig {
             initial_witnesses: BTreeSet::new(),
             learner_promotion: LearnerPromotion::Automatic,
             strict_reconfig_check: true,
-            heartbeat_interval: Duration::from_millis(100),
-            election_timeout: Duration::from_millis(1000),
+            heartbeat_interval: DEFAULT_HEARTBEAT_INTERVAL,
+            election_timeout: DEFAULT_ELECTION_TIMEOUT,
             leader_patience: Duration::from_secs(5),
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
@@ -174,6 +175,26 @@ impl ServerConfig {
             warn_after: WarnAfter::default(),
             corruption_checks: CorruptionChecks::default(),
         }
+    }
+
+    /// Sets the timeouts that are given. If any is, the member always waits for the election timeout, even if the
+    /// values are the defaults.
+    #[must_use]
+    pub fn with_timeouts(mut self, heartbeat: Option<Duration>, election: Option<Duration>) -> ServerConfig {
+        self.heartbeat_interval = heartbeat.unwrap_or(self.heartbeat_interval);
+        self.election_timeout = election.unwrap_or(self.election_timeout);
+        if heartbeat.or(election).is_some() && self.learns_patience() {
+            // Programs name all fields of this type, so it cannot get one for this. Ticks are whole milliseconds.
+            self.election_timeout += Duration::from_nanos(1);
+        }
+        self
+    }
+
+    /// True if no timeout is set. The member then learns from the heartbeats how long its leader may be silent: 0.3 s
+    /// on a quiet network, and up to the election timeout on a busy one.
+    pub fn learns_patience(&self) -> bool {
+        self.heartbeat_interval == DEFAULT_HEARTBEAT_INTERVAL
+            && self.election_timeout == DEFAULT_ELECTION_TIMEOUT
     }
 
     /// The deadline for a request: 5 s as in etcd, plus the time for two elections.
@@ -196,3 +217,6 @@ impl ServerConfig {
         }
     }
 }
+
+const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
