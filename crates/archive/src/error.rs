@@ -54,7 +54,7 @@ pub enum ArchiveError {
     Damaged(Damage),
     /// The log cannot be read beyond a point.
     #[error(
-        "{damage}, so nothing between {reached} and the next base can be restored: ask for that revision or an earlier one"
+        "{damage}, so nothing between {reached} and the next full copy can be restored: ask for that revision, or another that `quorate backup verify` shows"
     )]
     Broken {
         /// The object that is needed.

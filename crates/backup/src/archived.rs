@@ -17,14 +17,22 @@ use crate::offline::OfflineState;
 pub struct Archived {
     /// The state.
     pub state: OfflineState,
-    /// The revision and the time of the state, unless a revision was asked for.
-    pub point: Option<Point>,
-    /// The number of its lineage.
-    pub lineage: u64,
-    /// The number of lineages after that one.
+    /// Its place in the backup.
+    pub origin: Origin,
+    /// The number of lineages after its own.
     pub later_lineages: u64,
     /// The cluster whose backup a cluster with this state may continue.
     pub predecessor: Option<Predecessor>,
+}
+
+/// What the user should know of a restored state.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Origin {
+    /// Its revision and its time, unless a revision was asked for.
+    pub point: Option<Point>,
+    /// True if the backup has later writes that cannot be restored.
+    pub skips_writes: bool,
 }
 
 impl Archived {
@@ -52,8 +60,10 @@ impl Archived {
         let keyspace = std::mem::replace(&mut replayed.machine().keyspace, Keyspace::new());
         Ok(Archived {
             state: OfflineState::whole(keyspace, &replayed.members, replayed.last()),
-            point: until.is_none().then_some(replayed.point),
-            lineage: replayed.lineage,
+            origin: Origin {
+                point: until.is_none().then_some(replayed.point),
+                skips_writes: replayed.skips_writes,
+            },
             later_lineages: replayed.later_lineages,
             predecessor: replayed.predecessor,
         })

@@ -20,7 +20,7 @@ pub mod import;
 mod offline;
 mod remains;
 
-pub use archived::Archived;
+pub use archived::{Archived, Origin};
 pub use file::{Backup, BackupError, HashCheck, Status};
 pub use offline::{Entries, Losses, OfflineState, OfflineStateError, members};
 pub use remains::Remains;

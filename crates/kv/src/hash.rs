@@ -188,9 +188,13 @@ impl Reader {
             }
         }
         let (log, mut read) = (&self.store.log, Vec::with_capacity(unknown.len()));
-        log.read_many(unknown.into_iter(), Caching::Bypass, |record| read.push(Crc::of(record.block())))?;
+        log.read_many(unknown.into_iter(), Caching::Bypass, |record| {
+            read.push(Crc::of(record.block()))
+        })?;
         let mut read = read.into_iter();
-        let checksums = covered.into_iter().filter_map(|kept| kept.or_else(|| read.next()));
+        let checksums = covered
+            .into_iter()
+            .filter_map(|kept| kept.or_else(|| read.next()));
         let hash = checksums.fold(hashing.hash.hash, |hash, next| next.after(hash));
         (hashing.hash.hash, hashing.last) = (hash, cursor.bookmark());
         // The rest of this key is too new. Without the jump, a key that is written between all steps would never end.

@@ -64,7 +64,7 @@ pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
 pub use quorate_backup::{
-    Archived, Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError,
+    Archived, Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Origin,
     Status as BackupStatus,
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};

@@ -66,6 +66,9 @@ pub struct StartOptions {
     pub dashboard: DashboardMode,
     /// The continuous backup, if there is one.
     pub backup: Option<ArchiveConfig>,
+    /// Whether the member learns from the heartbeats how long its leader may be silent: 0.3 s on a quiet network, and up to
+    /// the election timeout on a busy one. Unless this is set, it learns if both timeouts have their defaults.
+    pub learn_patience: Option<bool>,
 }
 
 /// An error that kept a member from starting, in one line that says what to do. Nothing has been changed.
@@ -165,7 +168,7 @@ impl Server {
             config,
             StartOptions {
                 dashboard: mode,
-                backup: None,
+                ..StartOptions::default()
             },
         )
         .await
@@ -221,6 +224,7 @@ impl Server {
         let peer_tls = security.peers.clone();
         let mut settings = replica_config(&config, &entrance, peers.listen()?, &metrics, &shared.announced);
         (settings.tls, settings.archive) = (security.peers, options.backup);
+        settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         managed.inspect(|managed| managed.start_keeper(&replica, &config.data_dir, peer_tls.clone()));
         crate::etcd_guard::place(&config.data_dir);
@@ -522,7 +526,6 @@ fn replica_config(
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
     let election_ticks = config.election_timeout.as_millis() / replica.tick.as_millis();
     replica.election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
-    replica.learn_patience = Some(config.learns_patience());
     replica.snapshots = SnapshotPolicy {
         every_entries: config.snapshot_count,
         ..SnapshotPolicy::default()

@@ -21,7 +21,10 @@ impl Process {
     /// If the program cannot be run.
     pub fn spawn(words: &[String], log: &Path) -> anyhow::Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
+        // Unoptimized members of tests that run at once pause for longer than a learned patience. A flag overrides this.
+        let timeout = cfg!(debug_assertions).then_some(("ETCD_ELECTION_TIMEOUT", "1000"));
         let child = Command::new("setpriv")
+            .envs(timeout)
             .args(["--pdeathsig", "KILL", "--"])
             .args(words)
             .stdin(Stdio::null())

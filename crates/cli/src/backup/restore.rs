@@ -5,8 +5,8 @@ use crate::snapshot::{NewMember, Output, TemporaryFile, interruptible, shown, si
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::output;
-use quorate_server::archive::{ArchiveConfig, Goal, Moment, Point, Scratch};
-use quorate_server::{ArchiveRestore, Archived, Bump};
+use quorate_server::archive::{ArchiveConfig, Goal, Moment, SKIPS_WRITES, Scratch};
+use quorate_server::{ArchiveRestore, Archived, Bump, Origin};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,8 +70,8 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let restore = ArchiveRestore::new(archive, goal, bump, member.clone());
     let restoring =
         interruptible(move |stop| Ok(restore.run(&mut watch(|| stop.load(Ordering::Relaxed)), stop)?));
-    let (restored, point) = restoring.await?;
-    output::print(&dated(shown(&restored, &member, output), point, output))
+    let (restored, origin) = restoring.await?;
+    output::print(&dated(shown(&restored, &member, output), origin, output))
 }
 
 /// Writes a file in etcd's format, and returns the text about it.
@@ -110,11 +110,15 @@ fn save(
             value.to_string()
         }
     };
-    Ok(dated(text, archived.point, output))
+    Ok(dated(text, archived.origin, output))
 }
 
-/// Adds the time of the state to the text about a restore.
-fn dated(text: String, point: Option<Point>, output: Output) -> String {
+/// Adds the time of the state to the text about a restore, and warns if later writes are missing.
+fn dated(text: String, origin: Origin, output: Output) -> String {
+    if origin.skips_writes {
+        output::print_error(SKIPS_WRITES);
+    }
+    let point = origin.point;
     match (output, serde_json::from_str::<Value>(&text)) {
         (Output::Json, Ok(mut value)) => {
             value["time"] = json!(point.map(|point| point.rfc3339()));

@@ -33,6 +33,7 @@ use quorate_server::{
 use std::convert::Infallible;
 use std::env;
 use std::net::Ipv4Addr;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -277,6 +278,12 @@ impl Options {
 
     fn start_options(&self) -> anyhow::Result<StartOptions> {
         let (mut options, is_managed) = (StartOptions::default(), self.cluster.members_file.is_some());
+        options.learn_patience = Some(
+            self.pace
+                .heartbeat_interval
+                .or(self.pace.election_timeout)
+                .is_none(),
+        );
         options.dashboard = self.connections.dashboard();
         options.backup = self.backup.archive(is_managed, self.member.data_dir.as_deref())?;
         Ok(options)
@@ -308,8 +315,8 @@ impl Options {
         let peer_urls = initial_cluster
             .listed_as(&member.name, &peer_urls)
             .unwrap_or(peer_urls);
-        let [heartbeat, election] = [self.pace.heartbeat_interval, self.pace.election_timeout]
-            .map(|millis| millis.map(|millis| Duration::from_millis(millis.get())));
+        let defaults = ServerConfig::new(member.name, data_dir);
+        let millis = |millis: NonZeroU64| Duration::from_millis(millis.get());
         Ok(without_unused_tls(ServerConfig {
             listen_peer_urls: member.listen_peer_urls,
             listen_client_urls: [member.listen_client_urls, member.listen_client_http_urls].concat(),
@@ -328,6 +335,14 @@ impl Options {
                 false => LearnerPromotion::ByHand,
             },
             strict_reconfig_check: cluster.strict_reconfig_check,
+            heartbeat_interval: self
+                .pace
+                .heartbeat_interval
+                .map_or(defaults.heartbeat_interval, millis),
+            election_timeout: self
+                .pace
+                .election_timeout
+                .map_or(defaults.election_timeout, millis),
             leader_patience: self.pace.leader_patience,
             snapshot_count: self.pace.snapshot_count.get(),
             snapshot_catchup_entries: self.pace.snapshot_catchup_entries.get(),
@@ -339,16 +354,10 @@ impl Options {
                 max_learners: usize::try_from(cluster.max_learners).unwrap_or(usize::MAX),
                 ..self.limits.into()
             },
-            auth: AuthConfig {
-                tokens: self.auth.auth_token,
-                simple_ttl: Duration::from_secs(self.auth.auth_token_ttl.get()),
-                bcrypt_cost: BcryptCost::new(self.auth.bcrypt_cost).unwrap_or_default(),
-                min_password_bytes: self.auth.min_password_bytes.into(),
-                max_failed_logins: self.auth.max_failed_logins,
-            },
+            auth: self.auth.into(),
             warn_after: self.log.warn_after(),
             corruption_checks: self.corruption.checks(),
-            ..ServerConfig::new(member.name, data_dir).with_timeouts(heartbeat, election)
+            ..defaults
         }))
     }
 }
@@ -381,6 +390,18 @@ fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
         ours.display()
     );
     Ok(ours)
+}
+
+impl From<flags::Auth> for AuthConfig {
+    fn from(flags: flags::Auth) -> Self {
+        Self {
+            tokens: flags.auth_token,
+            simple_ttl: Duration::from_secs(flags.auth_token_ttl.get()),
+            bcrypt_cost: BcryptCost::new(flags.bcrypt_cost).unwrap_or_default(),
+            min_password_bytes: flags.min_password_bytes.into(),
+            max_failed_logins: flags.max_failed_logins,
+        }
+    }
 }
 
 impl From<State> for ClusterState {
@@ -510,7 +531,7 @@ mod tests {
             "default=http://localhost:2380"
         );
         assert_eq!(config.advertise_client_urls, config.listen_client_urls);
-        assert!(config.check().is_ok() && config.learns_patience());
+        assert!(config.check().is_ok());
     }
 
     #[test]
@@ -640,6 +661,23 @@ mod tests {
         assert_eq!(rotation("--log-outputs a.log").unwrap(), None);
         let error = rotation(on).unwrap_err().to_string();
         assert!(error.contains("--log-outputs"), "{error}");
+    }
+
+    #[test]
+    fn a_member_learns_its_patience_unless_a_timeout_is_given() {
+        for (line, learns) in [
+            ("", true),
+            ("--election-timeout 1000", false),
+            ("--heartbeat-interval 100", false),
+        ] {
+            let words = ["start"].into_iter().chain(line.split_whitespace());
+            let options = Start::try_parse_from(words)
+                .unwrap()
+                .options
+                .start_options()
+                .unwrap();
+            assert_eq!(options.learn_patience, Some(learns), "{line}");
+        }
     }
 
     #[test]

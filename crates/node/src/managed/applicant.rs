@@ -290,7 +290,7 @@ impl fmt::Display for Wait {
             ),
             Self::ForAnswers(silent) => write!(
                 f,
-                "there is no answer from {}: start them, with the same list and certificates; a new cluster begins only \
+                "there is no answer from {}: start them, with the same list and certificates, unless they are restoring the backup; a new cluster begins only \
                  when all say that they have no data",
                 silent.join(", ")
             ),

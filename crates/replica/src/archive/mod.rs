@@ -39,7 +39,7 @@ use quorate_node::managed::Backup;
 
 pub(crate) use archiving::Archiving;
 #[doc(hidden)]
-pub use restore::Scratch;
+pub use restore::{SKIPS_WRITES, Scratch};
 
 use crate::config::Config;
 

@@ -128,7 +128,11 @@ impl Scratch {
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
         let folder = self.0.join("state");
-        archive.replay(goal, &mut InFolder { folder, machine }, watch)
+        let state = archive.replay(goal, &mut InFolder { folder, machine }, watch)?;
+        if state.skips_writes {
+            tracing::warn!("{SKIPS_WRITES}");
+        }
+        Ok(state)
     }
 }
 
@@ -158,3 +162,7 @@ impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
         Ok(Arc::new(OsDisk::open(&self.folder)?))
     }
 }
+
+/// The warning for [`Replayed::skips_writes`].
+pub const SKIPS_WRITES: &str =
+    "the backup has later writes than the restored state, but they are in a lineage without a full copy";

@@ -13,9 +13,23 @@ use crate::transport::Deliver;
 
 /// The receiver of everything that the transport brings.
 pub(super) struct InboxDelivery<M: Machine> {
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) apply: Arc<Queue<ApplyWork<M>>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
+    inbox: Arc<Inbox<M>>,
+    apply: Arc<Queue<ApplyWork<M>>>,
+    stop_signal: Arc<StopSignal<M>>,
+}
+
+impl<M: Machine> InboxDelivery<M> {
+    pub(super) fn new(
+        inbox: &Arc<Inbox<M>>,
+        apply: &Arc<Queue<ApplyWork<M>>>,
+        stop_signal: &Arc<StopSignal<M>>,
+    ) -> Self {
+        Self {
+            inbox: Arc::clone(inbox),
+            apply: Arc::clone(apply),
+            stop_signal: Arc::clone(stop_signal),
+        }
+    }
 }
 
 impl<M: Machine> Deliver for InboxDelivery<M> {

@@ -22,6 +22,7 @@
 mod batching;
 mod caretaker;
 mod commit_delay;
+mod connection;
 mod delivery;
 mod health;
 mod inbox;
@@ -48,7 +49,7 @@ use std::time::Duration;
 
 use quorate_node::tuning::FREEING;
 use quorate_raft::{
-    Configuration, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored, Transferee,
+    Configuration, Index, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored, Transferee,
 };
 use quorate_wal::{DirLock, Disk, OsDisk};
 use tokio::sync::watch;
@@ -68,21 +69,19 @@ use crate::config::{Config, FIRST_GROUP};
 use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
 use crate::health::{Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
-use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
+use crate::local::LocalNetwork;
 use crate::machine::Machine;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use crate::segments::Load;
-use crate::storage::{
-    self, DiskRoom, Identity, KnownPeers, Options, PeerStarts, ProgressFile, Snapshots, StorageError,
-};
+use crate::storage::{self, DiskRoom, Identity, Options, ProgressFile, Snapshots, StorageError};
 use crate::supervision::Supervision;
-use crate::transport::{self, Memory, PeerListener, Requests, Transport};
+use crate::transport::{self, PeerListener, Requests, Transport};
+use connection::{Connection, PeerWork, TransportParts};
 use delivery::InboxDelivery;
 use health::HealthThreads;
 use mailbox::Amount;
 use main_loop::MainLoop;
-use ports::PeerOutbox;
 use reactor::Reactor;
 use supervising::Supervising;
 use workers::Workers;
@@ -282,25 +281,13 @@ pub(crate) fn start<M: Machine>(
     let kind = kind_of(&config, &stored);
     let mut applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
     applier.replay_first(opened.committed);
-    let node = Node::restarted(core_config(&config, kind)?, stored, opened.committed)?;
-    let node = with_patience(&config, node.with_unique_commands(M::is_unique));
-    let members = node.status().configuration;
+    let node = restart_core::<M>(&config, kind, stored, opened.committed)?;
 
     let inbox = new_inbox(&config);
     let stop_signal = Arc::new(StopSignal::new(Arc::clone(&inbox), &config.data_dir));
     let mut workers = Workers::new(lock, Archiving::open(&config, &disk, &storage)?);
-    let delivery = InboxDelivery {
-        inbox: Arc::clone(&inbox),
-        apply: Arc::clone(&workers.queues.apply),
-        stop_signal: Arc::clone(&stop_signal),
-    };
-    let parts = TransportParts {
-        identity,
-        members,
-        snapshots: storage.snapshots(),
-        progress: storage.progress_file(),
-        disk: Arc::clone(&disk),
-    };
+    let delivery = InboxDelivery::new(&inbox, &workers.queues.apply, &stop_signal);
+    let parts = TransportParts::of(identity, &node, &storage, &disk);
     let connection = Connection::open(&config, network, parts, delivery)?;
     let ports = workers
         .queues
@@ -375,94 +362,6 @@ fn restore<M: Machine>(
         directory: config.data_dir.clone(),
         source,
     })
-}
-
-/// The ends of a node's connection to its peers.
-struct Connection {
-    post: PeerOutbox,
-    carrier: PeerWork,
-    /// The way of the reports of health, and the certificates with which it is secured.
-    reports: (Peers, Certificates),
-    /// The address on which the node listens, if it does.
-    address: Option<SocketAddr>,
-    requests: Option<Arc<Requests>>,
-}
-
-/// The work for the peers: all messages over TCP, or only snapshots within a process.
-enum PeerWork {
-    Sockets(Box<Transport>),
-    Local(LocalCourier, LocalStopper),
-}
-
-/// The parts of a node that its transport needs.
-struct TransportParts {
-    identity: Identity,
-    members: Arc<Configuration>,
-    snapshots: Snapshots,
-    progress: ProgressFile,
-    disk: Arc<dyn Disk>,
-}
-
-impl Connection {
-    fn open<M: Machine>(
-        config: &Config,
-        network: PeerNetwork,
-        parts: TransportParts,
-        delivery: InboxDelivery<M>,
-    ) -> Result<Self, StartError> {
-        match network {
-            PeerNetwork::Sockets(listener) => Self::by_sockets(config, parts, listener, delivery),
-            PeerNetwork::Local(network) => Ok(Self::local(&network, config.node, parts.snapshots, delivery)),
-        }
-    }
-
-    fn by_sockets<M: Machine>(
-        config: &Config,
-        own: TransportParts,
-        door: PeerListener,
-        mailroom: InboxDelivery<M>,
-    ) -> Result<Self, StartError> {
-        let directory = config.data_dir.display().to_string();
-        let within = |error: StorageError| error.within(&directory);
-        let memory = Memory {
-            known: KnownPeers::open(Arc::clone(&own.disk), &directory).map_err(within)?,
-            starts: PeerStarts::open(own.disk, &directory).map_err(within)?,
-            progress: own.progress,
-        };
-        let storage = (own.snapshots, memory);
-        let (transport, outbox) = Transport::new(
-            config,
-            own.identity,
-            random()?,
-            door,
-            storage,
-            own.members,
-            Arc::new(mailroom),
-        )?;
-        Ok(Self {
-            post: PeerOutbox::Sockets(outbox),
-            address: Some(transport.address()),
-            requests: Some(transport.requests()),
-            reports: (Peers::Sockets(transport.links()), transport.certificates()),
-            carrier: PeerWork::Sockets(Box::new(transport)),
-        })
-    }
-
-    fn local<M: Machine>(
-        network: &LocalNetwork,
-        node: NodeId,
-        snapshots: Snapshots,
-        mailroom: InboxDelivery<M>,
-    ) -> Self {
-        let (outbox, courier, stopper) = network.join(node, Arc::new(mailroom), snapshots);
-        Self {
-            post: PeerOutbox::Local(outbox),
-            carrier: PeerWork::Local(courier, stopper),
-            reports: (Peers::Local(network.clone()), Box::new(Vec::new)),
-            address: None,
-            requests: None,
-        }
-    }
 }
 
 /// A node from its first input to the end of its last thread.
@@ -610,11 +509,18 @@ fn core_config(config: &Config, kind: MemberKind) -> Result<quorate_raft::Config
     })
 }
 
-fn with_patience(config: &Config, node: Node) -> Node {
-    match config.learns_patience() {
+fn restart_core<M: Machine>(
+    config: &Config,
+    kind: MemberKind,
+    stored: Stored,
+    committed: Index,
+) -> Result<Node, StartError> {
+    let node =
+        Node::restarted(core_config(config, kind)?, stored, committed)?.with_unique_commands(M::is_unique);
+    Ok(match config.learns_patience() {
         true => node.with_learned_patience(),
         false => node,
-    }
+    })
 }
 
 fn spawn(

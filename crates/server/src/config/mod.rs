@@ -68,7 +68,7 @@ pub struct ServerConfig {
     /// The time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
     /// The time without a leader after which a follower starts an election. At least five heartbeats. While both
-    /// have their defaults, a follower may start sooner: see [`Self::learns_patience`].
+    /// have their defaults, a follower may start sooner: see [`crate::StartOptions::learn_patience`].
     pub election_timeout: Duration,
     /// The time that a starting member waits for a leader before it answers serializable reads from its own,
     /// perhaps outdated, data. At least four election timeouts count.
@@ -177,22 +177,7 @@ impl ServerConfig {
         }
     }
 
-    /// Sets the timeouts that are given. If any is, the member always waits for the election timeout, even if the
-    /// values are the defaults.
-    #[must_use]
-    pub fn with_timeouts(mut self, heartbeat: Option<Duration>, election: Option<Duration>) -> ServerConfig {
-        self.heartbeat_interval = heartbeat.unwrap_or(self.heartbeat_interval);
-        self.election_timeout = election.unwrap_or(self.election_timeout);
-        if heartbeat.or(election).is_some() && self.learns_patience() {
-            // Programs name all fields of this type, so it cannot get one for this. Ticks are whole milliseconds.
-            self.election_timeout += Duration::from_nanos(1);
-        }
-        self
-    }
-
-    /// True if no timeout is set. The member then learns from the heartbeats how long its leader may be silent: 0.3 s
-    /// on a quiet network, and up to the election timeout on a busy one.
-    pub fn learns_patience(&self) -> bool {
+    pub(crate) fn has_default_timeouts(&self) -> bool {
         self.heartbeat_interval == DEFAULT_HEARTBEAT_INTERVAL
             && self.election_timeout == DEFAULT_ELECTION_TIMEOUT
     }

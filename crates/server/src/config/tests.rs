@@ -180,20 +180,6 @@ fn the_shortest_lease_outlasts_an_election() {
 }
 
 #[test]
-fn a_member_learns_its_patience_unless_a_timeout_is_given() {
-    let given = |heartbeat: Option<u64>, election: Option<u64>| {
-        let [heartbeat, election] = [heartbeat, election].map(|millis| millis.map(Duration::from_millis));
-        let config = three("a").with_timeouts(heartbeat, election);
-        config.check().unwrap();
-        (config.learns_patience(), config.election_timeout.as_millis())
-    };
-    assert_eq!(given(None, None), (true, 1000));
-    assert_eq!(given(None, Some(1000)), (false, 1000));
-    assert_eq!(given(Some(100), None), (false, 1000));
-    assert_eq!(given(Some(50), Some(500)), (false, 500));
-}
-
-#[test]
 fn a_cluster_prints_as_it_was_read() {
     let text = "a=http://h:1,a=http://h:2,b=http://h:3";
     assert_eq!(text.parse::<InitialCluster>().unwrap().to_string(), text);

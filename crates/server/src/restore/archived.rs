@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::sync::atomic::AtomicBool;
 
-use quorate::archive::{ArchiveConfig, Goal, Point, Scratch, Watch};
-use quorate_backup::{Archived, HashCheck};
+use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
+use quorate_backup::{Archived, HashCheck, Origin};
 
 use super::staging::{Staging, at};
 use super::{Restore, RestoreError, Restored};
@@ -48,17 +48,13 @@ impl ArchiveRestore {
         }
     }
 
-    /// Creates the data directory, and returns the point of its state as in [`Archived::point`]. It blocks, and gives up
+    /// Creates the data directory. It blocks, and gives up
     /// if `watch` says so while it reads, or if `stop` is set while it writes.
     ///
     /// # Errors
     /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
     #[inline(never)]
-    pub fn run(
-        &self,
-        watch: &mut Watch<'_>,
-        stop: &AtomicBool,
-    ) -> Result<(Restored, Option<Point>), RestoreError> {
+    pub fn run(&self, watch: &mut Watch<'_>, stop: &AtomicBool) -> Result<(Restored, Origin), RestoreError> {
         self.member.check_members()?;
         let archive = self.archive.open()?;
         let staging = Staging::begin(&self.member.data_dir)?;
@@ -91,6 +87,6 @@ impl ArchiveRestore {
             .write_to(&staging, stop)?;
         drop(scratch);
         staging.finish()?;
-        Ok((restored, archived.point))
+        Ok((restored, archived.origin))
     }
 }
