@@ -15,8 +15,9 @@ async fn filled() -> (Cluster, RangeResponse) {
     let mut cluster = Cluster::start_with(1, |config| config.snapshot_count = 100).await;
     let mut client = cluster.client(0);
     for n in 0..450 {
+        // A snapshot is due only when the entries since the last one are four times its size.
         client
-            .put(&format!("k{:02}", n % 80), &format!("value {n}"))
+            .put(&format!("k{:02}", n % 80), &format!("value {n:<200}"))
             .await;
     }
     let all = client.range(range("\0", "\0")).await;
