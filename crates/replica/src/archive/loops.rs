@@ -113,8 +113,10 @@ impl Archiving {
                 begun,
             };
             let outcome = match upkeep.step(&head, SystemTime::now(), &mut member) {
-                // Nobody sees the error if the reason is that the node has stopped, or no longer leads.
-                Err(ArchiveError::Stopped) => Err(ArchiveError::Local(SCARCE.to_owned())),
+                // Nobody sees the error if the reason is that the node no longer leads.
+                Err(ArchiveError::Stopped) if !member.goes_on() => {
+                    Err(ArchiveError::Local(SCARCE.to_owned()))
+                }
                 outcome => outcome,
             };
             match (&outcome, upkeep.covered()) {
