@@ -143,6 +143,10 @@ class EtcdCluster(Cluster):
     def serves(self, member):
         return json.loads(self.request(member, "/health"))["health"] == "true"
 
+    def serves_reads(self, member):
+        """True once a linearizable read succeeds."""
+        return bool(self.request(member, "/v3/kv/range", {"key": "AA=="}))
+
     def leads(self, member):
         status = self.status(member)
         return status.get("leader") == status["header"]["member_id"]

@@ -9,8 +9,12 @@ SMALL_READS = [
     Metric("median small read, ms", ("small_reads_us", "p50"), 1000),
     Metric("slowest small read, ms", ("small_reads_us", "max"), 1000),
 ]
+WAIT = Metric("wait, ms", ("wait_seconds",), 0.001)
+IDLE = Metric("CPU, % of a core", ("idle_percent",))
 EXTRAS = [
     *SMALL_READS,
+    WAIT,
+    IDLE,
     Metric("events/s", ("watch", "per_second")),
     Metric("watchers' lag at the end, ms", ("watch", "lag_us"), 1000),
     Metric("disturbance, s", ("event_seconds",)),
@@ -39,9 +43,11 @@ def headline(results):
 
 def summary(results):
     text = "# Quorate beside others\n\n" + describe_runs(results)
-    text += overview(results, "Requests per second", "throughput", WORKLOADS)
-    text += overview(results, "Milliseconds without a write", "gap", ["outage", "outage-retry"])
+    text += overview(results, "Requests per second", METRICS["throughput"], WORKLOADS)
+    text += overview(results, "Milliseconds without a write", METRICS["gap"], ["outage", "outage-retry", "freeze"])
     text += lists(results)
+    text += overview(results, "Waits: milliseconds", WAIT, ["hash", "restart"])
+    text += overview(results, "Percent of a core", IDLE, ["idle"])
     rows = [[title, spread(results, "machine", "limits", Metric("", (key,)))] for key, title in limits.TITLES.items()]
     text += table("Limits of the machine", ["limit", "µs"], rows)
     rows = [["1,024", spread(results, "quorate", "durable", METRICS["throughput"])]]
@@ -56,7 +62,7 @@ def details(results):
 def overview(results, title, metric, names):
     systems = results.systems()
     rows = [
-        [WORKLOADS[name].title, *(spread(results, system, name, METRICS[metric]) for system in systems)]
+        [WORKLOADS[name].title, *(spread(results, system, name, metric) for system in systems)]
         for name in names
     ]
     return table(title, ["work", *map(results.labels.get, systems)], rows)

@@ -1,5 +1,6 @@
 """The workloads of the comparison. Each is a function of a cluster and the options, and returns figures."""
 
+import signal
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,7 +8,7 @@ from functools import partial
 
 from .client import Client, fill, measure, write
 from .clusters import EmptyServer, EtcdCluster, ZooKeeperCluster
-from .process import wait_until
+from .process import cpu_seconds, wait_until
 
 KEYS = 10_000
 # A load that every system carries easily, so that latency shows the disturbance alone.
@@ -60,6 +61,34 @@ def lists(**flags):
     return run
 
 
+def hashing(cluster, options):
+    load_objects(cluster, options)
+    leader, began = cluster.leader(), time.monotonic()
+    cluster.request(leader, "/v3/maintenance/hash", {})
+    return {"wait_seconds": time.monotonic() - began, "failed": 0}
+
+
+def restart(cluster, options):
+    load_objects(cluster, options)
+    follower = (cluster.leader() + 1) % len(cluster.members)
+    cluster.kill(follower)
+    began = time.monotonic()
+    cluster.start(follower)
+    wait_until("the follower answers", lambda: cluster.serves_reads(follower), pause=0.01)
+    return {"wait_seconds": time.monotonic() - began, "failed": 0}
+
+
+def idle(cluster, options):
+    def used():
+        return sum(cpu_seconds(process.pid) for process in cluster.processes.values())
+
+    # Members count as busy for some seconds after their last write.
+    time.sleep(2 * options.seconds)
+    before, seconds = used(), 5 * options.seconds
+    time.sleep(seconds)
+    return {"idle_percent": 100 * (used() - before) / seconds / len(cluster.members), "failed": 0}
+
+
 def during(cluster, options, event):
     """Measures paced puts until `event` has returned, and at least for the usual time."""
     with Client(cluster, "put", duration=ENDLESS, **PACED) as client:
@@ -110,11 +139,25 @@ def outage(cluster, _options, timeout):
     with Client(cluster, "put", clients=8, conns=8, duration=ENDLESS, timeout=timeout) as client:
         client.wait_for(seconds=0.3, answered=100)
         cluster.kill(leader)
-        # Only a count from after the kill can prove that writes have resumed.
-        client.wait_for(seconds=client.progress["seconds"] + 0.2)
-        client.wait_for(answered=client.progress["answered"] + 100)
-        # The final report would wait for each stuck request, and count that silence as a gap.
-        return {name: client.progress[name] for name in ("longest_gap_us", "failed")}
+        return until_writes_resume(client)
+
+
+def freeze(cluster, _options):
+    # Quorate shortens its timeout once it has seen heartbeats for three seconds.
+    time.sleep(3.5)
+    leader = cluster.leader()
+    with Client(cluster, "put", clients=8, conns=8, duration=ENDLESS, timeout="100ms") as client:
+        client.wait_for(seconds=0.3, answered=100)
+        cluster.processes[leader].send_signal(signal.SIGSTOP)
+        return until_writes_resume(client)
+
+
+def until_writes_resume(client):
+    # Only a count from after the failure can prove that writes have resumed.
+    client.wait_for(seconds=client.progress["seconds"] + 0.2)
+    client.wait_for(answered=client.progress["answered"] + 100)
+    # The final report would wait for each stuck request, and count that silence as a gap.
+    return {name: client.progress[name] for name in ("longest_gap_us", "failed")}
 
 
 @dataclass
@@ -148,6 +191,10 @@ WORKLOADS = {
     "list-reads": Workload("list in one response, with small reads", "lists", ETCD, lists(small_reads=True)),
     "list-500": Workload("list in pages of 500", "lists", ETCD, lists(page=500)),
     "list-count": Workload("count of a list's keys", "lists", ETCD, lists(count_only=True)),
+    "hash": Workload("hash of the keys of the lists", "lists", ETCD, hashing),
+    "restart": Workload("start of a follower with these keys", "lists", ETCD, restart),
+    "idle": Workload("idle member", "quiet", ETCD, idle),
+    "freeze": Workload("frozen leader, clients wait 100 ms", "quiet", ETCD, freeze),
     "compaction": Workload("1000 puts/s, compaction", "faults", ETCD, compaction),
     "snapshot": Workload("1000 puts/s, snapshot transfer", "faults", STORES, snapshot),
     "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
@@ -166,4 +213,4 @@ HEADLINE = {
 }
 LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.
-GROUPS = {"basic": {}, "kubernetes": {}, "lists": {}, "faults": {"snapshot_count": 5000}}
+GROUPS = {"basic": {}, "kubernetes": {}, "lists": {}, "quiet": {}, "faults": {"snapshot_count": 5000}}

@@ -27,6 +27,8 @@ pub struct Backup {
     head: Arc<BackupHead>,
     time_left: Arc<BTreeMap<LeaseId, i64>>,
     next: Position,
+    /// The position before which a part of a backup ends.
+    end: Option<Position>,
     /// The number of unreadable versions so far; `None` if they are errors.
     skipped: Option<usize>,
 }
@@ -116,6 +118,7 @@ impl Keyspace {
             open: Arc::clone(&self.snapshots),
             head: Arc::new(head),
             next: Position::FIRST,
+            end: None,
             skipped: None,
         }
     }
@@ -150,6 +153,9 @@ impl Reader {
         let (mut bytes, mut scanned) = (0, 0);
         let mut versions = Vec::new();
         for (position, record) in self.store.log.between(backup.next, backup.head.revision)? {
+            if backup.end.is_some_and(|end| end <= position) {
+                break;
+            }
             if bytes >= limits.bytes || scanned >= limits.scanned {
                 let is_last = false;
                 return Ok(Some(BackupBatch { versions, is_last }));
@@ -168,6 +174,22 @@ impl Reader {
         }
         let is_last = true;
         Ok(Some(BackupBatch { versions, is_last }))
+    }
+
+    /// Takes the next versions out of a backup, with at most about `stored_bytes` in their files. The part that is
+    /// returned ends after them, and another thread can read it. Returns `None` if the rest is no larger.
+    #[must_use]
+    pub fn split_backup(&self, backup: &mut Backup, stored_bytes: usize) -> Option<Backup> {
+        let end = self.store.log.position_after(backup.next, stored_bytes)?;
+        if end.main > backup.head.revision || backup.end.is_some_and(|own| own <= end) {
+            return None;
+        }
+        let part = Backup {
+            end: Some(end),
+            ..backup.clone()
+        };
+        backup.next = end;
+        Some(part)
     }
 
     /// True if a read or a watch can see the version when `compacted` is the oldest readable revision.
@@ -232,7 +254,7 @@ impl Backup {
 
     /// Makes the next batch begin with the first version again.
     pub fn rewind(&mut self) {
-        self.next = Position::FIRST;
+        (self.next, self.end) = (Position::FIRST, None);
     }
 }
 

@@ -5,12 +5,16 @@
 
 /// The CRC-32C of some bytes, and their number.
 #[derive(Clone, Copy, Debug)]
+#[repr(C, packed(4))]
 pub(crate) struct Crc {
     value: u32,
     bytes: usize,
 }
 
 impl Crc {
+    /// That of no bytes.
+    pub(crate) const EMPTY: Self = Self { value: 0, bytes: 0 };
+
     pub(crate) fn new(value: u32, bytes: usize) -> Self {
         Self { value, bytes }
     }
@@ -27,18 +31,45 @@ impl Crc {
             .map(|(digit, powers)| powers[usize::from(digit)]);
         factors.fold(first, multiply) ^ self.value
     }
+
+    /// That of these bytes, followed by those of `next`.
+    pub(crate) fn followed_by(self, next: Self) -> Self {
+        Self::new(next.after(self.value), self.bytes + next.bytes)
+    }
 }
 
 /// The product of two polynomials, modulo that of the CRC. The highest bit is the coefficient of 1.
-const fn multiply(mut a: u32, mut b: u32) -> u32 {
-    let mut product = 0;
-    while a != 0 {
-        product ^= b * (a >> 31);
-        a <<= 1;
-        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
+const fn multiply(a: u32, b: u32) -> u32 {
+    // An ordinary multiplication will do for every fourth bit, because its carries stay in the gaps between them.
+    const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
+    let (a, b, mut product, mut n) = (a as u64, b as u64, 0, 0);
+    while n < 16 {
+        let (i, j) = (n / 4, n % 4);
+        product ^= ((a & EVERY_FOURTH << i) * (b & EVERY_FOURTH << j)) & EVERY_FOURTH << ((i + j) % 4);
+        n += 1;
     }
-    product
+    let [excess @ .., e, f, g, h] = (product << 1).to_le_bytes();
+    let (mut remainder, mut place) = (u32::from_le_bytes([e, f, g, h]), 0);
+    while place < 4 {
+        remainder ^= REMAINDERS[place][excess[place] as usize];
+        place += 1;
+    }
+    remainder
 }
+
+/// `REMAINDERS[place][byte]` is the remainder of that byte among the powers of x from 32 to 63.
+static REMAINDERS: [[u32; 256]; 4] = {
+    let (mut remainders, mut n) = ([[0; 256]; 4], 0_u32);
+    while n < 1024 {
+        let (mut remainder, mut power) = ((n % 256) << (n / 256 * 8), 0);
+        while power < 32 {
+            (remainder, power) = ((remainder >> 1) ^ (POLYNOMIAL * (remainder & 1)), power + 1);
+        }
+        remainders[n as usize / 256][n as usize % 256] = remainder;
+        n += 1;
+    }
+    remainders
+};
 
 /// `POWERS[place][digit]` is the factor for `digit` times 256 to the power of `place` bytes.
 static POWERS: [[u32; 256]; 8] = {

@@ -2,8 +2,8 @@
 //!
 //! - The hash of a revision covers what a read at that revision sees. Compactions do not change it.
 //! - The hash of the state covers everything that commands have made, including readable history and leases.
-//! - The index has the checksum of each record, and these are joined. So no value is read, unless the caller asks for that
-//!   or the index came from a release without checksums. The result is the same either way.
+//! - The index has the checksum of each record, and keeps them joined for each of its blocks. So no value is read, unless
+//!   the caller asks for that or the version was written by a release without checksums. The result is the same either way.
 //! - Both are computed in steps, and commands may be applied between two steps. The result is that of the moment
 //!   at which the computation began.
 
@@ -12,10 +12,10 @@ use std::sync::Arc;
 use prost::Message;
 
 use crate::crc::Crc;
-use crate::index::{Bookmark, Entry};
+use crate::index::{Bookmark, Checksums, Entry};
 use crate::log::Caching;
 use crate::reader::IN_MEMORY;
-use crate::record::{HEADER, Position};
+use crate::record::Position;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::alarm_to_wire;
 use crate::{Error, Keyspace, Reader, Revision};
@@ -46,6 +46,8 @@ pub struct HashProgress {
     hash: HashKv,
     /// The last version that was examined.
     last: Bookmark,
+    /// The checksums that the last step has read because the index lacks them.
+    learned: Vec<(Bookmark, u32)>,
 }
 
 /// The versions that a checksum covers.
@@ -135,6 +137,18 @@ impl Keyspace {
         self.reader().hash_step(hashing, max_bytes).expect(IN_MEMORY)
     }
 
+    /// Puts the checksums that the last step had to read into the index, so that no later hash reads these values.
+    pub fn keep_checksums(&mut self, hashing: &mut HashProgress) {
+        let is_own = Arc::ptr_eq(&self.snapshots, &hashing.open);
+        for (version, checksum) in hashing.learned.drain(..).filter(|_| is_own) {
+            // The index has no way to keep a checksum of 0.
+            if checksum != 0 && self.store.index.set_checksum(&version, checksum) {
+                // A snapshot of changes has no old versions.
+                self.sweep.removals = None;
+            }
+        }
+    }
+
     fn begin_hash(&self, scope: Scope, revision: Revision, hash: u32) -> HashProgress {
         let compacted = self.compacted();
         HashProgress {
@@ -147,6 +161,7 @@ impl Keyspace {
                 compacted,
             },
             last: Bookmark::START,
+            learned: Vec::new(),
         }
     }
 
@@ -171,26 +186,36 @@ impl Reader {
             return Ok(HashStep::Replaced);
         }
         let mut cursor = self.store.index.after(hashing.last.clone());
-        let (mut left, mut covered, mut unknown) = (max_bytes.max(1), Vec::new(), Vec::new());
-        while left > 0
-            && let Some(entry) = cursor.advance()
-        {
+        let (mut left, mut covered, mut unread) = (max_bytes.max(1), Vec::new(), Vec::new());
+        while left > 0 {
+            while !hashing.reads_values
+                && let Some(joined) = cursor.skip_block(hashing.hash.revision, |kept| hashing.choose(kept))
+            {
+                covered.push(Some(joined));
+                left = left.saturating_sub(VISIT_COST);
+            }
+            let Some(entry) = cursor.advance() else { break };
             // Passing over a version has a price too. Otherwise one step could walk through the whole index.
             left = left.saturating_sub(VISIT_COST);
             if hashing.covers(&entry, cursor.successor()) {
-                let kept = entry.checksum.filter(|_| !hashing.reads_values);
-                let bytes = HEADER + cursor.key().len() + entry.value_bytes;
-                covered.push(kept.map(|checksum| Crc::new(checksum.get(), bytes)));
+                let kept = entry.crc(cursor.key()).filter(|_| !hashing.reads_values);
+                covered.push(kept);
                 if kept.is_none() {
                     left = left.saturating_sub(entry.size(cursor.key()));
-                    unknown.push(entry.position);
+                    unread.push((
+                        entry.position,
+                        entry.checksum.is_none().then(|| cursor.bookmark()),
+                    ));
                 }
             }
         }
-        let (log, mut read) = (&self.store.log, Vec::with_capacity(unknown.len()));
-        log.read_many(unknown.into_iter(), Caching::Bypass, |record| {
+        let (positions, mut read) = (unread.iter().map(|(position, _)| *position), Vec::new());
+        self.store.log.read_many(positions, Caching::Bypass, |record| {
             read.push(Crc::of(record.block()))
         })?;
+        let learned = unread.into_iter().zip(&read);
+        hashing.learned =
+            Vec::from_iter(learned.filter_map(|((_, lacking), crc)| Some((lacking?, crc.after(0)))));
         let mut read = read.into_iter();
         let checksums = covered
             .into_iter()
@@ -216,6 +241,14 @@ impl HashProgress {
         Self {
             reads_values: true,
             ..self
+        }
+    }
+
+    /// The checksum of those versions of a block that [`Self::covers`] is true of, if the block has it.
+    fn choose(&self, kept: &Checksums) -> Option<Crc> {
+        match self.scope {
+            Scope::Keys => Some(kept.of_keys),
+            Scope::History => (self.hash.compacted < kept.superseded_at).then_some(kept.of_history),
         }
     }
 

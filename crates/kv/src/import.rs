@@ -19,7 +19,7 @@ use crate::record::{NewVersion, Position, Record};
 use crate::store::Store;
 use crate::{
     Alarm, AuthRevision, AuthStatus, AuthStore, AuthSwitch, BackupUser, KeyRange, Keyspace, LeaseEpoch,
-    LeaseId, Permission, Revision, RoleName, Version, VersionContent,
+    LeaseId, Permission, Revision, RoleName, StoreSize, Version, VersionContent,
 };
 
 /// A keyspace that is being built.
@@ -232,9 +232,16 @@ impl Import {
         let orphans = self.detach_missing_leases();
         let auth = self.auth();
         let mut leases = numbered(self.leases);
-        let attach = |key: &[u8], entry: &Entry| leases.reattach(key, None, entry.lease);
-        let store =
-            Store::restored((self.revision, self.compacted), self.index, log, attach).map_err(ImportError)?;
+        let (mut size, mut cursor) = (StoreSize::default(), self.index.after(Bookmark::START));
+        while let Some(entry) = cursor.advance() {
+            if entry.revision() <= Revision::FIRST {
+                return Err(ImportError("a version has an impossible revision"));
+            }
+            if size.count(cursor.key(), &entry, cursor.successor()) {
+                leases.reattach(cursor.key(), None, entry.lease);
+            }
+        }
+        let store = Store::restored((self.revision, self.compacted), self.index, size, log);
         let keyspace = Keyspace {
             leases,
             alarms: self.alarms,

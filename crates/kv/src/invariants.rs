@@ -4,9 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::Keyspace;
-use crate::index::{Block, Bookmark, KeyIndex};
-use crate::store::Store;
+use crate::index::{Bookmark, Builder, KeyIndex, keep_all};
+use crate::{Keyspace, StoreSize};
 
 /// Checks a keyspace that was built by commands, or restored from the snapshot of one.
 ///
@@ -21,16 +20,18 @@ pub fn check(keyspace: &Keyspace) {
     check_index(&store.index);
 
     // A restore counts everything anew, and must come to what the commands have counted on the way.
-    let mut named = BTreeSet::new();
-    let revisions = (store.revision(), store.compacted());
-    let recounted = Store::restored(revisions, store.index.clone(), store.log.clone(), |key, entry| {
-        named.extend(entry.lease.map(|lease| (lease, key.to_vec())));
-    });
-    assert_eq!(
-        recounted.map(|store| store.size()),
-        Ok(store.size()),
-        "the size of the keyspace"
-    );
+    let (mut named, mut size) = (BTreeSet::new(), StoreSize::default());
+    let mut cursor = store.index.after(Bookmark::START);
+    while let Some(entry) = cursor.advance() {
+        assert!(
+            entry.revision() <= store.revision(),
+            "a version is of a future revision"
+        );
+        if size.count(cursor.key(), &entry, cursor.successor()) {
+            named.extend(entry.lease.map(|lease| (lease, cursor.key().to_vec())));
+        }
+    }
+    assert_eq!(size, store.size(), "the size of the keyspace");
 
     let attached = keyspace
         .leases()
@@ -43,16 +44,17 @@ pub fn check(keyspace: &Keyspace) {
 }
 
 /// The versions are in order, each is found by a search, and their memory is counted.
-fn check_index(index: &KeyIndex) {
-    let mut rebuilt = KeyIndex::default();
+pub(crate) fn check_index(index: &KeyIndex) {
+    let nothing = KeyIndex::default();
+    let mut builder = Builder::new(&nothing, keep_all);
     for block in index.branches().iter().flat_map(|branch| branch.blocks()) {
         let (mut rows, mut checksums) = (Vec::new(), Vec::new());
         block.save(&mut rows, &mut checksums);
-        let block = Block::parse(&rows, &mut Some(&checksums))
-            .expect("a block keeps the rules that a restore checks");
-        assert!(rebuilt.append(block), "the blocks of the index are out of order");
+        builder
+            .push_saved(&rows, &mut Some(&checksums))
+            .expect("the blocks keep the rules that a restore checks");
     }
-    assert_eq!(rebuilt.memory(), index.memory(), "the memory of the index");
+    assert_eq!(index.recount_memory(), index.memory(), "the memory of the index");
     let mut cursor = index.after(Bookmark::START);
     while let Some(entry) = cursor.advance() {
         assert_eq!(

@@ -129,6 +129,31 @@ impl RevisionLog {
         }
     }
 
+    /// True if the log is known to have no record at a position.
+    pub(crate) fn lacks(&self, position: Position) -> bool {
+        match &*self.0 {
+            Backend::Memory(records) => !lock(records).contains_key(&position),
+            Backend::Files(storage, _) => matches!(storage.segments.place(stored(position)), Ok(None)),
+        }
+    }
+
+    /// The position at which about `bytes` of stored records from `from` on have ended. `None` if there are fewer.
+    pub(crate) fn position_after(&self, from: Position, bytes: usize) -> Option<Position> {
+        self.storage()?
+            .segments
+            .position_after(stored(from), bytes)
+            .map(loaded)
+    }
+
+    /// The mean size of a record in the files. 0 if there are none.
+    pub(crate) fn mean_stored_bytes(&self) -> usize {
+        let usage = self
+            .storage()
+            .map(|storage| storage.segments.usage())
+            .unwrap_or_default();
+        usize::try_from(usage.live_bytes / usage.live_records.max(1) as u64).unwrap_or(0)
+    }
+
     /// Looks up a record that the index names. No file is read.
     pub(crate) fn find(&self, position: Position) -> Result<Found, Error> {
         let (storage, cache) = match &*self.0 {

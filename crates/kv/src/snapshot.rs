@@ -16,6 +16,8 @@
 //! - A *whole* snapshot (formats 1 and 2) has every record, and compactions remove none while it is open. Equal
 //!   states make equal streams: versions that no read or watch can see are left out, even if they are still stored.
 //! - A snapshot *of the index* (format 3) has no records. It belongs to the list of segments of the same moment.
+//! - A snapshot *of changes* (format 4) is like that, but has only the versions after some revision. A restore reads
+//!   it and then the snapshot of that revision, as one stream.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,17 +25,20 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::index::{Bookmark, Branch};
+use crate::index::{Bookmark, Branch, KeyIndex};
 use crate::lease::SavedLease;
 use crate::log_entry::millis;
 use crate::reader::IN_MEMORY;
+use crate::removals::Removals;
 use crate::snapshot_auth::{AuthHeadMessage, RoleMessage, UserMessage};
 use crate::wire::{MemberMessage, alarm_to_wire, resource_to_wire};
 use crate::{Error, Keyspace, LeaseEpoch, LeaseId, Revision};
 
 pub(crate) const MAGIC: &[u8; 7] = b"QUORKVS";
 
-/// The newest format: the index in the place of the records.
+/// The newest format: a part of the index.
+pub(crate) const FORMAT_OF_CHANGES: u8 = 4;
+/// The index in the place of the records.
 pub(crate) const FORMAT_OF_INDEX: u8 = 3;
 /// The format of a whole snapshot.
 pub(crate) const FORMAT: u8 = 2;
@@ -72,8 +77,10 @@ pub(crate) enum FrameKind {
     User = 8,
     /// A [`RoleMessage`].
     Role = 9,
-    /// Blocks of the index in order, each preceded by its length in 4 bytes. Only format 3 has this kind.
+    /// Blocks of the index in order, each preceded by its length in 4 bytes. This kind exists since format 3.
     Index = 10,
+    /// As [`Self::Index`], with deletions that a compaction has removed. Only format 4 has this kind.
+    Deletions = 11,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -87,6 +94,9 @@ pub(crate) struct HeadMessage {
     /// The log index of the last checkpoint of leases; 0 if there was none. Earlier releases ignore this field.
     #[prost(uint64, tag = "4")]
     pub(crate) lease_checkpoint: u64,
+    /// In format 4: the revision of the snapshot that has the older versions.
+    #[prost(int64, optional, tag = "5")]
+    pub(crate) since: Option<i64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -140,6 +150,8 @@ pub struct Snapshot {
     keyspace: Weak<()>,
     revision: Revision,
     compacted: Revision,
+    /// In a snapshot of changes: the revision after which they begin.
+    since: Option<Revision>,
     keys: Keys,
     frames: u64,
     records: u64,
@@ -157,7 +169,7 @@ enum Keys {
         last: Bookmark,
     },
     /// The branches that are left. Each is dropped once it is encoded: dropping all at the end would hold up commands.
-    Index(std::vec::IntoIter<Arc<Branch>>),
+    Index(std::vec::IntoIter<(FrameKind, Arc<Branch>)>),
 }
 
 impl Keyspace {
@@ -170,6 +182,7 @@ impl Keyspace {
         };
         self.begin(
             format,
+            None,
             Keys::Records {
                 _open: Arc::clone(&self.snapshots),
                 last: Bookmark::START,
@@ -179,17 +192,30 @@ impl Keyspace {
 
     /// Begins a snapshot without values. [`Self::restore_on`] needs it together with the segments as they are now.
     pub fn begin_index_snapshot(&mut self) -> Snapshot {
-        self.begin(
-            FORMAT_OF_INDEX,
-            Keys::Index(self.store.index.branches().into_iter()),
-        )
+        self.sweep.removals = Some(Removals::since(self.revision()));
+        let branches = Vec::from_iter(branches_as(FrameKind::Index, &self.store.index));
+        self.begin(FORMAT_OF_INDEX, None, Keys::Index(branches.into_iter()))
     }
 
-    fn begin(&self, format: u8, keys: Keys) -> Snapshot {
+    /// As [`Self::begin_index_snapshot`], with only the changes after an earlier snapshot, which had the revision `since`.
+    /// [`Self::restore_on`] needs the chunks of the new one, followed by all that it needs for the earlier one.
+    ///
+    /// Returns `None` if the whole index must be saved: compactions have removed much of it, or it was saved whole
+    /// after `since`.
+    pub fn begin_changes_snapshot(&mut self, since: Revision) -> Option<Snapshot> {
+        let removals = self.sweep.removals.as_ref();
+        let removals = removals.filter(|removals| (removals.since..=self.revision()).contains(&since))?;
+        let deletions = branches_as(FrameKind::Deletions, &removals.deletions);
+        let branches = Vec::from_iter(deletions.chain(branches_as(FrameKind::Index, &self.store.index)));
+        Some(self.begin(FORMAT_OF_CHANGES, Some(since), Keys::Index(branches.into_iter())))
+    }
+
+    fn begin(&self, format: u8, since: Option<Revision>, keys: Keys) -> Snapshot {
         let mut snapshot = Snapshot {
             keyspace: Arc::downgrade(&self.snapshots),
             revision: self.revision(),
             compacted: self.compacted(),
+            since,
             keys,
             frames: 0,
             records: 0,
@@ -249,6 +275,7 @@ impl Keyspace {
             compacted: self.compacted().0,
             last_lease_epoch: self.leases.last_epoch().0,
             lease_checkpoint: self.leases.last_checkpoint(),
+            since: snapshot.since.map(|since| since.0),
         };
         snapshot.write_message(FrameKind::Head, &head);
         let leases: Vec<LeaseMessage> = self.leases.saved().map(LeaseMessage::from).collect();
@@ -308,13 +335,22 @@ impl Keyspace {
                 FrameKind::Records
             }
             Keys::Index(branches) => {
-                let mut rows = Vec::new();
-                for block in branches.next().iter().flat_map(|branch| branch.blocks()) {
-                    rows.clear();
-                    block.save(&mut rows, &mut checksums);
-                    put_block(&mut payload, &rows);
+                let (mut kind, mut rows) = (FrameKind::Index, Vec::new());
+                while payload.is_empty()
+                    && let Some((next_kind, branch)) = branches.next()
+                {
+                    kind = next_kind;
+                    let wanted = match snapshot.since {
+                        Some(since) => branch.versions_after(since).branches(),
+                        None => vec![branch],
+                    };
+                    for block in wanted.iter().flat_map(|branch| branch.blocks()) {
+                        rows.clear();
+                        block.save(&mut rows, &mut checksums);
+                        put_block(&mut payload, &rows);
+                    }
                 }
-                FrameKind::Index
+                kind
             }
         };
         match payload.is_empty() {
@@ -359,6 +395,10 @@ impl Snapshot {
         self.pending.put_slice(payload);
         self.frames += 1;
     }
+}
+
+fn branches_as(kind: FrameKind, index: &KeyIndex) -> impl Iterator<Item = (FrameKind, Arc<Branch>)> {
+    index.branches().into_iter().map(move |branch| (kind, branch))
 }
 
 /// The CRC-32C of a frame's kind and payload.

@@ -92,32 +92,20 @@ impl Store {
         }
     }
 
-    /// Builds a store from its parts, and shows `existing` the newest version of each key that exists.
+    /// Builds a store from its parts. `size` must have [counted](StoreSize::count) all versions of the index.
     pub(crate) fn restored(
         (revision, compacted): (Revision, Revision),
         index: KeyIndex,
+        size: StoreSize,
         log: RevisionLog,
-        mut existing: impl FnMut(&[u8], &Entry),
-    ) -> Result<Self, &'static str> {
-        let (mut size, mut cursor) = (StoreSize::default(), index.after(Bookmark::START));
-        while let Some(entry) = cursor.advance() {
-            if entry.revision() > revision || entry.revision() <= Revision::FIRST {
-                return Err("a version has an impossible revision");
-            }
-            size.add(cursor.key(), &entry);
-            match cursor.successor() {
-                _ if !entry.is_put() => {}
-                Some(_) => size.end(cursor.key(), &entry),
-                None => existing(cursor.key(), &entry),
-            }
-        }
-        Ok(Self {
+    ) -> Self {
+        Self {
             index,
             revision,
             compacted,
             size,
             ..Self::new(log)
-        })
+        }
     }
 
     /// A clone that only keeps its versions from being removed. It makes no later change copy the index.
@@ -306,6 +294,16 @@ impl Store {
 }
 
 impl StoreSize {
+    /// Counts a version, of which `next` is the next one. Returns true if it is the newest version of an existing key.
+    #[inline]
+    pub(crate) fn count(&mut self, key: &[u8], entry: &Entry, next: Option<Entry>) -> bool {
+        self.add(key, entry);
+        if entry.is_put() && next.is_some() {
+            self.end(key, entry);
+        }
+        entry.is_put() && next.is_none()
+    }
+
     /// Counts a new version, which is the latest of its key.
     fn add(&mut self, key: &[u8], entry: &Entry) {
         self.versions += 1;

@@ -10,6 +10,7 @@
 use std::sync::Weak;
 
 use crate::index::Bookmark;
+use crate::removals::Removals;
 use crate::store::Store;
 use crate::{Error, Keyspace, Revision};
 
@@ -70,6 +71,8 @@ pub(crate) struct Sweep {
     kept: Tombstones,
     /// The same for the pass that is under way.
     keeping: Tombstones,
+    /// `None` if the next snapshot must have the whole index.
+    pub(crate) removals: Option<Removals>,
 }
 
 impl Sweep {
@@ -80,6 +83,7 @@ impl Sweep {
             readers: Vec::new(),
             kept: Tombstones::default(),
             keeping: Tombstones::default(),
+            removals: None,
         }
     }
 
@@ -121,10 +125,15 @@ impl Sweep {
             if entry.is_superseded(cursor.successor(), compacted) {
                 bytes += entry.size(cursor.key());
                 superseded.push(cursor.bookmark());
+                if let Some(removals) = &mut self.removals {
+                    removals.note(cursor.key(), &entry);
+                }
             }
         }
         self.pass = (self.done_to < compacted).then(|| (compacted, cursor.bookmark()));
         store.remove(&superseded, bytes);
+        self.removals
+            .take_if(|removals| removals.are_too_many(store.size().versions));
         self.next_pass(store).is_some()
     }
 

@@ -494,6 +494,42 @@ fn snapshots_of_the_index_are_written_as_ever_and_read() {
     }
 }
 
+#[test]
+fn snapshots_of_changes_are_written_as_ever_and_read() {
+    let mut files = files::Files::new();
+    let mut keyspace = files.keyspace();
+    (0..30).for_each(|number| _ = put(&mut keyspace, &number.to_string(), ""));
+    let (since, whole) = (keyspace.revision(), files::index_snapshot(&mut keyspace));
+    delete(&mut keyspace, "7");
+    let revision = put(&mut keyspace, "8", "new");
+    ok(&mut keyspace, compact(revision));
+    while keyspace.compact_step(100) {}
+    let both = [files::changes_snapshot(&mut keyspace, since).unwrap(), whole].concat();
+    check_golden("snapshot-v4.txt", &(hex(&both.concat()) + "\n"));
+    let restored = files
+        .reopened()
+        .restore([unhex(&golden("snapshot-v4.txt"))])
+        .unwrap();
+    assert_eq!(restored.state_hash(), keyspace.state_hash());
+}
+
+#[test]
+fn a_hash_reads_the_values_of_an_index_without_checksums_only_once() {
+    let mut files = files::Files::new();
+    files.restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
+    let mut keyspace = files
+        .reopened()
+        .restore([unhex(&golden("snapshot-v3.txt"))])
+        .unwrap();
+    let mut hashing = keyspace.begin_state_hash();
+    keyspace.hash_step(&mut hashing, usize::MAX);
+    keyspace.keep_checksums(&mut hashing);
+    let revision = keyspace.revision();
+    assert!(files::changes_snapshot(&mut keyspace, revision).is_none());
+    let saved = files::index_snapshot(&mut keyspace).concat();
+    assert_eq!(saved, unhex(&golden("snapshot-v3-checksums.txt")));
+}
+
 /// The next grant would overflow the counter of epochs.
 #[test]
 fn a_snapshot_with_an_impossible_epoch_of_leases_is_refused() {

@@ -11,6 +11,7 @@
 //! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
 
 mod detached;
+mod layered;
 mod rescue;
 mod saving;
 mod supervision;
@@ -103,7 +104,8 @@ pub struct Reading<Q, A> {
 ///
 /// The second condition keeps a large state from being written again for every few entries: over time, snapshots
 /// write no more than three times what the log does. For a machine with segments the entries must weigh four times as
-/// much as the snapshot, which holds only an index.
+/// much as the snapshot, which holds only an index. Where that is more than [`Self::every_bytes`], a machine that
+/// [can](Machine::begin_changes) saves only its changes instead, after each `every_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
     /// The number of entries; 100,000 by default.
@@ -245,7 +247,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     ) -> Result<Self, ApplyFailure> {
         let options = machine.segment_options().filter(|_| kind == MemberKind::Full);
         let records = options
-            .map(|options| snapshots.open_records(options, M::export))
+            .map(|options| snapshots.open_records(options, M::export, machine.change_mark()))
             .transpose()?;
         let mut applier = Self {
             records,
@@ -368,7 +370,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             every_bytes,
         } = self.policy;
         let (spacing, least) = match &self.records {
-            Some(records) => (records.spacing(), records.snapshot_bytes() * 4),
+            Some(records) => (records.spacing(), self.least_log_bytes(records)),
             None => (1, self.snapshot_bytes / 2),
         };
         let (entries, bytes) = (self.since.entries / spacing, self.since.bytes / spacing);
@@ -399,7 +401,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             return None;
         }
         self.view = match self.kind {
-            MemberKind::Full => View::Open(self.machine.begin_snapshot()),
+            MemberKind::Full => View::Open(self.begin_view()),
             MemberKind::Witness => View::Empty,
         };
         if self

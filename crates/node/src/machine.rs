@@ -211,6 +211,22 @@ pub trait Machine: Send + 'static {
     /// `restore` should read no records: at a start, no other member can be asked for a damaged one yet.
     fn attach(&mut self, _segments: Segments) {}
 
+    /// A number for the present state, from which [`Self::begin_changes`] can go on later, also after a restore. `None`:
+    /// each snapshot has the whole state. Only a machine with segments is asked, and it must have a mark always or never.
+    fn change_mark(&self) -> Option<u64> {
+        None
+    }
+
+    /// As [`Self::begin_snapshot`], with only the changes after the snapshot that had the mark `since`. It is called instead
+    /// once snapshots are large. `None`: this one has the whole state.
+    ///
+    /// [`Self::restore`] and [`Self::export`] then get the chunks of this view, an empty chunk, and all that they would get
+    /// for that earlier snapshot. So the machine must make no empty chunks itself. Members send each other such
+    /// snapshots: upgrade all of them to a program that can restore changes before any of them saves some.
+    fn begin_changes(&mut self, _since: u64) -> Option<Self::Snapshot> {
+        None
+    }
+
     /// Turns a snapshot with segments into the chunks of one without, for a member of a release that has none. It runs
     /// on another thread, and must give the same chunks each time.
     ///

@@ -54,7 +54,7 @@ pub enum SaveReply {
     Ended,
     /// The disk had no space for the snapshot. `None` if some was freed, so that it can be tried again at once.
     PutOff(Option<Retry>),
-    /// A snapshot would free space that is scarce.
+    /// A snapshot would free space that is scarce, or replace a damaged layer.
     Wanted,
 }
 
@@ -154,16 +154,17 @@ impl Saver {
         }
     }
 
-    /// Looks at the free space. Call it every [`KEEP_HOUSE_EVERY`](crate::tuning::KEEP_HOUSE_EVERY).
+    /// Looks at the free space, and checks a part of the layers. Call it every [`KEEP_HOUSE_EVERY`](crate::tuning::KEEP_HOUSE_EVERY).
     ///
     /// # Errors
     /// If the disk fails. The node must stop.
     pub fn keep_house(&mut self, applied: Index) -> Result<Vec<SaverOutput>, StorageError> {
+        let is_damaged = self.snapshots.scrub_layers();
+        let mut outputs = Vec::from_iter(is_damaged.then_some(SaverOutput::Reply(SaveReply::Wanted)));
         let Some(housekeeper) = &mut self.housekeeper else {
-            return Ok(Vec::new());
+            return Ok(outputs);
         };
         let chores = housekeeper.look(applied)?;
-        let mut outputs = Vec::new();
         outputs.extend(chores.is_scarce.then_some(SaverOutput::ReleaseSpares));
         outputs.extend(
             chores

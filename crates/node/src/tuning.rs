@@ -109,6 +109,13 @@ impl LoadMeter {
     }
 }
 
+/// The time until the next multiple of `period`, once `elapsed` has passed. Timers that count from one start and wait
+/// for this wake an idle member together.
+#[must_use]
+pub fn until_next_beat(elapsed: Duration, period: Duration) -> Duration {
+    period - Duration::from_nanos_u128(elapsed.as_nanos() % period.as_nanos().max(1))
+}
+
 // Stage 1: old versions leave the index.
 
 /// The number of versions that are examined for removal between two batches of commands.

@@ -208,7 +208,7 @@ impl Place {
 ///
 /// Each record is unpacked only when the iterator comes to it.
 pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
-    let reading = Reading::of(places);
+    let reading = Reading::of(places.to_vec());
     // A single one is read at once anyway.
     if reading.runs.len() > 1 {
         reading.runs.iter().for_each(Run::will_need);
@@ -217,45 +217,50 @@ pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Resul
 }
 
 /// Many records that are being read, in any order. Those that lie side by side are read at once.
-pub(crate) struct Reading<'a> {
+pub(crate) struct Reading {
     /// The places that are left, each with the number of its run and its offset in that.
-    places: std::vec::IntoIter<(&'a Place, usize, usize)>,
-    runs: Vec<Run<'a>>,
+    places: std::vec::IntoIter<(Place, usize, usize)>,
+    runs: Vec<Run>,
 }
 
 /// Records that lie side by side.
-struct Run<'a> {
-    first: &'a Place,
+struct Run {
+    first: Place,
     length: usize,
     /// Their stored bytes, once they were read. `Some(None)` if that has failed.
     bytes: Option<Option<Vec<u8>>>,
 }
 
-impl<'a> Reading<'a> {
-    pub(crate) fn of(places: &'a [Place]) -> Reading<'a> {
+impl Reading {
+    pub(crate) fn of(places: Vec<Place>) -> Reading {
         // The order of positions is that of the files.
         let mut order = Vec::from_iter(0..places.len());
         order.sort_unstable_by_key(|at| places[*at].position);
-        let mut located = Vec::from_iter(places.iter().map(|place| (place, 0, 0)));
-        let mut runs = Vec::new();
-        for run in order.chunk_by(|a, b| places[*a].touches(&places[*b])) {
-            let mut length = 0;
-            for at in run {
-                located[*at] = (&places[*at], runs.len(), length);
-                length += places[*at].stored_length();
+        let mut located = Vec::from_iter(places.into_iter().map(|place| (place, 0, 0)));
+        let mut runs: Vec<Run> = Vec::new();
+        let mut before: Option<usize> = None;
+        for at in order {
+            let place = &located[at].0;
+            if !before
+                .replace(at)
+                .is_some_and(|before| located[before].0.touches(place))
+            {
+                runs.push(Run {
+                    first: place.clone(),
+                    length: 0,
+                    bytes: None,
+                });
             }
-            runs.push(Run {
-                first: &places[run[0]],
-                length,
-                bytes: None,
-            });
+            let (run, length) = (runs.len() - 1, place.stored_length());
+            (located[at].1, located[at].2) = (run, runs[run].length);
+            runs[run].length += length;
         }
         let places = located.into_iter();
         Reading { places, runs }
     }
 }
 
-impl Iterator for Reading<'_> {
+impl Iterator for Reading {
     type Item = (Position, Result<Bytes, ReadError>);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -275,7 +280,7 @@ impl Iterator for Reading<'_> {
     }
 }
 
-impl Run<'_> {
+impl Run {
     fn will_need(&self) {
         self.first.will_need_bytes(self.length);
     }

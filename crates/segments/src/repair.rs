@@ -224,6 +224,11 @@ impl Store {
         self.directory.repairer.misses.load(Ordering::Relaxed)
     }
 
+    /// Adds a line to [`Self::notices`].
+    pub fn notice(&self, line: String) {
+        self.directory.repairer.notice(line);
+    }
+
     /// Takes the lines for the owner's log. Each names a damaged file, and says what was done.
     pub fn notices(&self) -> Vec<String> {
         let repairer = &self.directory.repairer;

@@ -179,6 +179,12 @@ impl Segments {
         Ok(Records::new(Arc::clone(&self.state), position))
     }
 
+    /// The position from which to go on after about `bytes` of stored records from `position` on, or after a
+    /// thousand records if that comes first. `None` if the records end before.
+    pub fn position_after(&self, position: Position, bytes: usize) -> Option<Position> {
+        self.state.lock().places(position, bytes).1
+    }
+
     /// The last position that was pushed, even if that record was removed.
     pub fn last(&self) -> Position {
         self.state.lock().tail.last()

@@ -61,15 +61,25 @@ impl Table {
 
     /// Decodes a table. Returns `None` if the bytes are not `count` records in order.
     pub(crate) fn decode(offset: u64, packed: &[u8], count: usize) -> Option<Table> {
-        let mut table = Table::new(offset);
-        for _ in 0..count {
-            let (position, length, _) = decode_entry(packed, table.end)?;
-            // `push` asserts the order, and no content of a file may cause a panic.
-            let sound = position > table.end.before && stored_length_is_sound(length);
-            sound.then(|| table.push(position, length))?;
+        let (mut marks, mut end) = (Vec::new(), Table::new(offset).end);
+        for number in 0..count {
+            if number.is_multiple_of(BLOCK) {
+                marks.push(end);
+            }
+            let (position, length, at) = decode_entry(packed, end)?;
+            (position > end.before && stored_length_is_sound(length)).then_some(())?;
+            end = Mark {
+                before: position,
+                offset: end.offset + u64::from(length),
+                at,
+            };
         }
-        // Any other encoding of the same numbers is refused too.
-        (table.packed == packed).then_some(table)
+        (end.at == packed.len()).then(|| Table {
+            packed: packed.to_vec(),
+            marks,
+            count,
+            end,
+        })
     }
 
     /// Adds a record after all others.

@@ -19,7 +19,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 
 use crate::auth::Tokens;
-use crate::background::{alarms, compaction, features, leases, readiness, space, tasks};
+use crate::background::{alarms, catch_up, compaction, features, leases, readiness, space, tasks};
 use crate::bool_channel::{raised, run_until};
 use crate::budget::{self, BudgetMetrics};
 use crate::compat::SaltError;
@@ -415,7 +415,7 @@ impl Server {
         self.tasks
             .spawn(run_until(self.node.stop(), tasks::remove_compacted(node())));
         self.tasks
-            .spawn(run_until(self.node.stop(), tasks::catch_up_watchers(node())));
+            .spawn(run_until(self.node.stop(), catch_up::catch_up_watchers(node())));
         self.tasks
             .spawn(run_until(self.node.stop(), corruption::hash_states(node())));
         self.tasks

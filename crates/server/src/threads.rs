@@ -1,6 +1,6 @@
 //! Turns on the threads that do work which may block or take long, so that no connection waits for it.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use quorate_etcd_api::EtcdError;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -102,3 +102,9 @@ impl Turn {
         done.await.map_err(|_cancelled| EtcdError::Stopped.into())
     }
 }
+
+/// The threads that work for one list, backup or catch-up. Four unpack more than the one core of a connection can send.
+pub(crate) static THREADS_PER_RESPONSE: LazyLock<usize> = LazyLock::new(|| {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    (processors / 2).clamp(2, 4)
+});

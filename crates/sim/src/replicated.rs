@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_kv::{Keyspace, Proposal, Storage};
+use quorate_kv::{Keyspace, Proposal, Revision, Storage};
 use quorate_node::machine::{
     ApplyError, DecodeResponseError, EncodeError, Machine, Repeatable, RestoreError, SnapshotError,
 };
@@ -107,6 +107,18 @@ impl Machine for Replicated {
         }
     }
 
+    fn change_mark(&self) -> Option<u64> {
+        Some(self.keyspace.as_ref()?.keyspace.revision().0.cast_unsigned())
+    }
+
+    fn begin_changes(&mut self, since: u64) -> Option<View> {
+        let keyspace = &mut self.keyspace.as_mut()?.keyspace;
+        Some(View {
+            keyspace: Some(keyspace.begin_changes_snapshot(Revision(since.cast_signed()))?),
+            sessions: self.sessions.begin_snapshot(),
+        })
+    }
+
     fn snapshot_chunk(&mut self, view: &mut View, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
         let Some((member, snapshot)) = self.keyspace.as_ref().zip(view.keyspace.as_mut()) else {
             return self.sessions.snapshot_chunk(&mut view.sessions, max_bytes);
@@ -168,7 +180,11 @@ fn tagged(tag: u8, bytes: &[u8]) -> Bytes {
 }
 
 fn with_tag(tag: u8, chunks: &[Bytes]) -> impl Iterator<Item = io::Result<Bytes>> {
-    let wanted = chunks.iter().filter(move |chunk| chunk.first() == Some(&tag));
+    // Each layer has all sessions, so only the newest counts for them.
+    let layers = chunks
+        .iter()
+        .take_while(move |chunk| tag == KEYSPACE || !chunk.is_empty());
+    let wanted = layers.filter(move |chunk| chunk.first() == Some(&tag));
     wanted.map(|chunk| Ok(chunk.slice(1..)))
 }
 

@@ -249,6 +249,8 @@ impl Server {
         let policy = SnapshotPolicy {
             every_entries: profile.snapshot_every,
             every_bytes: match self.capacity {
+                // A snapshot of more than a quarter of this has layers, so some members of a keyspace get them.
+                u64::MAX if machine.change_mark().is_some() && self.id.0 % 2 == 1 => 4 << 10,
                 u64::MAX => SnapshotPolicy::default().every_bytes,
                 // As in production, this is one file of the log.
                 _ => profile.segment_bytes,

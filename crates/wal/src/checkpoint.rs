@@ -175,6 +175,11 @@ impl CheckpointWriter {
         u32::try_from(self.chunks.len()).expect("at most MAX_CHUNKS")
     }
 
+    /// The checksum of the chunks so far, as [`CheckpointReader::checksum`] has it.
+    pub fn checksum(&self) -> u32 {
+        self.whole_crc
+    }
+
     /// Makes the checkpoint durable, then visible under its name. It replaces an older one of the same name. If
     /// the disk is full, the unfinished file is removed.
     pub fn finish(mut self) -> Result<(), CheckpointError> {
@@ -305,6 +310,11 @@ impl CheckpointReader {
     /// The checksum of all chunks together.
     pub fn checksum(&self) -> u32 {
         self.whole_crc
+    }
+
+    /// True if a chunk has no bytes.
+    pub fn has_empty_chunk(&self) -> bool {
+        self.chunks.iter().any(|chunk| chunk.length == 0)
     }
 
     /// Reads one chunk and checks it. The first chunk has the number 0.
@@ -505,7 +515,8 @@ impl Parts<'_> {
     }
 }
 
-fn file_of(dir: &Path, name: &str) -> PathBuf {
+/// The path of the checkpoint with this name.
+pub fn file_of(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}{SUFFIX}"))
 }
 

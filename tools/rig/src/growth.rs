@@ -1,7 +1,7 @@
 //! The work of the apply thread as the keyspace grows.
 //!
-//! Keys with values of 256 bytes are put in random order. At each size a snapshot is read, with a put between two
-//! chunks, as a member does it. Its cost per put follows from the rule that it waits for four times its size in log.
+//! Keys with values of 256 bytes are put in random order. At each size a snapshot of the whole index is read,
+//! with a put between two chunks. Its cost per put follows from the rule that it waits for four times its size in log.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -20,6 +20,7 @@ use bytes::BufMut;
 
 use super::Bookmark;
 use super::entry::{CHECKSUM_BYTES, Entry, put_varint, take_varint};
+use crate::Revision;
 use crate::record::Position;
 
 /// Packed versions. A clone shares the bytes.
@@ -28,6 +29,8 @@ pub(crate) struct Block {
     /// The rows, and some room for more.
     buffer: Arc<[u8]>,
     length: usize,
+    /// No row has a later revision.
+    newest: Revision,
 }
 
 /// The gap between two rows of a block, as [`Block::search`] finds it.
@@ -41,63 +44,61 @@ pub(super) struct Gap {
 }
 
 impl Block {
-    fn new(rows: &[u8]) -> Self {
-        Self::from_parts(&[rows])
+    pub(super) fn new(rows: &[u8], newest: Revision) -> Self {
+        Self::from_parts(&[rows], newest)
     }
 
-    fn from_parts(parts: &[&[u8]]) -> Self {
+    fn from_parts(parts: &[&[u8]], newest: Revision) -> Self {
         let length = parts.iter().map(|part| part.len()).sum::<usize>();
         let capacity = (length + COUNTER_BYTES).next_multiple_of(GROWTH_BYTES) - COUNTER_BYTES;
         let mut buffer: Arc<[u8]> = std::iter::repeat_n(0, capacity).collect();
         let mut rest = Arc::make_mut(&mut buffer);
         parts.iter().for_each(|part| rest.put_slice(part));
-        Self { buffer, length }
+        Self {
+            buffer,
+            length,
+            newest,
+        }
     }
 
     /// Builds a block of one version.
     pub(super) fn single(key: &[u8], entry: &Entry) -> Self {
         let mut row = Vec::new();
         put_row(&mut row, 0, key, entry);
-        Self::new(&row)
+        Self::new(&row, entry.revision())
     }
 
-    /// Parses a block from a snapshot, and takes a checksum for each row from the front of `checksums`, if there are any.
-    /// Returns `None` if it breaks a rule of this module.
-    pub(crate) fn parse(mut rest: &[u8], checksums: &mut Option<&[u8]>) -> Option<Self> {
-        let (mut rows, mut key, mut last) = (Vec::with_capacity(2 * rest.len()), Vec::new(), None);
-        while !rest.is_empty() {
-            let row = Row::take(&mut rest)?;
-            put_key(&mut rows, row.shared, row.suffix);
-            rows.push(u8::try_from(row.numbers.len() + CHECKSUM_BYTES).ok()?);
-            let start = rows.len();
-            rows.extend_from_slice(row.numbers);
-            rows.extend_from_slice(match checksums {
-                Some(checksums) => checksums.split_off(..CHECKSUM_BYTES)?,
-                None => &[0; CHECKSUM_BYTES],
-            });
-            let position = Entry::decode(&rows[start..])?.position;
-            let is_in_order = match (key.get(row.shared..)?.first(), row.suffix.first()) {
-                (None, None) => last? < position,
-                (before, after) => before < after,
-            };
-            is_in_order.then(|| row.complete(&mut key))?;
-            last = Some(position);
+    /// Shows `each` the rows whose revision is after `since`, each with its whole key. `key` is only a buffer.
+    pub(super) fn each_after(&self, since: Revision, key: &mut Vec<u8>, mut each: impl FnMut(Row<'_>)) {
+        let mut rest = if self.newest > since { self.bytes() } else { &[] };
+        while let Some(row) = Row::take(&mut rest) {
+            row.complete(key);
+            if Entry::decode_revision(row.numbers) > Some(since) {
+                each(Row {
+                    shared: 0,
+                    suffix: key,
+                    ..row
+                });
+            }
         }
-        last.map(|_| Self::new(&rows))
     }
 
     /// Appends the rows as a snapshot has them to `rows`, and their checksums to `checksums`.
     pub(crate) fn save(&self, rows: &mut Vec<u8>, checksums: &mut Vec<u8>) {
         let mut rest = self.bytes();
         while let Some(row) = Row::take(&mut rest) {
-            let (numbers, checksum) = row.numbers.split_at(row.numbers.len() - CHECKSUM_BYTES);
-            Row { numbers, ..row }.put(rows);
-            checksums.extend_from_slice(checksum);
+            let (row, checksum) = row.without_checksum();
+            row.put(rows);
+            checksums.extend_from_slice(&checksum);
         }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.buffer[..self.length]
+    }
+
+    pub(super) fn newest(&self) -> Revision {
+        self.newest
     }
 
     pub(super) fn first_key(&self) -> &[u8] {
@@ -109,14 +110,6 @@ impl Block {
         let first = Row::take(&mut self.bytes()).expect("a block has a row");
         let by_position = || first.entry().position.cmp(&position);
         first.suffix.cmp(key).then_with(by_position).is_le()
-    }
-
-    /// True if every row is before those of `next`.
-    pub(super) fn precedes(&self, next: &Self) -> bool {
-        let first = Row::take(&mut next.bytes()).expect("a block has a row");
-        let position = first.entry().position;
-        let gap = self.search(first.suffix, position);
-        gap.offset == self.length && gap.before.is_none_or(|last| last.position < position)
     }
 
     /// Finds the gap after all rows up to and including this version. No key is put together for that.
@@ -167,6 +160,12 @@ impl Block {
             .put(&mut bytes);
         }
         self.splice(gap.offset..self.length - after.len(), &bytes);
+        self.newest = self.newest.max(entry.revision());
+    }
+
+    /// Sets the checksum of the row before a gap.
+    pub(super) fn set_checksum(&mut self, gap: &Gap, checksum: u32) {
+        self.splice(gap.offset - CHECKSUM_BYTES..gap.offset, &checksum.to_le_bytes());
     }
 
     /// Replaces some bytes: in place, if there is room and the buffer is not shared.
@@ -178,7 +177,12 @@ impl Block {
                 buffer[old.start..][..new.len()].copy_from_slice(new);
                 self.length = length;
             }
-            None => *self = Self::from_parts(&[&self.bytes()[..old.start], new, &self.bytes()[old.end..]]),
+            None => {
+                *self = Self::from_parts(
+                    &[&self.bytes()[..old.start], new, &self.bytes()[old.end..]],
+                    self.newest,
+                )
+            }
         }
     }
 
@@ -205,7 +209,7 @@ impl Block {
                 shared = key.len();
             }
         }
-        (!kept.is_empty()).then(|| Self::new(&kept))
+        (!kept.is_empty()).then(|| Self::new(&kept, self.newest))
     }
 
     /// Returns the two halves of a block that has grown too long.
@@ -229,12 +233,12 @@ impl Block {
         }
         .put(&mut right);
         right.extend_from_slice(rest);
-        Some((Self::new(left), Self::new(&right)))
+        Some((Self::new(left, self.newest), Self::new(&right, self.newest)))
     }
 
     /// Returns this block and the next as one, if both are short.
     pub(super) fn join(&self, next: &Self) -> Option<Self> {
-        if self.length + next.length > SPLIT_BYTES * 3 / 4 {
+        if self.length + next.length > FILLED_BYTES {
             return None;
         }
         let (mut rest, mut key) = (self.bytes(), Vec::new());
@@ -253,7 +257,7 @@ impl Block {
         }
         .put(&mut both);
         both.extend_from_slice(rest);
-        Some(Self::new(&both))
+        Some(Self::new(&both, self.newest.max(next.newest)))
     }
 
     /// The rows after a gap. The key that was searched for has all that the first of them shares.
@@ -263,10 +267,11 @@ impl Block {
 }
 
 /// One version, as it is packed.
+#[derive(Clone, Copy)]
 pub(super) struct Row<'a> {
-    shared: usize,
-    suffix: &'a [u8],
-    numbers: &'a [u8],
+    pub(super) shared: usize,
+    pub(super) suffix: &'a [u8],
+    pub(super) numbers: &'a [u8],
 }
 
 impl<'a> Row<'a> {
@@ -285,6 +290,15 @@ impl<'a> Row<'a> {
         })
     }
 
+    /// The row as a snapshot has it, and its checksum.
+    pub(super) fn without_checksum(self) -> (Self, [u8; CHECKSUM_BYTES]) {
+        let (numbers, checksum) = self
+            .numbers
+            .split_last_chunk()
+            .expect("a block was checked or built here");
+        (Self { numbers, ..self }, *checksum)
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, self.shared, self.suffix);
         out.push(u8::try_from(self.numbers.len()).expect("the length was read from one byte"));
@@ -292,6 +306,7 @@ impl<'a> Row<'a> {
     }
 
     /// Turns the key of the row before into the key of this one.
+    #[inline(always)]
     pub(super) fn complete(&self, key: &mut Vec<u8>) {
         key.truncate(self.shared);
         key.extend_from_slice(self.suffix);
@@ -322,18 +337,30 @@ fn put_row(out: &mut Vec<u8>, shared: usize, suffix: &[u8], entry: &Entry) {
     entry.encode(out);
 }
 
-fn put_key(out: &mut Vec<u8>, shared: usize, suffix: &[u8]) {
+#[inline(always)]
+pub(super) fn put_key(out: &mut Vec<u8>, shared: usize, suffix: &[u8]) {
     put_varint(out, shared as u64);
     put_varint(out, suffix.len() as u64);
     out.extend_from_slice(suffix);
 }
 
+#[inline]
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let mut common = 0;
+    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
+            0 => common += 8,
+            differing => return common + differing.trailing_zeros() as usize / 8,
+        }
+    }
+    let rest = a[common..].iter().zip(&b[common..]);
+    common + rest.take_while(|(a, b)| a == b).count()
 }
 
 /// The length above which a block is split. A search reads half a block, and a put moves the other half.
 const SPLIT_BYTES: usize = if cfg!(test) { 64 } else { 768 };
+/// The length up to which a new block is filled, so that it has room for some puts.
+pub(super) const FILLED_BYTES: usize = SPLIT_BYTES * 3 / 4;
 /// More than a row takes besides its key.
 const MOST_BESIDE_KEY: usize = 84;
 /// The step in which the allocation of a block grows. Allocators round about as much anyway.

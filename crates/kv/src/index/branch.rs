@@ -5,13 +5,16 @@
 //!
 //! - The first keys of all blocks begin with `prefix`.
 //! - `hints` has the [`hint`] of the rest of each first key, so it is in ascending order.
-//! - `sums` has one place for each block. A change of a block empties it, and that of the next block.
+//! - `kept` has one place for each block. A change of a block empties it, and those of both neighbours.
 
 use std::ops::Range;
 
 use super::block::{Block, Gap, common_prefix};
+use super::builder::{Builder, keep_all};
+use super::checksums::KeptChecksums;
 use super::count::KeptSum;
-use super::entry::Entry;
+use super::{Entry, KeyIndex};
+use crate::Revision;
 use crate::record::Position;
 
 /// Blocks in order.
@@ -20,7 +23,7 @@ pub(crate) struct Branch {
     blocks: Vec<Block>,
     prefix: Box<[u8]>,
     hints: Vec<u64>,
-    sums: Vec<KeptSum>,
+    kept: Vec<(KeptSum, KeptChecksums)>,
 }
 
 impl Branch {
@@ -35,7 +38,7 @@ impl Branch {
                 .iter()
                 .map(|block| hint(&block.first_key()[shared..]))
                 .collect(),
-            sums: vec![KeptSum::default(); blocks.len()],
+            kept: vec![Default::default(); blocks.len()],
             blocks,
         }
     }
@@ -45,7 +48,25 @@ impl Branch {
     }
 
     pub(super) fn kept_sum(&self, block: usize) -> &KeptSum {
-        &self.sums[block]
+        &self.kept[block].0
+    }
+
+    pub(super) fn kept_checksums(&self, block: usize) -> &KeptChecksums {
+        &self.kept[block].1
+    }
+
+    /// An index of the versions whose revision is after `since`.
+    pub(crate) fn versions_after(&self, since: Revision) -> KeyIndex {
+        const IN_ORDER: &str = "the versions of a branch are in order";
+        let (nothing, mut key) = (KeyIndex::default(), Vec::new());
+        let mut builder = Builder::new(&nothing, keep_all);
+        for block in &self.blocks {
+            block.each_after(since, &mut key, |row| {
+                let (row, checksum) = row.without_checksum();
+                builder.push(row, checksum).expect(IN_ORDER);
+            });
+        }
+        builder.finish().expect(IN_ORDER)
     }
 
     /// The number of blocks whose first row is not after this version.
@@ -72,6 +93,12 @@ impl Branch {
         &self.blocks[at]
     }
 
+    /// Sets the checksum of the row before a gap in a block.
+    pub(super) fn set_checksum(&mut self, at: usize, gap: &Gap, checksum: u32) {
+        self.blocks[at].set_checksum(gap, checksum);
+        self.forget_sums(at..at + 1);
+    }
+
     /// Replaces some blocks by others. The branch may be empty afterwards.
     pub(super) fn replace(&mut self, mut old: Range<usize>, new: impl Iterator<Item = Block>) {
         let (first, mut at, mut has_prefix) = (old.start, old.start, true);
@@ -84,14 +111,14 @@ impl Branch {
             } else {
                 self.blocks.insert(at, block);
                 self.hints.insert(at, hint);
-                self.sums.insert(at, KeptSum::default());
+                self.kept.insert(at, Default::default());
             }
             at += 1;
         }
         if !old.is_empty() {
             self.blocks.drain(old.clone());
             self.hints.drain(old.clone());
-            self.sums.drain(old);
+            self.kept.drain(old);
         }
         self.forget_sums(first..at);
         if !has_prefix || (1..self.blocks.capacity() / 4).contains(&self.blocks.len()) {
@@ -100,8 +127,8 @@ impl Branch {
     }
 
     fn forget_sums(&mut self, changed: Range<usize>) {
-        let end = self.sums.len().min(changed.end + 1);
-        self.sums[changed.start..end].fill_with(KeptSum::default);
+        let end = self.kept.len().min(changed.end + 1);
+        self.kept[changed.start.saturating_sub(1)..end].fill_with(Default::default);
     }
 
     /// Takes the upper half of the blocks away.

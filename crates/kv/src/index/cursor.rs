@@ -3,7 +3,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use super::block::Row;
-use super::{Address, Entry, KeyIndex};
+use super::{Address, Checksums, Entry, KeyIndex};
 use crate::record::Position;
 use crate::{KeyRange, Revision};
 
@@ -30,6 +30,8 @@ pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
     /// The next row.
     ahead: Option<Row<'a>>,
+    /// True if that is the first row of its block.
+    is_before_block: bool,
     /// The version that was returned last.
     last: Bookmark,
 }
@@ -46,6 +48,7 @@ impl<'a> Cursor<'a> {
             address,
             rest,
             ahead: None,
+            is_before_block: false,
             last,
         };
         cursor.look_ahead();
@@ -60,6 +63,20 @@ impl<'a> Cursor<'a> {
         self.last.position = entry.position;
         self.look_ahead();
         Some(entry)
+    }
+
+    /// Moves past the next block if the cursor stands right before it, it has checksums that hold at `at`, and `choose`
+    /// takes one of them. Another version follows then, and [`Self::advance`] must be called before anything else.
+    pub(crate) fn skip_block<T>(
+        &mut self,
+        at: Revision,
+        choose: impl FnOnce(&Checksums) -> Option<T>,
+    ) -> Option<T> {
+        self.is_before_block.then_some(())?;
+        let chosen = choose(self.index.checksums(self.address, at)?)?;
+        self.rest = &[];
+        self.look_ahead();
+        Some(chosen)
     }
 
     /// The key of the current version.
@@ -81,7 +98,8 @@ impl<'a> Cursor<'a> {
     }
 
     fn look_ahead(&mut self) {
-        if self.rest.is_empty() {
+        self.is_before_block = self.rest.is_empty();
+        if self.is_before_block {
             self.address = self.index.following(self.address);
             self.rest = self.index.block(self.address).map_or(&[], |block| block.bytes());
         }

@@ -6,7 +6,8 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 
-use crate::record::{self, Position, Record};
+use crate::crc::Crc;
+use crate::record::{self, HEADER, Position, Record};
 use crate::{KeyValue, LeaseId, Revision};
 
 /// The numbers of one version of a key.
@@ -52,8 +53,26 @@ impl Entry {
     ///
     /// A version written at `compacted` itself is kept, even a tombstone, because a watch may begin there.
     pub(crate) fn is_superseded(&self, next: Option<Entry>, compacted: Revision) -> bool {
-        let is_replaced = next.is_some_and(|next| next.revision() <= compacted);
-        self.revision() < compacted && (is_replaced || !self.is_put())
+        self.superseded_at(next)
+            .is_some_and(|revision| revision <= compacted)
+    }
+
+    /// The oldest revision to which a compaction supersedes this version. `None` for the newest version of an existing key.
+    pub(super) fn superseded_at(&self, next: Option<Entry>) -> Option<Revision> {
+        let replaced = if self.is_put() {
+            next?.revision()
+        } else {
+            self.revision()
+        };
+        Some(replaced.max(self.revision().next()))
+    }
+
+    /// The checksum of this version of `key`, if it is known.
+    pub(crate) fn crc(&self, key: &[u8]) -> Option<Crc> {
+        Some(Crc::new(
+            self.checksum?.get(),
+            HEADER + key.len() + self.value_bytes,
+        ))
     }
 
     /// Returns the version as clients see it, without its value.
@@ -103,7 +122,12 @@ impl Entry {
 
     /// Decodes the numbers and the checksum, without the byte of length. Returns `None` if no version can have them.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+        let (numbers, checksum) = bytes.split_last_chunk()?;
+        Self::decode_parts(numbers, *checksum)
+    }
+
+    #[inline(always)]
+    pub(super) fn decode_parts(mut bytes: &[u8], checksum: [u8; CHECKSUM_BYTES]) -> Option<Self> {
         let mut next = || {
             if bytes.is_empty() {
                 Some(0)
@@ -127,7 +151,7 @@ impl Entry {
             version,
             lease,
             value_bytes,
-            checksum: NonZeroU32::new(u32::from_le_bytes(*checksum)),
+            checksum: NonZeroU32::new(u32::from_le_bytes(checksum)),
         })
     }
 }
@@ -136,6 +160,7 @@ impl Entry {
 pub(super) const CHECKSUM_BYTES: usize = 4;
 
 /// Appends a number, seven bits a byte, the lowest first. The highest bit says that another byte follows.
+#[inline(always)]
 pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);

@@ -10,6 +10,8 @@
 
 mod block;
 mod branch;
+mod builder;
+mod checksums;
 mod count;
 mod cursor;
 mod entry;
@@ -18,8 +20,10 @@ mod tests;
 
 use std::sync::Arc;
 
-pub(crate) use block::Block;
+use block::Block;
 pub(crate) use branch::Branch;
+pub(crate) use builder::{Builder, Flaw, MALFORMED, keep_all};
+pub(crate) use checksums::Checksums;
 pub(crate) use cursor::{Bookmark, Cursor, Keys};
 pub(crate) use entry::Entry;
 
@@ -125,16 +129,26 @@ impl KeyIndex {
         self.branches.to_vec()
     }
 
-    /// Adds a block of a snapshot. Returns false, and adds nothing, unless it comes after all others.
-    pub(crate) fn append(&mut self, block: Block) -> bool {
-        let last = self.branches.last().and_then(|branch| branch.blocks().last());
-        let is_in_order = last.is_none_or(|last| last.precedes(&block));
-        if is_in_order {
-            self.push(block);
-        }
-        is_in_order
+    /// Gives a version the checksum that it lacks. Returns false if there is no such version.
+    pub(crate) fn set_checksum(&mut self, Bookmark { key, position }: &Bookmark, checksum: u32) -> bool {
+        let address = self.locate(key, *position);
+        let lacks_it = |entry: Entry| entry.position == *position && entry.checksum.is_none();
+        let gap = self.block(address).map(|block| block.search(key, *position));
+        let Some(gap) = gap.filter(|gap| gap.before.is_some_and(lacks_it)) else {
+            return false;
+        };
+        let branch = Arc::make_mut(&mut Arc::make_mut(&mut self.branches)[address.branch]);
+        branch.set_checksum(address.block, &gap, checksum);
+        true
     }
 
+    /// The memory of the blocks, counted anew.
+    pub(crate) fn recount_memory(&self) -> usize {
+        let blocks = self.branches.iter().flat_map(|branch| branch.blocks());
+        blocks.map(memory_of).sum()
+    }
+
+    /// Adds a block after all others.
     fn push(&mut self, block: Block) {
         self.memory += memory_of(&block);
         let branches = Arc::make_mut(&mut self.branches);
@@ -214,5 +228,5 @@ fn memory_of(block: &Block) -> usize {
 
 /// The number of blocks at which a branch is split.
 const BRANCH_BLOCKS: usize = if cfg!(test) { 4 } else { 256 };
-/// The memory of a block besides its bytes: its handle, hint, sum and counters, and the allocator's rounding.
-const BLOCK_OVERHEAD: usize = 88;
+/// The memory of a block besides its bytes: its handle, hint, sums and counters, and the allocator's rounding.
+const BLOCK_OVERHEAD: usize = 144;

@@ -39,12 +39,19 @@ fn build(writes: &[(Vec<u8>, i64)]) -> (KeyIndex, Twin) {
     (index, twin)
 }
 
-fn reloaded(block: &Block) -> Block {
+fn saved(block: &Block) -> (Vec<u8>, Vec<u8>) {
     let (mut rows, mut checksums) = (Vec::new(), Vec::new());
     block.save(&mut rows, &mut checksums);
-    let reloaded = Block::parse(&rows, &mut Some(&checksums)).unwrap();
-    assert_eq!(reloaded.bytes(), block.bytes());
-    reloaded
+    (rows, checksums)
+}
+
+/// Saves and loads `index`, and merges it with `other`.
+fn reloaded(index: &KeyIndex, other: &KeyIndex) -> Result<KeyIndex, Flaw> {
+    let mut builder = Builder::new(other, keep_all);
+    for (rows, checksums) in blocks(index).map(saved) {
+        builder.push_saved(&rows, &mut Some(&checksums))?;
+    }
+    builder.finish()
 }
 
 fn blocks(index: &KeyIndex) -> impl Iterator<Item = &Block> {
@@ -75,10 +82,22 @@ fn check(index: &KeyIndex, twin: &Twin, range: &KeyRange, at: Revision) {
     let found = std::iter::from_fn(|| keys.next_alive().map(|entry| (keys.key().to_vec(), entry)));
     assert_eq!(Vec::from_iter(found), Vec::from_iter(alive));
 
-    let mut loaded = KeyIndex::default();
-    assert!(blocks(index).all(|block| loaded.append(reloaded(block))));
-    assert_eq!(loaded.memory(), index.memory());
-    assert!(blocks(index).all(|block| !loaded.append(block.clone())));
+    crate::invariants::check_index(index);
+    let loaded = reloaded(index, &KeyIndex::default()).unwrap();
+    crate::invariants::check_index(&loaded);
+    assert_eq!(versions(&loaded), versions(index));
+    assert_eq!(reloaded(index, index).is_ok(), twin.is_empty());
+
+    let newer = index
+        .branches
+        .iter()
+        .flat_map(|branch| versions(&branch.versions_after(at)));
+    assert!(
+        newer.eq(twin
+            .clone()
+            .into_iter()
+            .filter(|(_, entry)| entry.revision() > at))
+    );
 }
 
 proptest! {
@@ -97,6 +116,15 @@ proptest! {
         check(&index, &twin, &KeyRange::all(), Revision::NEWEST);
         check(&index, &twin, &range, Revision(at));
         check(&before.0, &before.1, &range, Revision(at));
+
+        let mut others = KeyIndex::default();
+        for (version, entry) in before.1.iter().filter(|(version, _)| !twin.contains_key(version)) {
+            others.insert(&version.0, *entry);
+        }
+        check(&reloaded(&index, &others).unwrap(), &before.1, &range, Revision(at));
+
+        let kept = |key: &[u8], entry: &Entry, _| Ok(twin.contains_key(&(key.to_vec(), entry.position)));
+        check(&Builder::new(&before.0, kept).finish().unwrap(), &twin, &range, Revision(at));
     }
 
     #[test]
@@ -104,14 +132,16 @@ proptest! {
         writes in prop::collection::vec((key(), 0..3i64), 1..8),
         byte in prop_oneof![0..5u8, any::<u8>()],
     ) {
-        let mut sound = Vec::new();
-        blocks(&build(&writes).0).next().unwrap().save(&mut sound, &mut Vec::new());
+        let (sound, _) = saved(blocks(&build(&writes).0).next().unwrap());
         for at in 0..sound.len() {
             let mut bytes = sound.clone();
             bytes[at] = byte;
-            let Some(block) = Block::parse(&bytes, &mut None) else { continue };
-            let mut index = KeyIndex::default();
-            index.append(block);
+            let nothing = KeyIndex::default();
+            let mut builder = Builder::new(&nothing, keep_all);
+            if builder.push_saved(&bytes, &mut None).is_err() {
+                continue;
+            }
+            let index = builder.finish().unwrap();
             check(&index, &Twin::from_iter(versions(&index)), &KeyRange::all(), Revision(4));
         }
     }

@@ -1,5 +1,6 @@
 //! The rules of the keyspace, one test each: revisions, ranges, transactions, compaction, leases, alarms.
 mod alarms;
+mod changes;
 mod compaction;
 mod lease_time;
 mod leases;

@@ -79,6 +79,60 @@ fn a_hash_reads_no_value_unless_it_is_told_to_also_after_a_restart() {
 }
 
 #[test]
+fn the_parts_of_a_backup_have_each_version_once() {
+    let mut files = Files::new();
+    let mut keyspace = files.keyspace();
+    (0..200).for_each(|number| _ = put(&mut keyspace, &(number % 70).to_string(), "value"));
+    ok(&mut keyspace, compact(100));
+    let mut rest = keyspace.begin_backup();
+    (0..50).for_each(|_| _ = put(&mut keyspace, "later", "value"));
+    files.flush();
+    let limits = BackupLimits {
+        bytes: usize::MAX,
+        scanned: usize::MAX,
+    };
+    let read = |mut part: Backup| keyspace.backup_batch(&mut part, limits).unwrap().versions;
+    let whole = read(rest.clone());
+    let mut parts = Vec::from_iter(std::iter::from_fn(|| {
+        keyspace.reader().split_backup(&mut rest, 500)
+    }));
+    parts.push(rest);
+    assert!(parts.len() > 5);
+    assert_eq!(Vec::from_iter(parts.into_iter().flat_map(read)), whole);
+}
+
+#[test]
+fn the_parts_of_the_history_have_each_change_once_even_if_one_ends_early() {
+    let mut files = Files::new();
+    let mut keyspace = files.keyspace();
+    for number in 0..200 {
+        let length = if number / 20 == 5 { 3000 } else { 10 };
+        put(&mut keyspace, &(number % 70).to_string(), &"v".repeat(length));
+    }
+    ok(&mut keyspace, delete_command(KeyRange::all()));
+    files.flush();
+    let (keys, reader) = (KeyRanges::from_iter([&KeyRange::all()]), keyspace.reader());
+    let limits = HistoryLimits {
+        bytes: 8000,
+        ..HistoryLimits::default()
+    };
+    let (mut from, mut events, mut ended_early) = (Revision::FIRST, Vec::new(), 0);
+    while from <= keyspace.revision() {
+        let parts = reader.history_parts(from, &limits, 3);
+        let mut batch = parts[0].read(&keys, &limits).unwrap();
+        for part in &parts[1..] {
+            let (own, through) = (part.read(&keys, &limits).unwrap(), batch.through);
+            part.append(own, &mut batch);
+            ended_early += usize::from(batch.through == through);
+        }
+        events.extend(batch.changes.iter().map(Change::revision));
+        from = batch.through.next();
+    }
+    assert_eq!(events, Vec::from_iter((2..202).chain([202; 70]).map(Revision)));
+    assert!(ended_early > 0);
+}
+
+#[test]
 fn a_put_reads_no_previous_value_and_only_a_watcher_that_wants_it_does() {
     let applied = damaged().apply(put_command("a", "new"));
     assert!(applied.result.is_ok());

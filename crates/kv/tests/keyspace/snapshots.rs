@@ -127,10 +127,10 @@ fn foreign_and_newer_snapshots_are_named() {
         Err(RestoreError::NotASnapshot)
     ));
     let mut newer = whole.clone();
-    newer[7] = 4;
+    newer[7] = 5;
     assert!(matches!(
         restore([newer.into()]),
-        Err(RestoreError::UnknownFormat { found: 4, known: 3 })
+        Err(RestoreError::UnknownFormat { found: 5, known: 4 })
     ));
     let longer = [&whole[..], b"x"].concat();
     assert!(matches!(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kv::{Keyspace, RestoreError, Storage};
+use quorate_kv::{Keyspace, RestoreError, Revision, Storage};
 use quorate_segments::{Background, Options, SegmentList, Segments};
 use quorate_wal::{Disk, MemDisk};
 
@@ -67,6 +67,11 @@ impl Files {
 pub fn index_snapshot(keyspace: &mut Keyspace) -> Vec<Bytes> {
     let snapshot = keyspace.begin_index_snapshot();
     super::finish_snapshot(keyspace, snapshot, 100)
+}
+
+pub fn changes_snapshot(keyspace: &mut Keyspace, since: Revision) -> Option<Vec<Bytes>> {
+    let snapshot = keyspace.begin_changes_snapshot(since)?;
+    Some(super::finish_snapshot(keyspace, snapshot, 100))
 }
 
 const DIR: &str = "segments";

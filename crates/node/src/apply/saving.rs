@@ -56,7 +56,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// # Errors
     /// If the directory cannot be read. The node must stop.
     pub fn replace_snapshot(&mut self, damaged: EntryId) -> Result<Option<SaveStep>, StorageError> {
-        if self.snapshots.ids()?.last() != Some(&damaged) {
+        let ids = self.snapshots.ids()?;
+        // Newer snapshots may share its layers. If it is gone, it was only removed before it could be sent.
+        if let Some(records) = self.records.as_ref().filter(|_| ids.contains(&damaged)) {
+            records.layers.lock().save_single_files();
+        }
+        if ids.last() != Some(&damaged) {
             return Ok(None);
         }
         Ok(self.begin_snapshot_again().map(SaveStep::Begin))

@@ -21,7 +21,8 @@
 //! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
 //! and copies of damaged records. Version 4 adds the stream of signals with its reports, receipts, and lost records in snapshots.
 //! Version 5 adds requests between the programs on two members, on a bulk stream, and the question for the
-//! [standing](crate::managed::Standing) of a process, which is a request in the place of a [`Hello`].
+//! [standing](crate::managed::Standing) of a process, which is a request in the place of a [`Hello`]. It also lets
+//! a snapshot have [changes](crate::Machine::begin_changes).
 
 mod body;
 mod handshake;
@@ -38,6 +39,8 @@ use super::{DecodeError, Fetch};
 pub const VERSION: u32 = 5;
 /// The first version with [`Frame::Request`] and [`Frame::Response`].
 pub const REQUESTS_SINCE: u32 = 5;
+/// The first version whose members can restore a snapshot that has changes.
+pub(crate) const CHANGES_SINCE: u32 = 5;
 /// The first version with [`StreamKind::Signals`], [`Frame::Report`] and [`Frame::Receipt`].
 pub const SIGNALS_SINCE: u32 = 4;
 /// The first version in which the records of a snapshot may include lost ones.

@@ -45,8 +45,9 @@ pub fn remove_segments<M: Machine>(disk: &Arc<dyn Disk>, group: GroupId) -> Resu
             replace(&snapshots, &start, segments, M::export)?;
         }
         listed.retain(|id| *id != start.id);
-        snapshots.remove(listed)?;
     }
+    // This removes the layers too, even those that an earlier run has left.
+    snapshots.remove(listed)?;
     let failed = |error| StorageError::io(SEGMENTS_DIR, error);
     let names = match disk.list(Path::new(SEGMENTS_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),

@@ -37,8 +37,7 @@ impl Snapshots {
     /// # Errors
     /// If the disk fails.
     pub fn correct_bits(&self) -> Result<Vec<FlippedBit>, StorageError> {
-        let bits = self.ids()?.into_iter().filter_map(|id| self.flipped_bit(id));
-        correct(self.disk(), bits.collect())
+        correct(self.disk(), self.flipped_bits()?)
     }
 }
 
@@ -46,10 +45,9 @@ impl Snapshots {
 #[must_use]
 pub fn salvaged(disk: &Arc<dyn Disk>) -> (Arc<dyn Disk>, Vec<FlippedBit>) {
     let snapshots = Snapshots::of(Arc::clone(disk));
-    let ids = snapshots.ids().unwrap_or_default();
     let mut bits = in_small_files(disk.as_ref());
     bits.extend(flipped_bits(disk, Path::new(WAL_DIR), MAX_CORRECTED));
-    bits.extend(ids.into_iter().filter_map(|id| snapshots.flipped_bit(id)));
+    bits.extend(snapshots.flipped_bits().unwrap_or_default());
     (Arc::new(CorrectedDisk::new(Arc::clone(disk), bits.clone())), bits)
 }
 

@@ -9,7 +9,7 @@
 //! RESERVE        room for a snapshot on a disk that is full
 //! STARTS         the last start of each peer, and the entry that its log must have reached
 //! wal/           the log's segments (quorate-wal): terms, votes, entries
-//! snapshots/     one file a snapshot, named by index and term
+//! snapshots/     one file a snapshot, named by index and term, and the layers that large ones share
 //! segments/      the records that snapshots list, if the machine has any (quorate-segments)
 //! ```
 //!

@@ -17,6 +17,7 @@ use quorate_segments::{Background, Hold, Load, OnDamage, Owner, Position, Segmen
 use quorate_wal::locks::Mutex;
 
 use super::StorageError;
+use super::snapshots::Layers;
 
 /// The signature of [`Machine::export`](crate::Machine::export).
 pub(crate) type Export = fn(
@@ -33,6 +34,9 @@ pub(crate) type Export = fn(
 pub struct RecordStore {
     store: Store,
     pub(super) export: Export,
+    /// True if the machine can save its changes alone.
+    pub(super) can_save_changes: bool,
+    pub(crate) layers: Mutex<Layers>,
     engine: Mutex<Engine>,
     /// The snapshot that is being made, and its engine. A received snapshot may have replaced that one since.
     cut: Mutex<Option<(EntryId, Engine)>>,
@@ -78,12 +82,16 @@ impl RecordStore {
     pub(super) fn new(
         store: Store,
         export: Export,
+        change_mark: Option<u64>,
         holds: BTreeMap<EntryId, Hold>,
+        layers: Layers,
     ) -> Result<Arc<Self>, StorageError> {
         let records = Arc::new(Self {
             engine: Mutex::new(Engine::start(&store, None, OnDamage::Refuse)?),
             store,
             export,
+            can_save_changes: change_mark.is_some(),
+            layers: Mutex::new(layers),
             cut: Mutex::default(),
             holds: Mutex::new(holds),
             reached: Mutex::default(),
@@ -179,6 +187,7 @@ impl RecordStore {
 
     /// Ends the snapshot that was being made, whether or not it was finished.
     pub(crate) fn end_cut(&self) {
+        self.layers.lock().end_plan();
         if let Some((_, engine)) = self.cut.lock().take() {
             engine.segments.abandon_cut();
         }

@@ -99,7 +99,9 @@ impl SnapshotRepair {
         let Some(options) = machine.segment_options() else {
             return Ok(());
         };
-        let records = self.snapshots.open_records(options, M::export)?;
+        let records = self
+            .snapshots
+            .open_records(options, M::export, machine.change_mark())?;
         let list = self
             .snapshots
             .ids()?

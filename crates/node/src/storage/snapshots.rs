@@ -1,10 +1,13 @@
-//! The snapshots of a node: one file each, which is complete or does not exist.
+//! The snapshots of a node: each has a file of its own, which is complete or does not exist.
 //!
 //! - A snapshot gets its name, and so becomes visible, once it is complete and durable.
 //! - The newest two are kept, and each that is being sent: a slow transfer keeps its file, and need not be
 //!   finished before the next snapshot.
 //! - The snapshot of a machine with segments ends with their list: see `listed` and `transfer`.
+//! - If it is large, its chunks are in files that it shares with other snapshots: see `layers` and `file`.
 
+mod file;
+mod layers;
 mod listed;
 mod transfer;
 
@@ -18,8 +21,11 @@ use bytes::Bytes;
 use quorate_raft::{EntryId, Index, SnapshotMeta, Term};
 use quorate_wal::flipped::FlippedBit;
 use quorate_wal::locks::Mutex;
-use quorate_wal::{CheckpointReader, CheckpointWriter, Disk, OpenMode};
+use quorate_wal::{CheckpointWriter, Disk, OpenMode};
 
+use file::SnapshotFile;
+use layers::Layer;
+pub(crate) use layers::Layers;
 pub use transfer::Incoming;
 
 use super::{RecordStore, StorageError};
@@ -84,7 +90,7 @@ impl Snapshots {
     /// # Errors
     /// If the snapshot does not exist, or its header is damaged.
     pub fn read(&self, id: EntryId) -> Result<Chunks, StorageError> {
-        Chunks::of(id, self.reader(id)?)
+        Chunks::of(id, self.file(id)?)
     }
 
     /// Opens a snapshot for sending. Its file is kept as long as the returned value lives.
@@ -107,13 +113,14 @@ impl Snapshots {
     /// # Errors
     /// If the file cannot be created, or this snapshot is being written already.
     pub fn create(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
-        self.create_with(meta, None)
+        self.create_with(meta, None, Vec::new())
     }
 
     fn create_with(
         &self,
         meta: &SnapshotMeta,
         records: Option<Arc<RecordStore>>,
+        layers: Vec<Layer>,
     ) -> Result<SnapshotWriter, StorageError> {
         let id = meta.id;
         // A second writer would remove the unfinished file of the first.
@@ -122,18 +129,22 @@ impl Snapshots {
         }
         let claim = Claim {
             id,
+            has_layers: !layers.is_empty(),
             snapshots: self.clone(),
         };
         let mark = if records.is_some() { listed::MARK } else { &[] };
-        let header = [mark, &stored::encode_snapshot_meta(meta)].concat();
-        let disk = Arc::clone(&self.shared.disk);
-        let writer = CheckpointWriter::create(disk, Path::new(DIR), &name_of(id), &header)
-            .map_err(|source| StorageError::Snapshot { id, source })?;
+        let meta = stored::encode_snapshot_meta(meta);
+        let writer = match layers.last() {
+            Some(layer) => claim.create(&layers::name_of(layer.number), &[])?,
+            None => claim.create(&name_of(id), &[mark, &meta].concat())?,
+        };
         Ok(SnapshotWriter {
             writer,
             chunks: 0,
             bytes: 0,
+            meta,
             records,
+            layers,
             claim,
         })
     }
@@ -177,14 +188,18 @@ impl Snapshots {
     /// The size of the newest snapshot, and of all other files together, in bytes.
     pub(super) fn bytes(&self) -> Result<(u64, u64), StorageError> {
         let disk = self.shared.disk.as_ref();
-        let newest = self.ids()?.last().copied().map(name_of);
+        let mut newest = Vec::from_iter(self.ids()?.last().copied().map(name_of));
+        if let Some(records) = self.records() {
+            let saved = &records.layers.lock().saved;
+            newest.extend(saved.iter().map(|layer| layers::name_of(layer.number)));
+        }
         let names = disk.list(Path::new(DIR));
         let (mut newest_bytes, mut other_bytes) = (0, 0);
         for name in names.map_err(|error| StorageError::io(DIR, error))? {
             let file = disk.open(&Path::new(DIR).join(&name), OpenMode::Read);
             // A file that was removed in the meantime takes no room.
             let length = file.and_then(|file| file.len()).unwrap_or(0);
-            match newest.as_ref().is_some_and(|newest| name.starts_with(newest)) {
+            match newest.iter().any(|newest| name.starts_with(newest)) {
                 true => newest_bytes += length,
                 false => other_bytes += length,
             }
@@ -201,7 +216,8 @@ impl Snapshots {
             }
             quorate_wal::remove_checkpoint(self.shared.disk.as_ref(), Path::new(DIR), &name_of(id))?;
         }
-        self.release_lists()
+        self.release_lists()?;
+        self.remove_unused_layers()
     }
 
     /// The ids of all complete snapshots, in order.
@@ -220,10 +236,8 @@ impl Snapshots {
     /// # Errors
     /// If the snapshot does not exist, or its header is damaged.
     pub fn meta(&self, id: EntryId) -> Result<SnapshotMeta, StorageError> {
-        let reader = self.reader(id)?;
-        let meta =
-            stored::decode_snapshot_meta(reader.meta().strip_prefix(listed::MARK).unwrap_or(reader.meta()))
-                .map_err(|source| StorageError::record(format!("snapshot {id}"), source))?;
+        let meta = stored::decode_snapshot_meta(self.file(id)?.meta())
+            .map_err(|source| StorageError::record(format!("snapshot {id}"), source))?;
         if meta.id != id {
             let source = crate::codec::DecodeError::Missing("header of its name");
             return Err(StorageError::record(format!("snapshot {id}"), source));
@@ -231,20 +245,24 @@ impl Snapshots {
         Ok(meta)
     }
 
-    /// The one bit that keeps a snapshot from being whole, if that is all that is wrong with it.
-    pub(super) fn flipped_bit(&self, id: EntryId) -> Option<FlippedBit> {
-        quorate_wal::checkpoint::flipped_bit(&self.shared.disk, Path::new(DIR), &name_of(id))
+    /// For each file, the one bit that keeps it from being whole, if that is all that is wrong with it.
+    pub(super) fn flipped_bits(&self) -> Result<Vec<FlippedBit>, StorageError> {
+        let layers = self.layer_numbers()?.into_iter().map(layers::name_of);
+        let names = self.ids()?.into_iter().map(name_of).chain(layers);
+        let flipped =
+            |name: String| quorate_wal::checkpoint::flipped_bit(&self.shared.disk, Path::new(DIR), &name);
+        Ok(names.filter_map(flipped).collect())
     }
 
     pub(super) fn disk(&self) -> &dyn Disk {
         self.shared.disk.as_ref()
     }
 
-    fn reader(&self, id: EntryId) -> Result<Arc<CheckpointReader>, StorageError> {
+    fn file(&self, id: EntryId) -> Result<Arc<SnapshotFile>, StorageError> {
         if !self.ids()?.contains(&id) {
             return Err(StorageError::NoSnapshot { id });
         }
-        CheckpointReader::open(self.shared.disk.as_ref(), Path::new(DIR), &name_of(id))
+        SnapshotFile::open(self.disk(), &name_of(id))
             .map(Arc::new)
             .map_err(|source| StorageError::Snapshot { id, source })
     }
@@ -252,13 +270,13 @@ impl Snapshots {
 
 /// The chunks of a snapshot, in order.
 pub struct Chunks {
-    reader: Arc<CheckpointReader>,
+    reader: Arc<SnapshotFile>,
     next: u32,
     end: u32,
 }
 
 impl Chunks {
-    fn of(id: EntryId, reader: Arc<CheckpointReader>) -> Result<Self, StorageError> {
+    fn of(id: EntryId, reader: Arc<SnapshotFile>) -> Result<Self, StorageError> {
         let end = listed::machine_chunks(id, &reader)?;
         Ok(Self { reader, next: 0, end })
     }
@@ -284,7 +302,7 @@ impl Iterator for Chunks {
 
 /// A snapshot that is being sent. Its file is kept meanwhile.
 pub struct Outgoing {
-    reader: Arc<CheckpointReader>,
+    reader: Arc<SnapshotFile>,
     chunks: u32,
     /// The records of its list, if it has one.
     segments: Option<quorate_segments::Segments>,
@@ -313,8 +331,12 @@ pub struct SnapshotWriter {
     writer: CheckpointWriter,
     chunks: u32,
     bytes: u64,
+    /// The encoded [`SnapshotMeta`].
+    meta: Vec<u8>,
     /// Set if the file ends with a list.
     records: Option<Arc<RecordStore>>,
+    /// If there are any, the chunks go to the last one.
+    layers: Vec<Layer>,
     claim: Claim,
 }
 
@@ -392,12 +414,24 @@ impl Drop for Pin {
 
 struct Claim {
     id: EntryId,
+    has_layers: bool,
     snapshots: Snapshots,
+}
+
+impl Claim {
+    fn create(&self, name: &str, header: &[u8]) -> Result<CheckpointWriter, StorageError> {
+        let (id, disk) = (self.id, Arc::clone(&self.snapshots.shared.disk));
+        CheckpointWriter::create(disk, Path::new(DIR), name, header)
+            .map_err(|source| StorageError::Snapshot { id, source })
+    }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
         self.snapshots.shared.in_use.lock().writing.remove(&self.id);
+        if let Some(records) = self.snapshots.records().filter(|_| self.has_layers) {
+            records.layers.lock().end_plan();
+        }
     }
 }
 

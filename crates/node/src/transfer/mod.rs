@@ -54,7 +54,7 @@ pub enum TransferError {
     /// A frame could not be sent.
     #[error(transparent)]
     Broken(io::Error),
-    /// The snapshot that is being sent is damaged. The owner must have a new one made.
+    /// The snapshot that is being sent is damaged, or has a form that the peer cannot restore. The owner must have a new one made.
     #[error("the snapshot cannot be read: {0}")]
     Damaged(io::Error),
     /// The snapshot cannot be sent in the form that the peer's release needs, and a new one would be no better.

@@ -11,7 +11,7 @@ use quorate_raft::{
 };
 
 use super::{TransferError, unexpected};
-use crate::codec::frame::{LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
+use crate::codec::frame::{CHANGES_SINCE, LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::compat::Exported;
 use crate::storage::{Outgoing, Snapshots};
@@ -145,6 +145,12 @@ impl Sender {
         let frame = if !self.has_data || !self.outgoing.is_listed() {
             self.form = Form::Whole;
             Frame::SnapshotOffer(offer)
+        } else if (LISTS_SINCE..CHANGES_SINCE).contains(&version) && self.outgoing.has_changes() {
+            let why = "the other member's release needs the index in one piece, so a new snapshot is made";
+            return Err(TransferError::Damaged(io::Error::new(
+                io::ErrorKind::Unsupported,
+                why,
+            )));
         } else if version >= LISTS_SINCE {
             let takes_losses = version >= LOSSES_SINCE;
             self.form = Form::Listed { takes_losses };

@@ -15,7 +15,7 @@ use quorate_node::{Machine, SnapshotPolicy};
 use quorate_raft::{Configuration, Entry, EntryId, NodeId, Payload, SnapshotMeta, Term};
 use quorate_wal::{Disk, MemDisk};
 
-use super::shelf::{Shelf, shelf};
+use super::shelf::{Saving, Shelf, shelf};
 
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
@@ -52,6 +52,10 @@ impl Member {
     }
 
     pub(crate) fn open(disk: MemDisk, members: u64) -> Outcome<Self> {
+        Self::open_saving(disk, members, Saving::Whole)
+    }
+
+    pub(crate) fn open_saving(disk: MemDisk, members: u64, saving: Saving) -> Outcome<Self> {
         disk.create_dir(Path::new("snapshots"))?;
         let snapshots = Snapshots::of(Arc::new(disk.clone()));
         let start = SnapshotMeta {
@@ -62,7 +66,7 @@ impl Member {
             every_entries: 1,
             every_bytes: 1,
         };
-        let applier = Applier::new(shelf(), snapshots.clone(), &start, policy)?;
+        let applier = Applier::new(Shelf(shelf().0, saving), snapshots.clone(), &start, policy)?;
         Ok(Self {
             disk,
             records: snapshots.records().unwrap(),
@@ -74,7 +78,7 @@ impl Member {
     /// Starts again after a power failure, and refuses any damage.
     pub(crate) fn restart(self) -> Self {
         self.disk.lose_unsynced();
-        Self::open(self.disk, 1).unwrap()
+        Self::open_saving(self.disk, 1, self.applier.machine().1).unwrap()
     }
 
     pub(crate) fn segments(&self) -> Segments {

@@ -1,5 +1,6 @@
 //! Snapshots that list segments: crashes, transfers and repairs, without threads.
 
+mod layers;
 mod member;
 mod shelf;
 mod transfer;

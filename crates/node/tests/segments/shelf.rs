@@ -10,7 +10,14 @@ use quorate_raft::EntryId;
 
 /// A command `(number, kept)` appends the records up to `number`, and removes those before it that are no multiples
 /// of `kept`. To repeat it changes nothing. If `kept` is 0, it only reads the record `number`. A query returns the segments.
-pub(crate) struct Shelf(pub(crate) Segments);
+pub(crate) struct Shelf(pub(crate) Segments, pub(crate) Saving);
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Saving {
+    Whole,
+    /// A snapshot then has a byte for each number that was appended, as if it had an index.
+    Changes,
+}
 
 pub(crate) const OPTIONS: Options = Options {
     segment_bytes: 8 << 10,
@@ -21,7 +28,7 @@ pub(crate) const OPTIONS: Options = Options {
 pub(crate) const HEAD: Bytes = Bytes::from_static(b"shelf");
 
 pub(crate) fn shelf() -> Shelf {
-    Shelf(Segments::in_memory())
+    Shelf(Segments::in_memory(), Saving::Whole)
 }
 
 pub(crate) fn at(number: u64) -> Position {
@@ -87,7 +94,17 @@ impl Machine for Shelf {
     }
 
     fn begin_snapshot(&mut self) -> Option<Bytes> {
-        Some(HEAD)
+        self.begin_changes(0).unwrap_or(Some(HEAD))
+    }
+
+    fn change_mark(&self) -> Option<u64> {
+        (self.1 == Saving::Changes).then(|| self.0.last().main)
+    }
+
+    fn begin_changes(&mut self, since: u64) -> Option<Option<Bytes>> {
+        let last = self.change_mark()?;
+        let numbers = [since, last].into_iter().flat_map(u64::to_be_bytes);
+        Some(Some(numbers.chain((since..last).map(|_| b'i')).collect()))
     }
 
     fn snapshot_chunk(
@@ -101,6 +118,18 @@ impl Machine for Shelf {
     fn end_snapshot(&mut self, _view: Option<Bytes>) {}
 
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        if let Some(mut last) = self.change_mark() {
+            for (number, chunk) in chunks.enumerate() {
+                let mut chunk = chunk?;
+                assert_eq!(chunk.is_empty(), number % 2 == 1);
+                if !chunk.is_empty() {
+                    let since = chunk.get_u64();
+                    assert_eq!(chunk.get_u64(), std::mem::replace(&mut last, since));
+                }
+            }
+            assert_eq!(last, 0);
+            return Ok(());
+        }
         assert_eq!(chunks.next().unwrap()?, HEAD);
         for chunk in chunks {
             let chunk = chunk?;

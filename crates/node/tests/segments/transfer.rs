@@ -16,7 +16,7 @@ use super::*;
 const RECEIVER: NodeId = NodeId(3);
 
 /// One stream from a sender, and the frames that are on their way to the receiver.
-struct Line {
+pub(super) struct Line {
     sender: Sender,
     stream: Stream,
     frames: VecDeque<Frame>,
@@ -24,7 +24,16 @@ struct Line {
 
 impl Line {
     /// The leader `from` of `term` offers its newest snapshot on the stream `number`.
-    fn offer(snapshots: &Snapshots, (from, term): (u64, u64), number: u64, version: u32) -> Self {
+    fn offer(snapshots: &Snapshots, leader: (u64, u64), number: u64, version: u32) -> Self {
+        Self::try_offer(snapshots, leader, number, version).unwrap()
+    }
+
+    pub(super) fn try_offer(
+        snapshots: &Snapshots,
+        (from, term): (u64, u64),
+        number: u64,
+        version: u32,
+    ) -> Result<Self, TransferError> {
         let (meta, peer) = (snapshots.newest().unwrap().unwrap(), NodeId(from));
         let announcement = Envelope {
             group: GroupId(1),
@@ -45,18 +54,18 @@ impl Line {
         )
         .unwrap();
         let mut frames = VecDeque::new();
-        while sender.offer(version, &mut queue(&mut frames)).unwrap() == Sent::Prepared {}
+        while sender.offer(version, &mut queue(&mut frames))? == Sent::Prepared {}
         let requested = None;
         let stream = Stream {
             number,
             peer,
             requested,
         };
-        Self {
+        Ok(Self {
             sender,
             stream,
             frames,
-        }
+        })
     }
 
     /// Carries one frame to the receiver, and its request back.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_node::tuning::until_next_beat;
 use quorate_raft::{RoleKind, Status};
 use tokio::sync::watch;
 
@@ -49,10 +50,10 @@ impl<M: Machine> MainLoop<M> {
         let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
         Self {
             head_start: may_hurry.then_some(config.election_ticks / 2),
+            ticker: Ticker::new(config.tick, driver.ports().origin(), Instant::now()),
             driver,
             inbox,
             status,
-            ticker: Ticker::new(config.tick, Instant::now()),
             ticks: Arc::default(),
             upkeep: UpkeepTimer::new(M::UPKEEP_EVERY),
             settings_check: SettingsCheck::new(config, Instant::now()),
@@ -221,11 +222,23 @@ pub(super) struct Ticker {
 }
 
 impl Ticker {
-    pub(super) fn new(tick: Duration, now: Instant) -> Self {
-        Self {
-            tick,
-            next: now + tick,
-        }
+    /// Ticks fall on the multiples of `tick` after `origin`.
+    pub(super) fn new(tick: Duration, origin: Instant, now: Instant) -> Self {
+        let mut ticker = Self { tick, next: origin };
+        ticker.skip_to(now);
+        ticker
+    }
+
+    /// Leaves out ticks, so that the next one comes a whole tick after `now` at the earliest.
+    fn skip_to(&mut self, now: Instant) {
+        let wait = until_next_beat(now - self.next, self.tick);
+        self.next = now
+            + wait
+            + if wait < self.tick {
+                self.tick
+            } else {
+                Duration::ZERO
+            };
     }
 
     fn due(&mut self, now: Instant) -> u32 {
@@ -235,7 +248,7 @@ impl Ticker {
             self.next += self.tick;
         }
         if self.next <= now {
-            self.next = now + self.tick;
+            self.skip_to(now);
         }
         due
     }
@@ -272,7 +285,7 @@ mod tests {
     fn a_long_pause_is_made_up_for_by_a_few_ticks_only() {
         let start = Instant::now();
         let tick = Duration::from_millis(10);
-        let mut ticker = Ticker::new(tick, start);
+        let mut ticker = Ticker::new(tick, start, start);
         assert_eq!(ticker.due(start), 0);
         assert_eq!(ticker.due(start + tick), 1);
         assert_eq!(ticker.due(start + tick * 1000), MAX_CATCH_UP_TICKS);

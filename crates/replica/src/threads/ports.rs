@@ -116,6 +116,14 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
+    /// The start from which the transport's timers count.
+    pub(super) fn origin(&self) -> Instant {
+        match &self.post {
+            PeerOutbox::Sockets(outbox) => outbox.origin,
+            PeerOutbox::Local(_) => Instant::now(),
+        }
+    }
+
     /// True once the transport has tried to reach every member.
     pub(super) fn has_tried_all_peers(&self) -> bool {
         match &self.post {

@@ -54,6 +54,7 @@ use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, EntryId, Envelope, NodeId, SendSnapshot, SnapshotSent, Status};
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use crate::codec::Incarnation;
 use crate::codec::frame::Hello;
@@ -96,6 +97,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
 
 /// The loop's end of the transport.
 pub(crate) struct Outbox {
+    /// The start from which the timers of the loop and of the transport count, so that they wake the thread together.
+    pub(crate) origin: Instant,
     own: NodeId,
     lanes: Arc<SendQueues>,
     snapshots: mpsc::UnboundedSender<SendSnapshot>,
@@ -144,6 +147,8 @@ impl Outbox {
 
 /// The state that all connections of a node share.
 struct TransportContext {
+    /// The start from which all timers count, as in the [`Outbox`].
+    origin: Instant,
     identity: Identity,
     host: Host,
     /// A random number of the present start.
@@ -192,6 +197,13 @@ enum Membership {
 }
 
 impl TransportContext {
+    /// Ticks at once, and then at each multiple of `period`. A process that was frozen makes up for no tick.
+    fn beat(&self, period: Duration) -> Interval {
+        let mut beat = interval_at(self.origin.into(), period);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        beat
+    }
+
     fn hello(&self, to: NodeId, stream: StreamKind) -> Hello {
         Hello {
             version: frame::VERSION,
@@ -443,6 +455,7 @@ impl Transport {
         let (snapshot_sender, snapshot_receiver) = mpsc::unbounded_channel();
         let links = Arc::new(Links::new(roster.clone()));
         let outbox = Outbox {
+            origin: Instant::now(),
             own: config.node,
             lanes: Arc::clone(&lanes),
             snapshots: snapshot_sender,
@@ -453,6 +466,7 @@ impl Transport {
         };
         let (requests, outgoing) = Requests::new();
         let shared = TransportContext {
+            origin: outbox.origin,
             identity,
             host: config.host,
             life,

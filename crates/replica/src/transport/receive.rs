@@ -4,11 +4,14 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_node::tuning::until_next_beat;
 use quorate_raft::{Envelope, Message, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
+use super::sending::TICKS;
+use super::signals::REPORT_EVERY;
 use crate::codec::Frame;
 use crate::codec::frame::{MAX_BODY_BYTES, MAX_HANDSHAKE_BYTES};
 
@@ -33,11 +36,20 @@ pub(super) async fn messages(
             }
             bytes = connection.fill() => bytes?,
         };
-        if told == read {
-            receipt_due.as_mut().reset(Instant::now() + RECEIPT_AFTER);
-        }
+        let is_first = told == read;
         read += bytes as u64;
         let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
+        if is_first {
+            let period = REPORT_EVERY.min(shared.patience / TICKS);
+            receipt_due
+                .as_mut()
+                .reset(Instant::now() + until_next_beat(shared.origin.elapsed(), period));
+        }
+        // The core must hear soon that a heartbeat may wait behind a large message.
+        if connection.has_partial_frame() {
+            let soon = receipt_due.deadline().min(Instant::now() + BUSY_RECEIPT_AFTER);
+            receipt_due.as_mut().reset(soon);
+        }
         if let Some(number) = shared.pass_on(from, bytes, &mut envelopes, decoded)? {
             connection.write(&Frame::Pong { number }).await?;
         }
@@ -152,5 +164,6 @@ impl TransportContext {
     }
 }
 
-/// The time from the arrival of bytes until a receipt tells of them.
-const RECEIPT_AFTER: Duration = Duration::from_millis(100);
+/// The longest time from the arrival of a part of a message until a receipt tells of it. Other receipts leave with the
+/// reports.
+const BUSY_RECEIPT_AFTER: Duration = Duration::from_millis(100);

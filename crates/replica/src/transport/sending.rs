@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_node::link::Backlog;
 use quorate_raft::{Envelope, NodeId};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::connection::{Connection, ConnectionError, Exchanged};
 use super::ping::Pings;
@@ -47,9 +47,7 @@ pub(super) async fn run(
         batch: Vec::new(),
         encoded: 0,
     };
-    let mut ticks = interval(shared.patience / TICKS);
-    // A process that was frozen must not count that time against its peers.
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = shared.beat(shared.patience / TICKS);
     loop {
         let is_idle = !sending.connection.is_writing();
         let went_on = tokio::select! {
@@ -160,6 +158,6 @@ impl Drop for Sending<'_> {
 }
 
 /// The number of ticks in the transport's patience.
-const TICKS: u32 = 8;
+pub(super) const TICKS: u32 = 8;
 /// The size at which gathered messages are written, in bytes.
 const WRITE_BYTES: usize = 256 << 10;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_raft::NodeId;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::TransportContext;
 use super::connection::{Connection, ConnectionError, Exchanged};
@@ -53,8 +52,7 @@ async fn send(
     mut connection: Connection,
 ) -> Result<Infallible, ConnectionError> {
     let mut batch = Vec::new();
-    let mut reports = interval(REPORT_EVERY);
-    reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut reports = shared.beat(REPORT_EVERY);
     loop {
         let is_idle = !connection.is_writing();
         tokio::select! {
@@ -74,4 +72,4 @@ async fn send(
     }
 }
 
-const REPORT_EVERY: Duration = Duration::from_millis(250);
+pub(super) const REPORT_EVERY: Duration = Duration::from_millis(250);

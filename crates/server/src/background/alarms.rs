@@ -14,6 +14,7 @@ use quorate::NodeId;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource};
 use tonic::Status;
 
+use crate::background::beat::next_beat;
 use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
@@ -34,7 +35,7 @@ async fn follow_on(node: &Node) {
         gone: BTreeMap::new(),
     };
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_beat(LOOK_EVERY).await;
         // Older alarms in the log may have been lifted since.
         if node.is_current()
             && let Err(status) = alarms.look().await

@@ -13,8 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::StreamExt;
 use quorate_kv::{Caller, Command, Feature, LeaseEpoch, LeaseId, LogEntry};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use crate::background::beat::next_beat;
 use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
@@ -61,7 +62,7 @@ async fn end_expired(node: &Arc<Node>) {
         }
         tokio::select! {
             Some(_) = batches.join_next() => {}
-            () = sleep(EXPIRY_INTERVAL) => {}
+            () = next_beat(EXPIRY_INTERVAL) => {}
         }
     }
 }
@@ -107,7 +108,7 @@ async fn revoke(node: &Node, lease: (LeaseId, LeaseEpoch)) {
 async fn propose_checkpoints(node: &Node) {
     let shared = node.shared();
     loop {
-        sleep(CHECKPOINT_INTERVAL).await;
+        next_beat(CHECKPOINT_INTERVAL).await;
         let checkpoint = shared.leases.lock().checkpoint(shared.now());
         if let Some(checkpoint) = checkpoint.filter(|_| node.is_leader())
             && let Err(error) = node

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_kv::LostVersion;
 
+use crate::background::beat::next_beat;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 
@@ -30,7 +31,7 @@ pub(crate) async fn name_in_log(node: Arc<Node>) {
             }
             (records, named) = (now, versions.into_iter().collect());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_beat(LOOK_EVERY).await;
     }
 }
 

@@ -1,6 +1,8 @@
 //! Work that nobody asks for: leases, compaction, readiness, alarms, room on the disk.
 
 pub(crate) mod alarms;
+pub(crate) mod beat;
+pub(crate) mod catch_up;
 pub(crate) mod compaction;
 pub(crate) mod features;
 pub(crate) mod leases;

@@ -23,6 +23,7 @@ use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resou
 use tokio::sync::Notify;
 use tonic::Status;
 
+use crate::background::beat::next_beat;
 use crate::bool_channel::raised;
 use crate::config::Limits;
 use crate::keyspace::machine::{Query, Shared};
@@ -148,7 +149,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     };
     loop {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = next_beat(LOOK_EVERY) => {}
             () = node.space().refused.notified() => {}
             () = raised(&mut stop) => return,
         }

@@ -116,26 +116,6 @@ pub(crate) async fn finish_removal(node: &Node) -> Result<(), Status> {
     }
 }
 
-/// Sends history to the watchers that need it, until the replica stops.
-pub(crate) async fn catch_up_watchers(node: Arc<Node>) {
-    while let Ok(answer) = node.read_local(Query::CatchUp).await {
-        if answer!(answer, DeferredWork) == DeferredWork::Done {
-            node.shared().catch_ups.notified().await;
-        }
-        // Stalled clients must be disconnected before they have taken much more. The others still get their turns.
-        let events = node.shared().budget.events();
-        if events.is_full() {
-            let is_far_beyond = events.used() > events.limit() / 4 * 5;
-            tokio::time::sleep(if is_far_beyond {
-                PAUSE_WHEN_BLOCKED
-            } else {
-                MIN_TICK
-            })
-            .await;
-        }
-    }
-}
-
 /// Sends progress notifications to idle watchers that requested them.
 pub(crate) async fn tick_watches(node: Arc<Node>) {
     let mut stop = node.stop();

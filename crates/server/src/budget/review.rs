@@ -7,22 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
-
 use super::account::SMALL_HOLDING;
 use super::connections::{Admission, Closing, Connection, Connections};
 use super::overload::Overload;
 use super::{Budget, Share, WRITE_BUFFER_BYTES};
+use crate::background::beat::next_beat;
 use crate::node::Node;
 
 /// Reviews the budget for ever.
 pub(crate) async fn keep(node: Arc<Node>) {
     let shared = node.shared();
-    let mut ticks = tokio::time::interval(REVIEW_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut health = Overload::default();
     loop {
-        ticks.tick().await;
+        next_beat(REVIEW_EVERY).await;
         if shared.budget.now().is_multiple_of(REVIEWS_A_SECOND) {
             if shared.memory.refresh() {
                 tokio::spawn(resize_cache(Arc::clone(&node)));

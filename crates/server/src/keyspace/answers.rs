@@ -6,15 +6,13 @@ use std::time::Instant;
 
 use quorate::segments::Segments;
 use quorate::tuning::REMOVED_AT_ONCE;
-use quorate_kv::{
-    Action, Caller, CatchUp, Command, Compacted, Error, HistoryLimits, LeaseId, Listing, Range,
-    RangeResponse, ReadTxn, Reader,
-};
+use quorate_kv::{Action, Caller, Command, Error, LeaseId, Listing, Range, RangeResponse, ReadTxn, Reader};
 
 use super::deletions::deleted_ranges;
-use super::machine::{BackupView, KvMachine, Shared};
+use super::machine::{BackupView, KvMachine};
 use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
 use crate::auth::{answer_auth, permit_leases};
+use crate::background::catch_up::{self, CatchUpStep};
 use crate::corruption::HASHED_AT_ONCE;
 use crate::metrics::RemovalStep;
 use crate::reply::{Origin, Unread};
@@ -30,10 +28,13 @@ impl KvMachine {
             Query::DeletionCost(caller, command) => self.deletion_cost(&caller, command),
             Query::ReadAhead(caller, command) => self.read_ahead(&caller, &command),
             Query::BeginHash(at) => Answer::BeginHash(self.keyspace.begin_hash_kv(at)),
-            Query::HashSome(mut hashing) => self.later(move |reader| {
-                let step = reader.hash_step(&mut hashing, HASHED_AT_ONCE);
-                Answer::HashSome((revision, hashing, step))
-            }),
+            Query::HashSome(mut hashing) => {
+                self.keyspace.keep_checksums(&mut hashing);
+                self.later(move |reader| {
+                    let step = reader.hash_step(&mut hashing, HASHED_AT_ONCE);
+                    Answer::HashSome((revision, hashing, step))
+                })
+            }
             Query::Leases(caller) => {
                 let permitted = permit_leases(&self.keyspace, &caller);
                 Answer::Leases(permitted.map(|()| (revision, self.shared.leases.lock().by_expiry())))
@@ -66,7 +67,7 @@ impl KvMachine {
                 Answer::BackupBatch((backup, batch))
             }),
             Query::RemoveCompacted => Answer::DeferredWork(self.remove_compacted()),
-            Query::CatchUp => self.catch_up(),
+            Query::CatchUp => Answer::CatchUp(self.catch_up()),
         }
     }
 
@@ -183,18 +184,20 @@ impl KvMachine {
         }
     }
 
-    /// Sends a part of history to watchers that need it.
-    fn catch_up(&self) -> Answer {
+    /// Begins to send a part of history to watchers that need it.
+    fn catch_up(&self) -> CatchUpStep {
         let request = self.shared.watches.lock().next_catch_up();
         let Some(request) = request else {
-            return Answer::DeferredWork(DeferredWork::Done);
+            return CatchUpStep::Done;
         };
-        // The last part is read here. On another thread a watcher would never reach the commands that keep coming.
-        if self.keyspace.is_recent(request.from()) {
-            return send_history(&self.shared, &self.keyspace.reader(), request);
+        let reader = self.keyspace.reader();
+        if !self.keyspace.is_recent(request.from()) {
+            return CatchUpStep::Unread(Box::new((reader, request)));
         }
-        let shared = Arc::clone(&self.shared);
-        self.later(move |reader| send_history(&shared, reader, request))
+        // The last part is read here. On another thread a watcher would never reach the commands that keep coming.
+        let history = reader.history(request.keys(), request.from(), &catch_up::limits(&self.shared));
+        catch_up::deliver(&self.shared, request, history);
+        CatchUpStep::Delivered
     }
 }
 
@@ -205,26 +208,6 @@ fn unread(listings: Vec<Listing>, reader: Reader) -> Option<Box<Unread>> {
         reader: Some(reader),
         origin: Origin::Read,
     }))
-}
-
-fn send_history(shared: &Shared, reader: &Reader, request: CatchUp) -> Answer {
-    // More than a stream may queue would be read in vain.
-    let most = HistoryLimits::default();
-    let bytes = shared.budget.events().stream_bytes(most.bytes);
-    // The hub is unlocked while history is read, because the tasks of all watch streams need it.
-    let history = match reader.history(request.keys(), request.from(), &HistoryLimits { bytes, ..most }) {
-        Ok(batch) => Ok(batch),
-        Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
-        Err(error) => {
-            // No member has this revision, and watchers must not skip it. Their clients list again, as after a compaction.
-            tracing::warn!(%error, "the watchers that need this history are canceled");
-            Err(Compacted {
-                compacted: request.from().next(),
-            })
-        }
-    };
-    shared.watches.lock().catch_up(request, history);
-    Answer::DeferredWork(DeferredWork::Left)
 }
 
 fn count(count: usize) -> i64 {

@@ -386,6 +386,19 @@ impl Machine for KvMachine {
         }
     }
 
+    fn change_mark(&self) -> Option<u64> {
+        Some(self.keyspace.revision().0.cast_unsigned())
+    }
+
+    fn begin_changes(&mut self, since: u64) -> Option<View> {
+        Some(View {
+            snapshot: self
+                .keyspace
+                .begin_changes_snapshot(Revision(since.cast_signed()))?,
+            restores: self.restores,
+        })
+    }
+
     fn snapshot_chunk(&mut self, view: &mut View, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
         if view.restores != self.restores {
             let problem = "its keyspace has been replaced";

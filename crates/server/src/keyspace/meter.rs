@@ -90,6 +90,7 @@ impl Meter {
             }
             Answer::Later(_)
             | Answer::Reader(_)
+            | Answer::CatchUp(_)
             | Answer::ReadAhead(_)
             | Answer::DeletionCost(_)
             | Answer::ExpiredLeases(_) => {

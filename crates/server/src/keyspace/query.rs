@@ -11,6 +11,7 @@ use quorate_kv::{
 };
 
 use crate::auth::{AuthAnswer, AuthQuestion};
+use crate::background::catch_up::CatchUpStep;
 use crate::keyspace::machine::BackupView;
 use crate::reply::Unread;
 
@@ -60,7 +61,7 @@ pub(crate) enum Query {
     BackupBatch(Backup, BackupLimits),
     /// Removes a part of the compacted history. The answer is [`Answer::DeferredWork`].
     RemoveCompacted,
-    /// Sends a part of history to watchers, with the same answer. The caller must wait for it, as the watchers do.
+    /// Begins to send a part of history to watchers. The caller must finish that, because they wait for it.
     CatchUp,
 }
 
@@ -73,6 +74,7 @@ pub(crate) enum Answer {
     Range(Result<(RangeResponse, Option<Box<Unread>>), Error>),
     Txn(Result<(TxnResponse, Option<Box<Unread>>), Error>),
     Reader(Reader),
+    CatchUp(CatchUpStep),
     ReadAhead(Result<(), Error>),
     DeletionCost(Result<DeletionCost, Error>),
     BeginHash(Result<HashProgress, Error>),

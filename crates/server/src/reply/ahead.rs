@@ -5,7 +5,7 @@
 //! - Each is a task, which uses its turn on a thread even if nobody polls the message.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use quorate_etcd_api::EtcdError;
 use quorate_kv::Error;
@@ -15,7 +15,7 @@ use tonic::Status;
 use super::layout::Cut;
 use crate::budget::Charge;
 use crate::node::Node;
-use crate::threads::Work;
+use crate::threads::{THREADS_PER_RESPONSE, Work};
 
 /// Pieces in the order of their message. Those that still wait for a thread are given up when this is dropped.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Ahead {
     /// The number of pieces to begin now. They are cut in batches, while each thread still has one to work on.
     pub(super) fn wanted(&self) -> usize {
         match self.0.len() {
-            begun if begun <= *THREADS => 2 * *THREADS - begun,
+            begun if begun <= *THREADS_PER_RESPONSE => 2 * *THREADS_PER_RESPONSE - begun,
             _ => 0,
         }
     }
@@ -60,9 +60,3 @@ impl Drop for Ahead {
         self.0.iter().for_each(JoinHandle::abort);
     }
 }
-
-/// The threads that work for one message. Four unpack more than the one core of a connection can send.
-static THREADS: LazyLock<usize> = LazyLock::new(|| {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    (processors / 2).clamp(2, 4)
-});

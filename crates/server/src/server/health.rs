@@ -9,6 +9,7 @@ use quorate_kv::{Alarm, MemberId};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::background::beat::next_beat;
 use crate::connection::security::ClientTlsAcceptor;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
@@ -19,7 +20,7 @@ use crate::translate::alarm_name;
 pub(super) async fn serve_status(node: Arc<Node>, reporter: HealthReporter) {
     let mut shown = ServingStatus::Serving;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_beat(LOOK_EVERY).await;
         let status = match verdict::obstacle(&node) {
             Some(_) => ServingStatus::NotServing,
             None => ServingStatus::Serving,
@@ -48,7 +49,7 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
         );
         let findings = shown.into_iter().chain(authority).collect();
         node.replica().set_findings("certificates", findings);
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_beat(LOOK_EVERY).await;
     }
 }
 
@@ -61,7 +62,7 @@ pub(super) async fn follow_alarms(node: Arc<Node>) {
             false => alarms.iter().map(of_alarm).collect(),
         };
         node.replica().set_findings("alarms", findings);
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_beat(LOOK_EVERY).await;
     }
 }
 
@@ -80,5 +81,5 @@ fn low_space(node: &Node) -> Option<Finding> {
     })
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 const ALMOST_FULL_PERCENT: u128 = 80;

@@ -3,6 +3,7 @@
 
 mod all;
 mod auth;
+mod backup_batches;
 mod cluster;
 mod election;
 mod key_watcher;

@@ -15,13 +15,14 @@ use bytes::BytesMut;
 use quorate_backup::export::{Contents, ExportError, measure, write};
 use quorate_backup::members;
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
-use quorate_kv::{Backup, BackupLimits, Member, Version};
+use quorate_kv::{Member, Version};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::backup_batches::Batches;
 use crate::keyspace::machine::{BackupView, Query};
 use crate::node::{Node, answer};
 
@@ -106,37 +107,18 @@ impl BackupStream {
 
     /// Returns a function that reads the versions of the backup from the beginning, batch by batch.
     fn source(&self) -> impl FnMut() -> Result<Vec<Version>, Status> {
-        let mut backup = self.view.backup.clone();
-        backup.rewind();
-        let mut is_done = false;
-        move || {
-            while !is_done {
-                // While the size is computed nothing is sent, so only this reveals that the client has gone.
-                if self.outlet.is_closed() {
-                    return Err(Status::cancelled("quorate: the client has gone"));
-                }
-                let versions = self.next_batch(&mut backup, &mut is_done)?;
-                // An empty batch would end the file.
-                if !versions.is_empty() {
-                    return Ok(versions);
-                }
+        let mut batches = Batches::of(&self.node, &self.view.backup);
+        move || loop {
+            // While the size is computed nothing is sent, so only this reveals that the client has gone.
+            if self.outlet.is_closed() {
+                return Err(Status::cancelled("quorate: the client has gone"));
             }
-            Ok(Vec::new())
+            match self.runtime.block_on(batches.next())? {
+                // An empty batch would end the file.
+                Some(versions) if versions.is_empty() => {}
+                versions => return Ok(versions.unwrap_or_default()),
+            }
         }
-    }
-
-    fn next_batch(&self, backup: &mut Backup, is_done: &mut bool) -> Result<Vec<Version>, Status> {
-        let query = Query::BackupBatch(backup.clone(), LIMITS);
-        let answer = self.runtime.block_on(self.node.read_local(query))?;
-        let (next, batch) = answer!(answer, BackupBatch);
-        // etcdctl repeats a backup for ever if the code is Unavailable.
-        let batch = batch.map_err(|error| Status::data_loss(crate::translate::refused(&error).message()))?;
-        let batch = batch.ok_or_else(|| {
-            Status::aborted("quorate: this member was brought up to date meanwhile; take the backup again")
-        })?;
-        *backup = next;
-        *is_done = batch.is_last;
-        Ok(batch.versions)
     }
 }
 
@@ -208,8 +190,3 @@ const PIECES_WAITING: usize = 4;
 /// The time for which a client may accept no data. It is limited because compacted history is kept during a
 /// backup.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The limits on one batch. The storage engine reads ahead, and that is wasted at the end of each.
-const LIMITS: BackupLimits = BackupLimits {
-    bytes: 8 << 20,
-    scanned: 20_000,
-};

@@ -10,6 +10,7 @@ use super::events::Observer;
 use super::history::{Event, OWN_START, Sample};
 use super::text::{shown, span};
 use super::{Latencies, notices, sizes, unix_time};
+use crate::background::beat::next_beat;
 use crate::bool_channel::raised;
 use crate::metrics::resident_bytes;
 use crate::node::Node;
@@ -166,7 +167,7 @@ async fn follow_space(node: &Node) {
     };
     let (notice, mut due) = (&node.usage().space_notice, Instant::now());
     loop {
-        tokio::time::sleep(SECOND).await;
+        next_beat(SECOND).await;
         if node.is_witness() || !is_short() {
             *notice.lock() = None;
         } else if Instant::now() >= due {

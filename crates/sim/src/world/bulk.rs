@@ -406,8 +406,9 @@ impl World {
         let (TransferError::Damaged(cause) | TransferError::Unsendable(cause)) = error else {
             return Ok(());
         };
+        let is_too_new = cause.kind() == io::ErrorKind::Unsupported;
         assert!(
-            self.may_have_damage(node) || is_pruned(cause),
+            self.may_have_damage(node) || is_pruned(cause) || is_too_new,
             "{node} cannot send its snapshot, and its disk does not rot: {error}"
         );
         self.note(|| format!("{node} cannot send its snapshot: {error}"));

@@ -1,20 +1,20 @@
 //! Snapshots that end with a list of segments.
 //!
 //! ```text
-//! header   0 | the header of any snapshot
+//! header   0 | the layers, if there are any | the header of any snapshot
 //! chunks   those of the machine | those of the list | the number of the machine's chunks: 4 bytes
 //! ```
 //!
-//! No protobuf begins with 0, so a release without segments refuses such a file.
+//! No protobuf begins with 0, so a release without segments refuses such a file. The layers begin with 0 too. With
+//! them the machine's chunks are not in this file, but they still count.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use quorate_raft::{EntryId, MemberKind, SnapshotMeta};
 use quorate_segments::{Hold, Load, OnDamage, Options, Position, SegmentList, Segments, Store};
-use quorate_wal::CheckpointReader;
 
-use super::{Chunks, DIR, SnapshotWriter, Snapshots};
+use super::{Chunks, Claim, DIR, SnapshotFile, SnapshotWriter, Snapshots, layers, name_of};
 use crate::codec::DecodeError;
 use crate::storage::StorageError;
 use crate::storage::records::{self, Export, RecordStore};
@@ -41,7 +41,11 @@ impl Snapshots {
     /// # Errors
     /// As [`Self::create`].
     pub fn create_own(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
-        self.create_with(meta, self.records())
+        let records = self.records();
+        let layers = records
+            .as_ref()
+            .map(|records| records.layers.lock().planned.clone());
+        self.create_with(meta, records, layers.unwrap_or_default())
     }
 
     /// Opens the records of a snapshot without changing the directory. Returns `None` if it has no list.
@@ -50,7 +54,7 @@ impl Snapshots {
     /// If the list or a segment is missing or damaged.
     pub fn segments(&self, id: EntryId) -> Result<Option<Segments>, StorageError> {
         let open = |list| Segments::read_only(Arc::clone(&self.shared.disk), Path::new(records::DIR), &list);
-        Ok(read_list(id, &*self.reader(id)?)?.map(open).transpose()?)
+        Ok(read_list(id, &*self.file(id)?)?.map(open).transpose()?)
     }
 
     /// As [`Self::segments`], with whatever is left of damaged and missing ones: see [`Segments::salvage`].
@@ -59,7 +63,7 @@ impl Snapshots {
     /// If the list is missing or damaged.
     pub fn salvage_segments(&self, id: EntryId) -> Result<Option<Segments>, StorageError> {
         let open = |list| Segments::salvage(Arc::clone(&self.shared.disk), Path::new(records::DIR), &list);
-        Ok(read_list(id, &*self.reader(id)?)?.map(open).transpose()?)
+        Ok(read_list(id, &*self.file(id)?)?.map(open).transpose()?)
     }
 
     /// Removes the older snapshots if they keep much garbage on the disk. Returns true if a new snapshot is due,
@@ -107,12 +111,12 @@ impl Snapshots {
     }
 
     pub(crate) fn list(&self, id: EntryId) -> Result<Option<SegmentList>, StorageError> {
-        read_list(id, &*self.reader(id)?)
+        read_list(id, &*self.file(id)?)
     }
 
     /// Checks every byte of a snapshot's file, but not its segments.
     pub(crate) fn verify(&self, id: EntryId) -> Result<(), StorageError> {
-        let reader = self.reader(id)?;
+        let reader = self.file(id)?;
         reader
             .verify()
             .map_err(|source| StorageError::Snapshot { id, source })?;
@@ -120,7 +124,7 @@ impl Snapshots {
     }
 
     pub(crate) fn is_listed(&self, id: EntryId) -> Result<bool, StorageError> {
-        Ok(self.reader(id)?.meta().starts_with(MARK))
+        Ok(self.file(id)?.is_listed())
     }
 
     /// Opens the directory of segments, with an empty engine.
@@ -128,6 +132,7 @@ impl Snapshots {
         &self,
         options: Options,
         export: Export,
+        change_mark: Option<u64>,
     ) -> Result<Arc<RecordStore>, StorageError> {
         let disk = &self.shared.disk;
         // A process that was killed may have left a name that is not durable. A power failure would bring back the
@@ -138,7 +143,7 @@ impl Snapshots {
         // A snapshot without a readable list is of no use. If the node needs it, restoring reports the damage.
         let hold = |id| Some((id, store.hold(&self.list(id).ok()??)));
         let holds = self.ids()?.into_iter().filter_map(hold).collect();
-        let records = RecordStore::new(store, export, holds)?;
+        let records = RecordStore::new(store, export, change_mark, holds, self.open_layers()?)?;
         *self.shared.records.lock() = Some(Arc::clone(&records));
         Ok(records)
     }
@@ -146,7 +151,7 @@ impl Snapshots {
     /// Opens a snapshot, and replaces the engine by one with its records.
     pub(crate) fn restore(&self, meta: &SnapshotMeta) -> Result<Restoring, StorageError> {
         let (id, members) = (meta.id, &meta.configuration);
-        let reader = self.reader(id)?;
+        let reader = self.file(id)?;
         let list = read_list(id, &reader)?;
         let segments = match self.records() {
             None if list.is_some() => return Err(StorageError::NeedsSegments { id }),
@@ -167,6 +172,7 @@ impl Snapshots {
                     .lock()
                     .extend(list.as_ref().map(|list| (id, records.store().hold(list))));
                 let segments = records.replace(list.as_ref(), on_damage)?;
+                records.layers.lock().note_restored(reader.layers());
                 records.note_reached(
                     id,
                     reader.bytes(),
@@ -205,18 +211,43 @@ impl SnapshotWriter {
         if self.claim.snapshots.shared.in_use.lock().sending.is_empty() {
             records.narrow_spacing();
         }
-        let bytes = self.finish_with(records, &list, hold)?;
+        let writer = self.finish_layer()?;
+        let layers = writer.layers.clone();
+        // The claim keeps the new layer from being removed until it is noted.
+        let (bytes, _claim) = writer.finish_with(records, &list, hold)?;
         records.note_reached(id, bytes, list.through());
+        records.layers.lock().note_saved(layers);
         Ok(())
     }
 
-    /// Adds a list whose files are durable, and finishes the snapshot. Returns its bytes.
+    /// Makes the new layer durable, if there is one, and goes on with the file of the snapshot itself.
+    fn finish_layer(mut self) -> Result<Self, StorageError> {
+        if self.layers.len() > 1
+            && let Err(error) = self.write_chunk(&[])
+        {
+            return Err(self.give_up(error));
+        }
+        let (id, Some(new)) = (self.claim.id, self.layers.last_mut()) else {
+            return Ok(self);
+        };
+        (new.bytes, new.chunks, new.checksum) = (self.bytes, self.chunks, self.writer.checksum());
+        self.writer
+            .finish()
+            .map_err(|source| StorageError::Snapshot { id, source })?;
+        let header = [MARK, &layers::encode(&self.layers), &self.meta].concat();
+        self.writer = self.claim.create(&name_of(id), &header)?;
+        self.chunks = self.layers.iter().map(|layer| layer.chunks).sum();
+        self.bytes = self.layers.iter().map(|layer| layer.bytes).sum();
+        Ok(self)
+    }
+
+    /// Adds a list whose files are durable, and finishes the snapshot. Returns its bytes, and its claim.
     pub(super) fn finish_with(
         mut self,
         records: &RecordStore,
         list: &SegmentList,
         hold: Hold,
-    ) -> Result<u64, StorageError> {
+    ) -> Result<(u64, Claim), StorageError> {
         let (id, count, list) = (self.claim.id, self.chunks.to_le_bytes(), list.encode());
         if let Err(error) = list
             .chunks(CHUNK_BYTES)
@@ -231,7 +262,7 @@ impl SnapshotWriter {
             return Err(StorageError::Snapshot { id, source });
         }
         records.holds.lock().insert(id, hold);
-        Ok(self.bytes)
+        Ok((self.bytes, self.claim))
     }
 
     pub(super) fn give_up(self, error: StorageError) -> StorageError {
@@ -242,8 +273,8 @@ impl SnapshotWriter {
 }
 
 /// The number of the machine's chunks.
-pub(super) fn machine_chunks(id: EntryId, reader: &CheckpointReader) -> Result<u32, StorageError> {
-    if !reader.meta().starts_with(MARK) {
+pub(super) fn machine_chunks(id: EntryId, reader: &SnapshotFile) -> Result<u32, StorageError> {
+    if !reader.is_listed() {
         return Ok(reader.chunks());
     }
     let last = reader.chunks().saturating_sub(1);
@@ -259,8 +290,8 @@ pub(super) fn machine_chunks(id: EntryId, reader: &CheckpointReader) -> Result<u
     })
 }
 
-pub(super) fn read_list(id: EntryId, reader: &CheckpointReader) -> Result<Option<SegmentList>, StorageError> {
-    if !reader.meta().starts_with(MARK) {
+pub(super) fn read_list(id: EntryId, reader: &SnapshotFile) -> Result<Option<SegmentList>, StorageError> {
+    if !reader.is_listed() {
         return Ok(None);
     }
     let mut bytes = Vec::new();

@@ -37,7 +37,7 @@ impl Snapshots {
         let records = self
             .records()
             .ok_or(StorageError::NeedsSegments { id: meta.id })?;
-        let writer = self.create_with(meta, Some(Arc::clone(&records)))?;
+        let writer = self.create_with(meta, Some(Arc::clone(&records)), Vec::new())?;
         Ok(Incoming {
             writer,
             records,
@@ -62,7 +62,7 @@ impl Snapshots {
         let _hold = records
             .as_ref()
             .and_then(|records| records.holds.lock().get(&id).cloned());
-        let reader = self.reader(id)?;
+        let reader = self.file(id)?;
         let segments = match (read_list(id, &reader)?, records) {
             (None, _) => None,
             (Some(list), Some(records)) => Some(records.store().view(Some(&list), OnDamage::Repair)?),
@@ -82,6 +82,12 @@ impl Outgoing {
     #[must_use]
     pub fn is_listed(&self) -> bool {
         self.segments.is_some()
+    }
+
+    /// True if some chunks are [changes](crate::Machine::begin_changes), which members of older releases cannot restore.
+    pub(crate) fn has_changes(&self) -> bool {
+        let records = self.pin.snapshots.records();
+        records.is_some_and(|records| records.can_save_changes) && self.reader.has_empty_chunk()
     }
 
     /// The records of the snapshot, if its chunks alone are not the state.

@@ -1,0 +1,51 @@
+//! The choice between a snapshot of the whole state and one of its changes (ADR 0063).
+
+use super::{Applier, Respond};
+use crate::machine::Machine;
+use crate::storage::RecordStore;
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// Fixes the machine's view for the next snapshot, and plans its layers.
+    pub(super) fn begin_view(&mut self) -> M::Snapshot {
+        let layered = self
+            .records
+            .clone()
+            .and_then(|records| Some((self.layer_mark(&records)?, records)));
+        let Some((mark, records)) = layered else {
+            return self.machine.begin_snapshot();
+        };
+        let kept = records.layers.lock().worth_keeping().to_vec();
+        let changes = kept.last().and_then(|last| self.machine.begin_changes(last.mark));
+        let kept = if changes.is_some() { &kept[..] } else { &[] };
+        records.layers.lock().plan(kept, mark);
+        changes.unwrap_or_else(|| self.machine.begin_snapshot())
+    }
+
+    /// The least bytes of log between two snapshots: four times as many as the next one is expected to write.
+    pub(super) fn least_log_bytes(&self, records: &RecordStore) -> u64 {
+        let all = records.snapshot_bytes();
+        if self.layer_mark(records).is_none() {
+            return all * LOG_PER_SNAPSHOT;
+        }
+        let layers = records.layers.lock();
+        // The first layer is written once, and is worth no wait.
+        let list = if layers.bytes() > 0 {
+            all.saturating_sub(layers.bytes())
+        } else {
+            0
+        };
+        self.policy
+            .every_bytes
+            .max((list + layers.usual_bytes) * LOG_PER_SNAPSHOT)
+    }
+
+    /// The machine's mark, if the next snapshot is to have layers. A small one has none, so older releases can open it.
+    fn layer_mark(&self, records: &RecordStore) -> Option<u64> {
+        let is_large = records.snapshot_bytes() * LOG_PER_SNAPSHOT > self.policy.every_bytes;
+        self.machine
+            .change_mark()
+            .filter(|_| is_large && records.layers.lock().are_allowed())
+    }
+}
+
+const LOG_PER_SNAPSHOT: u64 = 4;
