@@ -4,7 +4,7 @@
 //! `8 n`. The crate `crc32c` can do this too, but takes microseconds for each call.
 
 /// The CRC-32C of some bytes, and their number.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C, packed(4))]
 pub(crate) struct Crc {
     value: u32,
@@ -25,11 +25,14 @@ impl Crc {
 
     /// The CRC of the bytes whose CRC is `first`, followed by these bytes.
     pub(crate) fn after(self, first: u32) -> u32 {
-        let digits = (self.bytes as u64).to_le_bytes().into_iter().zip(&POWERS);
-        let factors = digits
-            .filter(|(digit, _)| *digit != 0)
-            .map(|(digit, powers)| powers[usize::from(digit)]);
-        factors.fold(first, multiply) ^ self.value
+        let (mut shifted, mut bytes) = (first, self.bytes);
+        for powers in &POWERS {
+            if bytes == 0 {
+                break;
+            }
+            (shifted, bytes) = (multiply(shifted, powers[bytes % 256]), bytes / 256);
+        }
+        shifted ^ self.value
     }
 
     /// That of these bytes, followed by those of `next`.
@@ -39,15 +42,24 @@ impl Crc {
 }
 
 /// The product of two polynomials, modulo that of the CRC. The highest bit is the coefficient of 1.
+#[inline(always)]
 const fn multiply(a: u32, b: u32) -> u32 {
     // An ordinary multiplication will do for every fourth bit, because its carries stay in the gaps between them.
     const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
-    let (a, b, mut product, mut n) = (a as u64, b as u64, 0, 0);
-    while n < 16 {
-        let (i, j) = (n / 4, n % 4);
-        product ^= ((a & EVERY_FOURTH << i) * (b & EVERY_FOURTH << j)) & EVERY_FOURTH << ((i + j) % 4);
-        n += 1;
+    const fn spread(bits: u32) -> [u64; 4] {
+        let bits = bits as u64;
+        [
+            bits & EVERY_FOURTH,
+            bits & EVERY_FOURTH << 1,
+            bits & EVERY_FOURTH << 2,
+            bits & EVERY_FOURTH << 3,
+        ]
     }
+    let ([a0, a1, a2, a3], [b0, b1, b2, b3]) = (spread(a), spread(b));
+    let product = ((a0 * b0) ^ (a1 * b3) ^ (a2 * b2) ^ (a3 * b1)) & EVERY_FOURTH
+        | ((a0 * b1) ^ (a1 * b0) ^ (a2 * b3) ^ (a3 * b2)) & EVERY_FOURTH << 1
+        | ((a0 * b2) ^ (a1 * b1) ^ (a2 * b0) ^ (a3 * b3)) & EVERY_FOURTH << 2
+        | ((a0 * b3) ^ (a1 * b2) ^ (a2 * b1) ^ (a3 * b0)) & EVERY_FOURTH << 3;
     let [excess @ .., e, f, g, h] = (product << 1).to_le_bytes();
     let (mut remainder, mut place) = (u32::from_le_bytes([e, f, g, h]), 0);
     while place < 4 {

@@ -64,9 +64,12 @@ fn join(block: &Block, next_block: &Block) -> Option<Checksums> {
 impl Checksums {
     fn add(&mut self, key: &[u8], entry: &Entry, next: Option<Entry>) -> Option<()> {
         let checksum = entry.crc(key)?;
+        let are_equal = self.of_keys == self.of_history;
         self.of_history = self.of_history.followed_by(checksum);
         match entry.superseded_at(next) {
             Some(revision) => self.superseded_at = self.superseded_at.min(revision),
+            // Most blocks have no history, and then one product serves both.
+            None if are_equal => self.of_keys = self.of_history,
             None => self.of_keys = self.of_keys.followed_by(checksum),
         }
         Some(())
