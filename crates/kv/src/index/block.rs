@@ -114,34 +114,32 @@ impl Block {
 
     /// Finds the gap after all rows up to and including this version. No key is put together for that.
     pub(super) fn search(&self, key: &[u8], position: Position) -> Gap {
-        let mut rest = self.bytes();
-        let mut gap = Gap {
-            offset: 0,
-            shared: 0,
-            before: None,
-        };
-        let mut before = None;
+        let (mut rest, mut after) = (self.bytes(), self.length);
+        let (mut shared, mut before) = (0, None);
         while let Some(row) = Row::take(&mut rest) {
             // The row differs from the one before in a byte which that one shares with the key: it is greater.
-            if row.shared < gap.shared {
+            if row.shared < shared {
                 break;
             }
             // A row that shares more has the very byte that made the one before less than the key.
-            if row.shared == gap.shared {
-                let wanted = &key[gap.shared..];
+            if row.shared == shared {
+                let wanted = &key[shared..];
                 let common = common_prefix(row.suffix, wanted);
                 match row.suffix.get(common).cmp(&wanted.get(common)) {
                     Ordering::Greater => break,
-                    Ordering::Equal if row.is_after(position) => break,
-                    Ordering::Equal => before = Some(row),
+                    Ordering::Equal if is_after(row.numbers, position) => break,
+                    Ordering::Equal => before = Some(row.numbers),
                     Ordering::Less => {}
                 }
-                gap.shared += common;
+                shared += common;
             }
-            gap.offset = self.length - rest.len();
+            after = rest.len();
         }
-        gap.before = before.map(|row| row.entry());
-        gap
+        Gap {
+            offset: self.length - after,
+            shared,
+            before: before.map(entry_of),
+        }
     }
 
     /// Adds a row in the gap that was found for it.
@@ -322,14 +320,18 @@ impl<'a> Row<'a> {
         self.suffix.is_empty()
     }
 
-    /// True if this version is newer than `position`. Mostly the revision decides, and the rest is not decoded.
-    fn is_after(&self, position: Position) -> bool {
-        Entry::decode_revision(self.numbers) >= Some(position.main) && self.entry().position > position
-    }
-
     pub(super) fn entry(&self) -> Entry {
-        Entry::decode(self.numbers).expect("a block was checked or built here")
+        entry_of(self.numbers)
     }
+}
+
+fn entry_of(numbers: &[u8]) -> Entry {
+    Entry::decode(numbers).expect("a block was checked or built here")
+}
+
+/// True if the version with these numbers is newer than `position`. Mostly the revision decides, and the rest is not decoded.
+fn is_after(numbers: &[u8], position: Position) -> bool {
+    Entry::decode_revision(numbers) >= Some(position.main) && entry_of(numbers).position > position
 }
 
 fn put_row(out: &mut Vec<u8>, shared: usize, suffix: &[u8], entry: &Entry) {
@@ -346,15 +348,7 @@ pub(super) fn put_key(out: &mut Vec<u8>, shared: usize, suffix: &[u8]) {
 
 #[inline]
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let mut common = 0;
-    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
-        match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
-            0 => common += 8,
-            differing => return common + differing.trailing_zeros() as usize / 8,
-        }
-    }
-    let rest = a[common..].iter().zip(&b[common..]);
-    common + rest.take_while(|(a, b)| a == b).count()
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// The length above which a block is split. A search reads half a block, and a put moves the other half.

@@ -128,7 +128,10 @@ impl Branch {
 
     fn forget_sums(&mut self, changed: Range<usize>) {
         let end = self.kept.len().min(changed.end + 1);
-        self.kept[changed.start.saturating_sub(1)..end].fill_with(Default::default);
+        for (sum, checksums) in &mut self.kept[changed.start.saturating_sub(1)..end] {
+            *sum = KeptSum::default();
+            checksums.take();
+        }
     }
 
     /// Takes the upper half of the blocks away.

@@ -133,7 +133,9 @@ impl<'a, F: FnMut(&[u8], &Entry, Option<Entry>) -> Result<bool, Flaw>> Builder<'
             other.entry(),
         )?;
         self.other.advance();
-        self.common = common_prefix(&self.output.key, &self.other.key);
+        if let Some(next) = self.other.row {
+            self.common = next.shared + common_prefix(&self.output.key[next.shared..], next.suffix);
+        }
         Ok(())
     }
 }

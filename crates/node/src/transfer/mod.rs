@@ -55,7 +55,7 @@ pub enum TransferError {
     #[error(transparent)]
     Broken(io::Error),
     /// The snapshot that is being sent is damaged, or has a form that the peer cannot restore. The owner must have a new one made.
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("the snapshot cannot be sent as it is: {0}")]
     Damaged(io::Error),
     /// The snapshot cannot be sent in the form that the peer's release needs, and a new one would be no better.
     #[error("the snapshot cannot be sent to a member of an older release: {0}")]

@@ -108,7 +108,7 @@ impl<M: Machine> ApplyLoop<M> {
                 let step = self.applier.replace_snapshot(damaged)?;
                 if step.is_some() {
                     let new = self.applier.applied();
-                    tracing::warn!(%damaged, %new, "the newest snapshot cannot be sent: writes a new one");
+                    tracing::warn!(old = %damaged, %new, "the newest snapshot cannot be sent: writes a new one");
                 }
                 self.save(step);
             }
