@@ -48,6 +48,10 @@ fn a_snapshot_writes_its_changes_and_old_layers_go() {
             member = member.restart();
         }
         grow(&mut member, last).unwrap();
+        // The older snapshot keeps the layers that the newer one has merged.
+        for id in member.snapshots.ids().unwrap() {
+            assert!(member.snapshots.read(id).unwrap().all(|chunk| chunk.is_ok()));
+        }
         let layers = layers(&member);
         let newest = contents(&member, layers.last().unwrap());
         assert!(layers.len() < 8, "{layers:?}");
