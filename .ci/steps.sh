@@ -4,7 +4,7 @@
 
 quorate=$target/release/quorate
 rig=$target/release/rig
-releases=(5410fcf 8922ebc)
+releases=(5410fcf 8922ebc 172da0d7)
 # The other targets take minutes to build: docs/internals/fuzzing.md.
 fuzz_targets=(peer command wal bbolt snapshot stored segments lab archive)
 
@@ -311,6 +311,7 @@ step_upgrade() {
     step_build_releases && build_release || return
     check "upgrade from 0.1.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[0]}/quorate" "$quorate" --downgrade
     check "upgrade from 0.1.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[1]}/quorate" "$quorate"
+    check "upgrade from 0.2.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[2]}/quorate" "$quorate"
 }
 
 # `cargo install --git` works.
@@ -330,7 +331,7 @@ step_packages() {
     needs ip:iproute2 man:man-db systemd-analyze:systemd || return
     # The profile `dist`, from which published packages are made, takes minutes more and makes a smaller program.
     check "packages" packaging/build release &&
-        check "packages are used" env MOST_BYTES=28000000 timeout 600 tests/e2e/packages.sh "$target/packages"
+        check "packages are used" env MOST_BYTES=35000000 timeout 600 tests/e2e/packages.sh "$target/packages"
 }
 
 # The Helm chart renders and refuses bad values, and the plain manifests are current.

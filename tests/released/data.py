@@ -5,6 +5,7 @@ Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 """
 
 import argparse
+import hashlib
 import json
 import os
 import re
@@ -15,6 +16,8 @@ from pathlib import Path
 
 from nodes import (
     ALL_KEYS,
+    CLIENT_PORTS,
+    HOST,
     Client,
     Cluster,
     Failure,
@@ -92,6 +95,28 @@ def check_backup(cluster: Cluster, expected: Json) -> None:
     check("the keys of the backup", expected["old"][str(expected["backup_revision"])], found)
 
 
+def check_managed(cluster: Cluster) -> None:
+    """Checks a managed member whose index has layers, and two revisions of its encrypted continuous backup."""
+    expected = json.loads((cluster.folder / "managed/expected.json").read_text())
+    url, source = peer_url("a"), "managed/backups --key-file managed/backup.key"
+    start = f"quorate start --name m --listen-client-urls http://{HOST}:{CLIENT_PORTS['a']} --listen-peer-urls {url}"
+    member = f"--initial-advertise-peer-urls {url} --initial-cluster m={url}"
+
+    def digest(revision: int | str) -> list[int | str]:
+        keys = Client(cluster, "a").keys(revision)
+        return [len(keys), hashlib.sha256(json.dumps(keys, sort_keys=True).encode()).hexdigest()]
+
+    cluster.start("a", f"{start} --data-dir managed/m --members-file managed/members")
+    check("the keys of the managed member", expected, {revision: digest(revision) for revision in expected})
+    cluster.stop("a")
+    cluster.run(f"quorate backup verify {source}")
+    for revision, keys in expected.items():
+        cluster.run(f"quorate backup restore {source} --revision {revision} --name m --data-dir r{revision} {member}")
+        cluster.start("a", f"{start} --data-dir r{revision} {member}")
+        check(f"revision {revision} of the continuous backup", keys, digest(0))
+        cluster.stop("a")
+
+
 def check_release(binary: Path, archive: Path) -> None:
     with temporary_cluster(binary) as cluster:
         subprocess.run(["tar", "-xJf", archive.resolve()], cwd=cluster.folder, check=True)
@@ -99,6 +124,9 @@ def check_release(binary: Path, archive: Path) -> None:
         for step, what in ((check_cluster, "first start"), (check_cluster, "second start"), (check_backup, "backup")):
             print(f"{archive.name}: {what}", flush=True)
             step(cluster, expected)
+        if (cluster.folder / "managed").exists():
+            print(f"{archive.name}: managed member and continuous backup", flush=True)
+            check_managed(cluster)
 
 
 def main() -> None:

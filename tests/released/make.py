@@ -152,7 +152,8 @@ def write_data(cluster: Cluster) -> Json:
 
 def store(folder: Path, archive: Path) -> None:
     """Files of the same name are nearly equal, so they follow each other, within the reach of xz's dictionary."""
-    paths = [path for name in "abd" for path in (folder / name, *(folder / name).rglob("*"))]
+    roots = [folder / name for name in ("a", "b", "d", "managed") if (folder / name).exists()]
+    paths = [path for root in roots for path in (root, *root.rglob("*"))]
     paths.sort(key=lambda path: (path.is_file(), path.name if path.is_file() else "", path))
     names = [str(path.relative_to(folder)) for path in paths]
     xz = "xz -T1 --lzma2=preset=6,dict=96MiB,mf=hc4,nice=273,depth=24"

@@ -8,14 +8,15 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 # The copy uses the workspace's versions of all dependencies, and keeps its lock file out of the repository.
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
-cp tests/released/programs/*.rs Cargo.lock "$copy"
+cp -r tests/released/programs/* Cargo.lock "$copy"
 sed "s#\.\./\.\./\.\.#$PWD#" tests/released/programs/Cargo.toml >"$copy/Cargo.toml"
 
 passed=0
 failed=0
-for source in "$copy"/*.rs; do
-    name=$(basename "$source" .rs)
-    if cargo check --quiet --manifest-path "$copy/Cargo.toml" --bin "$name"; then
+for source in "$copy"/*.rs "$copy"/*/main.rs; do
+    name=$(basename "${source%/main.rs}" .rs)
+    # This profile also checks the program's tests.
+    if cargo check --quiet --profile test --manifest-path "$copy/Cargo.toml" --bin "$name"; then
         passed=$((passed + 1))
     else
         echo "FAILED: $name does not compile"
