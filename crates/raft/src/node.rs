@@ -371,6 +371,9 @@ impl Node {
         }
         let leader = envelope.message.is_from_leader().then_some(envelope.from);
         self.core.adopt_term(envelope.term);
+        if matches!(self.role, Role::Leader(_)) && !matches!(envelope.message, Message::RequestVote(_)) {
+            self.core.refute_suspicions(envelope.from);
+        }
         self.turn(Next::Follow(leader));
         self.deliver(envelope)
     }

@@ -86,6 +86,18 @@ impl Core {
         self.lost_leader = members.voters().iter().any(is_witness).then_some(leader);
     }
 
+    /// Tells the voters that a leader which was replaced without its knowledge has only paused. It will speak to none but
+    /// its successor from here on, and a majority must learn of the pause, or the next one costs an election too.
+    pub(crate) fn refute_suspicions(&mut self, informant: NodeId) {
+        if self.patience.is_some() {
+            let mut others = self.configuration().voters().clone();
+            others.retain(|node| *node != self.id() && *node != informant);
+            others
+                .into_iter()
+                .for_each(|node| self.send(node, Message::StaleTerm));
+        }
+    }
+
     /// A message of any term shows that its sender is not gone.
     pub(crate) fn note_heard(&mut self, from: NodeId, message: &Message) {
         self.lost_leader
