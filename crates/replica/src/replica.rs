@@ -209,7 +209,7 @@ impl<M: Machine> Replica<M> {
             .map(|command| self.shared.inbox.propose(command));
         let health = Arc::clone(&self.shared.health);
         async move {
-            let outcome = receiver.map_err(NoResponse::TooNew)?.await;
+            let outcome = receiver?.await;
             let outcome = outcome.unwrap_or(Err(NoResponse::Failed(Failure::Stopped)));
             match &outcome {
                 Ok(_) => health.note_success(),

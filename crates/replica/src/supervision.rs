@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::supervisor::{Notices, Program, TooNew};
-use quorate_raft::NodeId;
+use quorate_node::health::Span;
+use quorate_node::supervisor::{Notices, Program};
+use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
 
+use crate::driver::Failure;
 use crate::error::Stopped;
-use crate::health::{Cause, Effect, Finding, Verdict};
+use crate::health::{Cause, Effect, Finding};
 use crate::machine::Machine;
 use crate::replica::Replica;
+use crate::threads::NoResponse;
 
 pub(crate) struct Supervision {
     pub(crate) notices: Arc<Notices>,
@@ -22,8 +25,12 @@ pub(crate) struct Supervision {
     pub(crate) programs: Mutex<BTreeMap<NodeId, Program>>,
     /// The version in effect and the last change, for those who wait for one of them.
     pub(crate) progress: watch::Sender<(Option<u32>, u64)>,
-    /// The milliseconds by which the other members' clocks are ahead, while this node's is known to be wrong.
-    correction: AtomicI64,
+    started: Instant,
+    /// The cluster's time at the moment `started`, in nanoseconds since 1970. `UNKNOWN` until enough clocks are known.
+    time_at_start: AtomicU64,
+    /// The time by which a test has set this node's clock ahead.
+    #[cfg(test)]
+    pub(crate) clock_step: Mutex<Duration>,
 }
 
 impl Supervision {
@@ -32,19 +39,24 @@ impl Supervision {
             progress: watch::Sender::new((notices.version(), notices.last_change())),
             notices,
             programs: Mutex::default(),
-            correction: AtomicI64::new(0),
+            started: Instant::now(),
+            time_at_start: AtomicU64::new(UNKNOWN),
+            #[cfg(test)]
+            clock_step: Mutex::default(),
         })
     }
 
-    /// The time since 1970. The log's time never goes back, so one wrong clock must not carry it into the future.
-    pub(crate) fn time_of_day(&self) -> Duration {
-        let own = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let correction = self.correction.load(Ordering::Relaxed);
-        let by = Duration::from_millis(correction.unsigned_abs());
-        match correction < 0 {
-            true => own.saturating_sub(by),
-            false => own.saturating_add(by),
-        }
+    /// The cluster's time since 1970. It runs by the monotonic clock, so setting this node's clock does not move it.
+    pub(crate) fn time_of_day(&self) -> Option<Duration> {
+        let at_start = self.time_at_start.load(Ordering::Relaxed);
+        (at_start != UNKNOWN).then(|| Duration::from_nanos(at_start) + self.started.elapsed())
+    }
+
+    /// Records that the cluster's time was `time` at the moment `at`.
+    pub(crate) fn set_time(&self, time: Duration, at: Instant) {
+        let at_start = time.saturating_sub(at.saturating_duration_since(self.started));
+        let nanos = u64::try_from(at_start.as_nanos()).unwrap_or(UNKNOWN);
+        self.time_at_start.store(nanos, Ordering::Relaxed);
     }
 
     /// Wakes those who wait, if a batch of entries has changed the version or published something.
@@ -56,24 +68,21 @@ impl Supervision {
 
     pub(crate) fn findings(&self, node: NodeId) -> impl Iterator<Item = Finding> {
         let troubles = self.notices.troubles().into_iter();
-        troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail))
+        let troubles =
+            troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail));
+        troubles.chain(self.log_time_ahead())
     }
 
-    /// Follows the median of the members' clocks, if the verdict blames this node's.
-    pub(crate) fn correct_clock(&self, verdict: &Verdict) {
-        let is_own =
-            |finding: &Finding| finding.cause == Cause::ClockSkew && finding.member == Some(verdict.node);
-        let peers = verdict.members.iter().filter(|(node, _)| **node != verdict.node);
-        let mut offsets: Vec<i64> = peers
-            .filter_map(|(_, peer)| peer.clock_offset_millis)
-            .chain([0])
-            .collect();
-        offsets.sort_unstable();
-        let correction = match verdict.findings.iter().any(is_own) {
-            true => offsets[(offsets.len() - 1) / 2],
-            false => 0,
-        };
-        self.correction.store(correction, Ordering::Relaxed);
+    fn log_time_ahead(&self) -> Option<Finding> {
+        let ahead = self.notices.log_time().checked_sub(self.time_of_day()?)?;
+        (ahead > MOST_AHEAD).then(|| {
+            let detail = format!(
+                "has a time in its log that is {} ahead of the members' clocks: timers may have fired early, and \
+                 `context.now()` stays ahead until the clocks reach it",
+                Span(ahead)
+            );
+            Finding::new(None, Cause::ClockSkew, Effect::Warning, detail)
+        })
     }
 }
 
@@ -111,10 +120,83 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Gives an encoded command its time, and the program that proposes it.
-    pub(crate) fn stamp(&self, command: Bytes) -> Result<Bytes, TooNew> {
-        match &self.shared.supervision {
-            Some(supervision) => supervision.notices.stamp::<M>(command, supervision.time_of_day()),
-            None => Ok(command),
+    pub(crate) fn stamp(&self, command: Bytes) -> Result<Bytes, NoResponse> {
+        let Some(supervision) = &self.shared.supervision else {
+            return Ok(command);
+        };
+        match supervision.time_of_day() {
+            Some(time) => supervision
+                .notices
+                .stamp::<M>(command, time)
+                .map_err(NoResponse::TooNew),
+            None if self.failure().is_some() => Err(NoResponse::Failed(Failure::Stopped)),
+            // The node has not heard a majority since its start. Callers try again, as they do during an election.
+            None => Err(NoResponse::Failed(Failure::Rejected(Rejection::NoLeader))),
         }
+    }
+}
+
+const UNKNOWN: u64 = u64::MAX;
+/// Well above the difference between the times of two members whose clocks are in order.
+const MOST_AHEAD: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+    use crate::{Config, Context, LocalNetwork, StateMachine, Typed};
+
+    /// Answers each command with its time.
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Clock(u64);
+
+    impl StateMachine for Clock {
+        type Command = ();
+        type Response = SystemTime;
+        type Query = ();
+        type Answer = ();
+
+        fn apply_with(&mut self, (): (), context: &mut Context<'_, Self>) -> SystemTime {
+            context.now()
+        }
+
+        fn query(&self, (): ()) {}
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn one_clock_of_three_does_not_move_the_time_and_two_are_reported() {
+        let (network, month, begun) = (
+            LocalNetwork::new(),
+            Duration::from_secs(30 * 86_400),
+            SystemTime::now(),
+        );
+        let nodes = [1, 2, 3].map(|node| {
+            let config = Config::new(node).peers([1, 2, 3].map(|node| (node, "nowhere")));
+            Replica::start_local(config, Typed::<Clock>::default(), &network).unwrap()
+        });
+        let step = |node: usize, by| *nodes[node].shared.supervision.as_ref().unwrap().clock_step.lock() = by;
+        let pause = || tokio::time::sleep(Duration::from_millis(20));
+        for (round, node) in nodes.iter().cycle().take(90).enumerate() {
+            step(0, month * u32::from(round >= 15));
+            let time = node.propose(()).await.unwrap();
+            assert!(
+                (begun..SystemTime::now() + MOST_AHEAD).contains(&time),
+                "{time:?}"
+            );
+            pause().await;
+        }
+        let reported = async {
+            step(1, month);
+            while nodes[2].propose(()).await.unwrap() < begun + month {}
+            (0..2).for_each(|node| step(node, Duration::ZERO));
+            let is_it = |finding: &Finding| finding.to_string().contains("log that is 30 days ahead");
+            while !nodes.iter().all(|node| node.health().findings.iter().any(is_it)) {
+                pause().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), reported)
+            .await
+            .unwrap();
     }
 }

@@ -376,6 +376,7 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
+        self.effects.notices.set_log_time(self.effects.time);
         let mut entries: Vec<Own> = Vec::new();
         let due = [self.due_upgrade(tick, members), self.due_time(tick)];
         self.patience = self.patience.saturating_sub(tick.passed);

@@ -12,7 +12,7 @@
 //!   first version is recorded, and comparisons begin, only when the last of them is gone. None can join after that.
 //!
 //! Reading order: `stamp` and `entries` (the log), `engine` (their effect), `context`, `timers` and `changes` (the
-//! user's side), `comparison`, `record` (snapshots), `notices` (for other threads).
+//! user's side), `comparison`, `record` (snapshots), `notices` (for other threads), `time` (for stamps and ticks).
 //!
 //! Left out: clocks and the way of a [`Program`] to the other members. Both arrive in a [`Tick`].
 
@@ -24,6 +24,7 @@ mod entries;
 mod notices;
 mod record;
 mod stamp;
+mod time;
 mod timers;
 
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub(crate) use entries::{describe, is_own};
 pub use notices::Notices;
 pub use record::EncodedState;
 pub use stamp::without_stamp;
+pub use time::ClusterClock;
 
 use crate::machine::ApplyError;
 
@@ -79,7 +81,7 @@ pub struct Tick<'a> {
     pub node: NodeId,
     /// True if it leads.
     pub is_leader: bool,
-    /// The time since 1970 by its clock.
+    /// The time since 1970, from its [`ClusterClock`].
     pub time_of_day: Duration,
     /// The time since the last tick.
     pub passed: Duration,

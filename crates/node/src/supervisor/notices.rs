@@ -1,6 +1,7 @@
 //! What a supervisor shows to the other threads of its member.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::machine::Machine;
 #[derive(Debug)]
 pub struct Notices {
     program: Program,
+    log_time: AtomicU64,
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
     troubles: Mutex<BTreeMap<Trouble, String>>,
@@ -45,6 +47,7 @@ impl Notices {
     pub(super) fn new(program: Program) -> Self {
         Self {
             program,
+            log_time: AtomicU64::new(0),
             upgrade: Mutex::default(),
             changes: Mutex::default(),
             troubles: Mutex::default(),
@@ -61,6 +64,16 @@ impl Notices {
     #[must_use]
     pub fn version(&self) -> Option<u32> {
         self.upgrade().version
+    }
+
+    /// The time since 1970 that the applied entries had reached at the last tick.
+    #[must_use]
+    pub fn log_time(&self) -> Duration {
+        Duration::from_micros(self.log_time.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_log_time(&self, micros: u64) {
+        self.log_time.store(micros, Ordering::Relaxed);
     }
 
     /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.

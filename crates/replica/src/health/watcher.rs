@@ -12,12 +12,13 @@ use bytes::Bytes;
 use quorate_node::health::{
     Cause, Change, Connection, Effect, Finding, Journal, Monitor, Sample, TICK, Verdict,
 };
+use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{Index, NodeId, Status};
 use tokio::sync::watch;
 
 use super::{Board, DiskActivity};
 use crate::archive::Archiving;
-use crate::clock::read_clocks;
+use crate::clock::{ClockReading, read_clocks};
 use crate::codec::MemberContext;
 use crate::config::{Config, Observer};
 use crate::local::LocalNetwork;
@@ -58,6 +59,7 @@ pub(crate) struct Watcher<W> {
     board: Arc<Board>,
     origin: Instant,
     monitor: Monitor,
+    clock: ClusterClock,
     journal: Journal,
     /// The batch that the apply thread works on, and the index that it has reached.
     apply: Unchanged<Option<(u64, Index)>>,
@@ -73,6 +75,7 @@ impl<W> Watcher<W> {
             board,
             origin: Instant::now(),
             monitor: Monitor::new(config.tick * config.election_ticks, Duration::ZERO),
+            clock: ClusterClock::default(),
             journal: Journal::default(),
             apply: Unchanged::default(),
             ticks: Unchanged::default(),
@@ -88,15 +91,27 @@ impl<W> Watcher<W> {
             next = Instant::now() + TICK;
             let status = Arc::clone(&self.sources.status.borrow());
             self.take_reports(&status);
-            let verdict = Arc::new(self.judge(&status));
+            let clocks = read_clocks(self.origin);
+            #[cfg(test)]
+            let clocks = ClockReading {
+                real: (self.sources.supervision.iter())
+                    .fold(clocks.real, |real, it| real + *it.clock_step.lock()),
+                ..clocks
+            };
+            let verdict = Arc::new(self.judge(&status, clocks));
             let report = self.monitor.report().encode();
             match &self.sources.peers {
                 Peers::Sockets(links) => links.publish(report),
                 Peers::Local(network) => network.publish_report(status.id, report),
             }
-            if let Some(supervision) = &self.sources.supervision {
+            if let Some(supervision) = self.sources.supervision.clone() {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
-                supervision.correct_clock(&verdict);
+                match self.cluster_time(&verdict, &status, clocks) {
+                    Some(time) => supervision.set_time(time, self.origin + clocks.monotonic),
+                    // The first commands wait for the time.
+                    None if clocks.monotonic < 4 * TICK => next = Instant::now() + TICK / 25,
+                    None => {}
+                }
             }
             if let Some(successor) = self.monitor.successor() {
                 (self.sources.hand_over)(successor);
@@ -143,8 +158,28 @@ impl<W> Watcher<W> {
         }
     }
 
-    fn judge(&mut self, status: &Status) -> Verdict {
-        let clocks = read_clocks(self.origin);
+    /// The cluster's time at the moment of `clocks`, from which `verdict` was made.
+    fn cluster_time(&mut self, verdict: &Verdict, status: &Status, clocks: ClockReading) -> Option<Duration> {
+        for (node, member) in &verdict.members {
+            let Some(offset) = member.clock_offset_millis else {
+                continue;
+            };
+            let by = Duration::from_millis(offset.unsigned_abs());
+            let time = if offset < 0 {
+                clocks.real.saturating_sub(by)
+            } else {
+                clocks.real + by
+            };
+            self.clock.observe(*node, time, clocks.monotonic);
+        }
+        if status.leader.is_some() && status.configuration.is_member(status.id) {
+            self.clock.note_leader(clocks.monotonic);
+        }
+        self.clock
+            .time(status.id, &status.configuration, clocks.monotonic)
+    }
+
+    fn judge(&mut self, status: &Status, clocks: ClockReading) -> Verdict {
         let now = clocks.monotonic;
         let batch = self.sources.apply.batch_in_work();
         let apply_wait = self

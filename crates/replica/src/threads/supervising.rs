@@ -33,10 +33,12 @@ impl Supervising {
             return;
         }
         let status = Arc::clone(&self.status.borrow());
+        let time_of_day = self.supervision.time_of_day();
         let tick = Tick {
             node: status.id,
-            is_leader: status.role == RoleKind::Leader,
-            time_of_day: self.supervision.time_of_day(),
+            // The entries of a leader carry the time, so they wait until it is known.
+            is_leader: status.role == RoleKind::Leader && time_of_day.is_some(),
+            time_of_day: time_of_day.unwrap_or_default(),
             passed: now - std::mem::replace(&mut self.last, now),
             programs: &self.supervision.programs.lock().clone(),
         };

@@ -1,0 +1,97 @@
+//! The cluster's time of day: the latest time that the clocks of a majority of the voters have reached.
+//!
+//! - Clocks are kept as the times that they showed at the origin of the monotonic clock. So a member that falls silent
+//!   still counts, and a clock that is set changes no other reading.
+//! - Reports arrive late. So the own clock is used as long as it is at most a second ahead of the majority's.
+//!
+//! Left out: reading clocks, and the way of the readings between members.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::{Configuration, NodeId};
+
+/// What one member knows of the members' clocks. `now` is always the time by its monotonic clock.
+#[derive(Debug, Default)]
+pub struct ClusterClock {
+    origins: BTreeMap<NodeId, Duration>,
+    /// The first moment at which this member followed a leader, or led.
+    joined: Option<Duration>,
+}
+
+impl ClusterClock {
+    /// Notes that the clock of `node`, which may be this member, shows `time_of_day` at the moment `now`.
+    pub fn observe(&mut self, node: NodeId, time_of_day: Duration, now: Duration) {
+        self.origins.insert(node, time_of_day.saturating_sub(now));
+    }
+
+    /// Notes that this member is one of a cluster that has a leader, so the reports of a majority are due.
+    pub fn note_leader(&mut self, now: Duration) {
+        self.joined.get_or_insert(now);
+    }
+
+    /// The cluster's time since 1970, for the member `own`. `None` while too few clocks are known.
+    pub fn time(&mut self, own: NodeId, members: &Configuration, now: Duration) -> Option<Duration> {
+        self.origins
+            .retain(|node, _| *node == own || members.is_member(*node));
+        let voters = self.origins.iter().filter(|(node, _)| members.is_voter(**node));
+        let mut known: Vec<Duration> = voters.map(|(_, origin)| *origin).collect();
+        known.sort_unstable_by(|a, b| b.cmp(a));
+        let is_reached = |time: &&Duration| members.has_quorum(|node| self.origins.get(&node) >= Some(time));
+        let own = self.origins.get(&own)?;
+        let reached = match known.iter().find(is_reached) {
+            Some(reached) => reached,
+            // Members of 0.1 send no reports, and links may be cut. A majority of the known clocks decides then.
+            None if now >= self.joined? + PATIENCE => known.get(known.len() / 2).unwrap_or(own),
+            None => return None,
+        };
+        let agrees = own.checked_sub(*reached).is_some_and(|ahead| ahead <= TOLERANCE);
+        Some(if agrees { own } else { reached }.saturating_add(now))
+    }
+}
+
+/// The age of a report that arrives in time, and the difference between clocks that are in order.
+const TOLERANCE: Duration = Duration::from_secs(1);
+/// The time in which every member that is connected has sent several reports.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The time of n1, in seconds, `after` the clocks of n1, n2 and so on were read and a leader was known.
+    fn time(voters: &[u64], clocks: &[u64], after: u64) -> Option<u64> {
+        let learners = (1..=5).filter(|node| !voters.contains(node)).map(NodeId);
+        let members = Configuration::new(voters.iter().copied().map(NodeId), learners).unwrap();
+        let (mut clock, secs) = (ClusterClock::default(), Duration::from_secs);
+        clock.note_leader(secs(7));
+        for (node, time) in (1..).zip(clocks) {
+            clock.observe(NodeId(node), secs(*time), secs(7));
+        }
+        Some(clock.time(NodeId(1), &members, secs(7 + after))?.as_secs())
+    }
+
+    #[test]
+    fn no_minority_of_clocks_moves_the_time() {
+        for clocks in [[900, 50, 50], [50, 900, 50], [10, 50, 50], [50, 50, 10]] {
+            assert_eq!(time(&[1, 2, 3], &clocks, 5), Some(55), "{clocks:?}");
+        }
+        assert_eq!(time(&[1, 2, 3, 4, 5], &[900, 900, 50, 50, 50], 0), Some(50));
+        assert_eq!(time(&[1, 2, 3], &[900, 50], 0), Some(50), "n3 is unheard");
+        assert_eq!(time(&[1, 2, 3], &[50, 900, 900], 0), Some(900), "a majority does");
+        assert_eq!(time(&[2], &[900, 50, 900], 0), Some(50), "learners do not count");
+    }
+
+    #[test]
+    fn late_reports_do_not_hold_the_own_clock_back() {
+        assert_eq!(time(&[1, 2, 3], &[51, 50, 50], 0), Some(51));
+    }
+
+    #[test]
+    fn fewer_clocks_than_a_majority_count_only_when_the_others_are_overdue() {
+        assert_eq!(time(&[1], &[50], 0), Some(50));
+        assert_eq!(time(&[1, 2, 3], &[50], 0), None);
+        assert_eq!(time(&[1, 2, 3], &[50], 1), Some(51));
+        assert_eq!(time(&[1, 2, 3, 4, 5], &[900, 50], 1), Some(51));
+    }
+}
