@@ -24,6 +24,9 @@ pub enum Stopped {
     /// It was removed from the cluster for good. Starting it again is of no use.
     #[error("the node stopped: {0}")]
     Removed(Arc<str>),
+    /// The path of its data directory has come to lead to other data, as after a late mount. Start it again.
+    #[error("the node stopped: {0}")]
+    DirectoryReplaced(Arc<str>),
     /// It has not stopped: the query of a [`Replica::read_local`](crate::Replica::read_local) has panicked.
     #[error("`query` panicked; the node goes on")]
     QueryPanicked,
@@ -34,6 +37,12 @@ impl Stopped {
     #[must_use]
     pub fn is_removal(&self) -> bool {
         matches!(self, Self::Removed(_))
+    }
+
+    /// True if the path of the data directory has come to lead to other data.
+    #[must_use]
+    pub fn is_directory_replaced(&self) -> bool {
+        matches!(self, Self::DirectoryReplaced(_))
     }
 }
 

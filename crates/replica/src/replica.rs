@@ -469,6 +469,13 @@ impl<M: Machine> Replica<M> {
         self.shared.stop_signal.reason()
     }
 
+    /// The data directory that this node has locked, wherever its path leads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn directory(&self) -> Option<Arc<quorate_wal::OsDisk>> {
+        self.shared.directory.clone()
+    }
+
     /// The id of this node.
     #[must_use]
     pub fn node(&self) -> NodeId {

@@ -295,3 +295,62 @@ async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_ma
     shipped(&processes.node(1).unwrap(), &archive, 2).await;
     processes.end().await;
 }
+
+/// A rename has the same effect on a path as a mount.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_outlasts_an_unmount_and_starts_again_from_a_volume_that_is_mounted_late() {
+    let mut processes = Processes::started(1).await;
+    let first = processes.settled().await;
+    processes.stop(1).await;
+    let [path, volume, beneath] = [1, 4, 5].map(|number| processes.room.data_dir(number));
+    fs::rename(&path, &volume).unwrap();
+    processes.start(1);
+    assert!(processes.settled().await.1.is_empty());
+
+    fs::rename(&path, &beneath).unwrap();
+    let node = processes.node(1).unwrap();
+    let is_reported = |finding: &quorate::health::Finding| finding.cause.name() == "directory_moved";
+    eventually("a warning", || async {
+        node.health().findings.iter().any(is_reported).then_some(())
+    })
+    .await;
+    processes.write(2).await;
+
+    fs::rename(&volume, &path).unwrap();
+    let stopped = tokio::time::timeout(PATIENCE, node.closed()).await.unwrap();
+    assert!(stopped.to_string().contains("beneath the mount"), "{stopped}");
+    assert_eq!(processes.settled().await, first);
+    processes.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
+    let mut processes = Processes::started(3).await;
+    let first = processes.settled().await;
+    for number in 1..=3 {
+        processes.stop(number).await;
+    }
+    let (path, volume) = (processes.room.data_dir(1), processes.room.data_dir(5));
+    fs::rename(&path, &volume).unwrap();
+    processes.start(1);
+    processes.waits(1, "no answer from").await;
+    fs::rename(&volume, &path).unwrap();
+    eventually("a start from the volume", || async { processes.node(1) }).await;
+    processes.start(2);
+    processes.start(3);
+    assert_eq!(processes.settled().await, first);
+    processes.end().await;
+}
+
+#[tokio::test]
+async fn a_restore_does_not_replace_data_that_has_appeared_meanwhile() {
+    let processes = Processes::of(1);
+    let (managed, path) = (Managed::new("m1", processes.wanted), processes.room.data_dir(1));
+    assert!(!managed.has_data(&path).await.unwrap());
+    let restored = path.join("set-aside/scratch/data");
+    fs::create_dir_all(&restored).unwrap();
+    fs::write(restored.join("IDENTITY"), "restored").unwrap();
+    fs::write(path.join("IDENTITY"), "mounted").unwrap();
+    managed.end_recovery(&path, Some(restored)).await.unwrap();
+    assert_eq!(fs::read_to_string(path.join("IDENTITY")).unwrap(), "mounted");
+}

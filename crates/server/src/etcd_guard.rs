@@ -3,10 +3,10 @@
 //! etcd keeps its data in the folder `member`, and ignores everything beside it. In our directory it would begin an
 //! empty store, and serve that to clients. A plain file of that name makes it end at once.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
+
+use quorate::storage::{Disk, OpenMode, OsDisk};
 
 pub(crate) const FILE: &str = "member";
 pub(crate) const TEXT: &str = "\
@@ -25,25 +25,31 @@ To go back to etcd with all data (docs/migrating.md has the steps for a cluster)
 
 /// Puts the file into a data directory that has its identity. A member runs without it too, so a failure is only
 /// logged.
-pub(crate) fn place(data_dir: &Path) {
-    let path = data_dir.join(FILE);
+pub(crate) fn place(directory: &OsDisk) {
+    let path = directory.root().join(FILE);
     if path.is_dir() {
         tracing::warn!(
             "{} is a folder, so etcd has probably run in this data directory, and would start in it again: what clients \
              wrote meanwhile is in that folder, and not in this member; move it away",
             path.display()
         );
-    } else if !fs::read(&path).is_ok_and(|text| text == TEXT.as_bytes())
-        && let Err(error) = write(data_dir)
-    {
+    } else if let Err(error) = write(directory) {
         tracing::warn!(%error, "{} could not be written: etcd would serve an empty store from this directory", path.display());
     }
 }
 
-fn write(data_dir: &Path) -> io::Result<()> {
+/// Writes the file, unless it has the text already.
+fn write(directory: &OsDisk) -> io::Result<()> {
+    let (path, mut found) = (Path::new(FILE), vec![0; TEXT.len() + 1]);
+    let read = directory
+        .open(path, OpenMode::Read)
+        .and_then(|file| file.read_at(0, &mut found));
+    if read.is_ok_and(|length| found[..length] == *TEXT.as_bytes()) {
+        return Ok(());
+    }
     // Even an empty file keeps etcd out, so a crash in between does no harm.
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(data_dir.join(FILE))?.write_all(TEXT.as_bytes())?;
-    File::open(data_dir)?.sync_all()
+    let file = directory.open_or_create(path)?;
+    file.set_len(0)?;
+    file.write_at(0, TEXT.as_bytes())?;
+    directory.sync_dir(Path::new(""))
 }

@@ -94,7 +94,8 @@ impl ManagedServer {
         self.start_boxed().await
     }
 
-    /// True if a member has stopped because it needs a new id, which the next [`Self::start`] gets for it.
+    /// True if a member has stopped because it needs a new id, which the next [`Self::start`] gets for it, or because
+    /// its volume was mounted late.
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         self.managed.comes_back(stopped)
     }

@@ -227,12 +227,14 @@ impl Server {
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         managed.inspect(|managed| managed.start_keeper(&replica, &config.data_dir, peer_tls.clone()));
-        crate::etcd_guard::place(&config.data_dir);
+        let directory = replica
+            .directory()
+            .expect("the replica was started in a directory");
+        crate::etcd_guard::place(&directory);
         let (stop, stopping) = watch::channel(false);
-        let (leaderless, is_leaderless) = watch::channel(false);
-        let (ready, is_ready) = watch::channel(false);
+        let ((leaderless, is_leaderless), (ready, is_ready)) = (watch::channel(false), watch::channel(false));
         let node = Arc::new(Node::new(Parts {
-            usage: Usage::open(Arc::clone(&methods.traffic), &config.data_dir),
+            usage: Usage::open(Arc::clone(&methods.traffic), directory),
             config,
             identity: entrance.identity,
             peer_tls,

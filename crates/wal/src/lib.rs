@@ -48,6 +48,8 @@ mod os_descriptors;
 pub mod os_disk;
 #[cfg(not(target_family = "wasm"))]
 mod os_reclaim;
+#[cfg(not(target_family = "wasm"))]
+mod os_root;
 pub mod read_only;
 pub mod reader;
 pub mod record;
@@ -67,7 +69,7 @@ pub use disk::{Disk, DiskFile, FreeingPace, OpenMode, is_full, is_unreadable};
 pub use error::{LockError, OpenError, ReadError, WalError};
 pub use mem_disk::{DiskOp, MemDisk};
 #[cfg(not(target_family = "wasm"))]
-pub use os_disk::{DirLock, OsDisk};
+pub use os_disk::{DirId, DirLock, OsDisk};
 pub use read_only::{ReadOnlyDisk, StoredLog, read_log};
 pub use reader::{LogFile, ReadEntry, Reader};
 pub use record::{Cut, LogId, Record, Recovered, RecoveredGroup};

@@ -7,22 +7,24 @@
 //!   are none, the call waits.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::disk::OpenMode;
 use crate::os_reclaim::protect;
+use crate::os_root::Root;
 
 /// The open files of one directory.
 #[derive(Debug)]
 pub(crate) struct Descriptors {
-    root: PathBuf,
+    root: Arc<Root>,
     limit: usize,
     state: Mutex<State>,
 }
@@ -40,7 +42,8 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Handle {
     descriptors: Arc<Descriptors>,
-    is_writable: bool,
+    /// The flags with which the file is opened again.
+    flags: OFlags,
     inode: u64,
     slot: Mutex<Slot>,
 }
@@ -63,23 +66,24 @@ pub(crate) enum Access {
 }
 
 impl Descriptors {
-    pub(crate) fn new(root: &Path, limit: usize) -> Arc<Descriptors> {
+    pub(crate) fn new(root: Arc<Root>, limit: usize) -> Arc<Descriptors> {
         Arc::new(Descriptors {
-            root: root.to_owned(),
+            root,
             limit,
             state: Mutex::default(),
         })
     }
 
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf, mode: OpenMode) -> io::Result<Arc<Handle>> {
-        let mut options = OpenOptions::new();
-        let is_writable = mode != OpenMode::Read;
-        options.read(true).write(is_writable).mode(0o600);
-        options.create_new(mode == OpenMode::CreateNew);
-        let file = Arc::new(self.with_one_more(|| options.open(&path))?);
+        let (flags, creation) = match mode {
+            OpenMode::Read => (OFlags::RDONLY, OFlags::empty()),
+            OpenMode::ReadWrite => (OFlags::RDWR, OFlags::empty()),
+            OpenMode::CreateNew => (OFlags::RDWR, OFlags::CREATE | OFlags::EXCL),
+        };
+        let file = Arc::new(self.with_one_more(|| self.root.open(&path, flags | creation))?);
         let handle = Arc::new(Handle {
             descriptors: Arc::clone(self),
-            is_writable,
+            flags,
             inode: file.metadata()?.ino(),
             slot: Mutex::new(Slot {
                 file: Some(Arc::clone(&file)),
@@ -90,7 +94,7 @@ impl Descriptors {
         });
         lock(&self.state).name(&handle, &path);
         // Only now that the handle is known: a removal either finds it, or is noticed here.
-        protect(&file, &path)?;
+        protect(&file, &self.root, &path)?;
         self.count(&handle);
         Ok(handle)
     }
@@ -141,7 +145,7 @@ impl Descriptors {
 
     fn refill_spares(&self) {
         while lock(&self.state).spares.len() < SPARES
-            && let Ok(spare) = File::open(&self.root)
+            && let Ok(spare) = self.root.open(Path::new(""), OFlags::RDONLY)
         {
             lock(&self.state).spares.push(spare);
         }
@@ -222,9 +226,9 @@ impl Handle {
 
     fn reopen(&self, path: Option<&Path>) -> io::Result<File> {
         let path = path.ok_or(io::ErrorKind::NotFound)?;
-        let open = || File::options().read(true).write(self.is_writable).open(path);
-        let file = self.descriptors.with_one_more(open)?;
-        protect(&file, path)?;
+        let root = &self.descriptors.root;
+        let file = self.descriptors.with_one_more(|| root.open(path, self.flags))?;
+        protect(&file, root, path)?;
         match file.metadata()?.ino() == self.inode {
             true => Ok(file),
             false => Err(io::Error::new(
@@ -267,7 +271,7 @@ mod tests {
     #[test]
     fn many_files_share_few_descriptors_whatever_happens_to_their_names() {
         let directory = tempfile::tempdir().unwrap();
-        let descriptors = Descriptors::new(directory.path(), 6);
+        let descriptors = Descriptors::new(Arc::new(Root(File::open(directory.path()).unwrap())), 6);
         let path = |number: u8| directory.path().join(number.to_string());
         let create = |number: u8| {
             let handle = descriptors.open(path(number), OpenMode::CreateNew).unwrap();

@@ -1,6 +1,7 @@
 //! The implementation of [`Disk`] with files of the operating system, and the lock that keeps a second process
 //! out.
 //!
+//! - All calls go to the directory that was opened, even if a mount or a rename gives its path to another one.
 //! - Only the owner can read the files.
 //! - `allocate` reserves the blocks at once, so that a full disk is noticed when a segment is created, not in the
 //!   middle of writing one. File systems that copy on write (btrfs, ZFS) may need new blocks even for overwriting.
@@ -10,17 +11,17 @@
 //! - A call that was interrupted by a signal is repeated. The standard library does that for reads, writes, syncs
 //!   and opening files; the rest is done here.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, IoSlice};
 #[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 #[cfg(target_os = "linux")]
 use rustix::fs::Advice;
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Dir, FallocateFlags, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::disk::{Disk, DiskFile, FreeingPace, OpenMode};
@@ -28,11 +29,14 @@ pub use crate::error::LockError;
 use crate::layout::size;
 use crate::os_descriptors::{Access, Descriptors, Handle, process_limit};
 use crate::os_reclaim::Reclaimer;
+use crate::os_root::Root;
 
 /// A directory of the file system. Every path given to it must stay inside the directory.
 #[derive(Debug)]
 pub struct OsDisk {
-    root: PathBuf,
+    path: PathBuf,
+    id: DirId,
+    root: Arc<Root>,
     descriptors: Arc<Descriptors>,
     reclaimer: Reclaimer,
 }
@@ -40,19 +44,19 @@ pub struct OsDisk {
 impl OsDisk {
     /// Opens `root`. If it does not exist, it is created with its parents, durably.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<OsDisk> {
-        let (root, limit) = (root.into(), process_limit());
-        let disk = OsDisk {
-            descriptors: Descriptors::new(&root, (limit / 8).max(LEAST_OPEN_FILES)),
+        let (path, limit) = (root.into(), process_limit());
+        // Before the directories are created, because it looks for those that are missing.
+        let parents = parents_to_sync(&path);
+        create_private(&path)?;
+        parents.iter().try_for_each(|parent| sync_names(parent, &path))?;
+        let root = Arc::new(Root(File::open(&path)?));
+        Ok(OsDisk {
+            path,
+            id: DirId::of(&root.0.metadata()?),
+            descriptors: Descriptors::new(Arc::clone(&root), (limit / 8).max(LEAST_OPEN_FILES)),
             reclaimer: Reclaimer::new(limit / 32),
             root,
-        };
-        // Before the directories are created, because it looks for those that are missing.
-        let parents = parents_to_sync(&disk.root);
-        disk.create_dir(Path::new(""))?;
-        parents
-            .iter()
-            .try_for_each(|parent| sync_names(parent, &disk.root))?;
-        Ok(disk)
+        })
     }
 
     /// Sets the pace at which the space of removed files is freed. Call it before any file is removed.
@@ -62,34 +66,65 @@ impl OsDisk {
         self
     }
 
-    /// The directory that all paths are relative to.
+    /// The path under which the directory was opened.
     pub fn root(&self) -> &Path {
-        &self.root
+        &self.path
     }
 
-    fn at(&self, path: &Path) -> PathBuf {
-        if path.as_os_str().is_empty() {
-            self.root.clone()
-        } else {
-            self.root.join(path)
+    /// The id of the directory that all paths are relative to.
+    pub fn id(&self) -> DirId {
+        self.id
+    }
+
+    /// Locks this directory, wherever its path leads.
+    pub fn lock(&self) -> Result<DirLock, LockError> {
+        DirLock::take(Ok(Arc::clone(&self.root)), &self.path)
+    }
+
+    /// Opens a file for reading and writing. It is created if it does not exist.
+    pub fn open_or_create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        match Disk::open(self, path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Disk::open(self, path, OpenMode::CreateNew)
+            }
+            opened => opened,
         }
+    }
+
+    fn open_dir(&self, dir: &Path) -> io::Result<File> {
+        self.descriptors
+            .with_one_more(|| self.root.open(dir, OFlags::RDONLY | OFlags::DIRECTORY))
+    }
+}
+
+/// The device and the inode of a directory, which tell it from another one at the same path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DirId(u64, u64);
+
+impl DirId {
+    /// The id of the directory to which `path` leads at this moment, if there is one.
+    pub fn at(path: &Path) -> Option<DirId> {
+        fs::metadata(path).ok().as_ref().map(DirId::of)
+    }
+
+    fn of(found: &fs::Metadata) -> DirId {
+        DirId(found.dev(), found.ino())
     }
 }
 
 impl Disk for OsDisk {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(self.at(path))
+        self.root.create_dir(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.descriptors.with_one_more(|| fs::read_dir(self.at(dir)))? {
-            // All names that we write are UTF-8, so this file belongs to somebody else.
-            if let Ok(name) = entry?.file_name().into_string() {
-                names.push(name);
+        for entry in Dir::new(self.open_dir(dir)?)? {
+            // All names that we write are UTF-8, so any other file belongs to somebody else.
+            if let Ok(name) = entry?.file_name().to_str()
+                && !matches!(name, "." | "..")
+            {
+                names.push(name.to_owned());
             }
         }
         names.sort();
@@ -97,29 +132,25 @@ impl Disk for OsDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OsFile(self.descriptors.open(self.at(path), mode)?)))
+        Ok(Arc::new(OsFile(self.descriptors.open(path.to_owned(), mode)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (self.at(from), self.at(to));
         self.descriptors
-            .change_name(&from, Some(&to), || fs::rename(&from, &to))
+            .change_name(from, Some(to), || self.root.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let path = self.at(path);
         self.descriptors
-            .change_name(&path, None, || self.reclaimer.remove(&path))
+            .change_name(path, None, || self.reclaimer.remove(&self.root, path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.descriptors
-            .with_one_more(|| File::open(self.at(dir)))?
-            .sync_all()
+        self.open_dir(dir)?.sync_all()
     }
 
     fn free(&self) -> io::Result<u64> {
-        let system = retry_on_intr(|| rustix::fs::statvfs(&self.root))?;
+        let system = retry_on_intr(|| rustix::fs::fstatvfs(&self.root.0))?;
         // Some file systems report no size at all, such as ramfs and many over FUSE.
         if system.f_blocks == 0 {
             return Ok(u64::MAX);
@@ -127,6 +158,10 @@ impl Disk for OsDisk {
         // `f_bavail` leaves out the blocks that only root may use.
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
+}
+
+fn create_private(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// The directories that must be synced after `root` was created: its parent, and the parents of all directories
@@ -267,23 +302,17 @@ pub struct DirLock {
 impl DirLock {
     /// Locks `dir`, which is created if it does not exist.
     pub fn acquire(dir: &Path) -> Result<DirLock, LockError> {
+        let root = create_private(dir).and_then(|()| File::open(dir));
+        DirLock::take(root.map(Root).map(Arc::new), dir)
+    }
+
+    fn take(root: io::Result<Arc<Root>>, dir: &Path) -> Result<DirLock, LockError> {
         let failed = |source| LockError::Io {
             dir: dir.to_owned(),
             source,
         };
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(failed)?;
-        let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600);
-        let file = options.open(dir.join("LOCK")).map_err(failed)?;
+        let file = root.and_then(|root| root.open(Path::new("LOCK"), OFlags::RDWR | OFlags::CREATE));
+        let file = file.map_err(failed)?;
         let lock = || loop {
             match file.try_lock() {
                 Err(TryLockError::Error(error)) if error.kind() == io::ErrorKind::Interrupted => {}

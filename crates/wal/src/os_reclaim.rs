@@ -7,7 +7,7 @@
 //! - The larger the backlog, the shorter the pauses. On a nearly full disk, all is freed within half a second.
 //! - Nothing here has to succeed. The system frees the rest when the file is closed, or the process ends.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,7 +17,10 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::fs::{AtFlags, FileType, OFlags};
+
 use crate::disk::FreeingPace;
+use crate::os_root::Root;
 
 /// The queue of removed files. Its thread starts with the first one, and ends after the queue is dropped.
 #[derive(Debug)]
@@ -55,9 +58,9 @@ impl Reclaimer {
     }
 
     /// Removes the name of a file. Its space is freed now or soon.
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        let large = open_if_large(path, self.pace).filter(|file| has_room_to_spare(file, self.pace));
-        fs::remove_file(path)?;
+    pub(crate) fn remove(&self, root: &Root, path: &Path) -> io::Result<()> {
+        let large = open_if_large(root, path, self.pace).filter(|file| has_room_to_spare(file, self.pace));
+        root.remove(path)?;
         if let Some(removed) = large.and_then(|file| self.admit(file)) {
             // If the queue has no thread, the file is closed here.
             let _ = self.queue.get_or_init(|| start(self.pace)).send(removed);
@@ -80,18 +83,18 @@ impl Reclaimer {
 }
 
 /// Keeps a file whole for as long as it is open. Fails with `NotFound` if it was removed meanwhile.
-pub(crate) fn protect(file: &File, path: &Path) -> io::Result<()> {
+pub(crate) fn protect(file: &File, root: &Root, path: &Path) -> io::Result<()> {
     // A file system without locks refuses the lock of `shrink` too.
     let _ = file.try_lock_shared();
-    fs::metadata(path).map(drop)
+    root.stat(path, AtFlags::empty()).map(drop)
 }
 
-fn open_if_large(path: &Path, pace: FreeingPace) -> Option<File> {
-    let found = fs::symlink_metadata(path).ok()?;
-    if !found.is_file() || found.len() <= pace.step_bytes {
+fn open_if_large(root: &Root, path: &Path, pace: FreeingPace) -> Option<File> {
+    let found = root.stat(path, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    if !FileType::from_raw_mode(found.st_mode).is_file() || found.st_size.unsigned_abs() <= pace.step_bytes {
         return None;
     }
-    File::options().write(true).open(path).ok()
+    root.open(path, OFlags::WRONLY).ok()
 }
 
 fn start(pace: FreeingPace) -> Sender<Removed> {
@@ -145,6 +148,8 @@ const MOST_FILES: usize = 128;
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::{Disk, OpenMode, OsDisk};
 
@@ -159,7 +164,8 @@ mod tests {
         );
         File::create(&path).unwrap().set_len(3 * STEP_BYTES).unwrap();
         let _kept = other_use(&disk, &path);
-        let file = open_if_large(&path, FreeingPace::default()).unwrap();
+        let root = Root(File::open(directory.path()).unwrap());
+        let file = open_if_large(&root, &path, FreeingPace::default()).unwrap();
         fs::remove_file(&path).unwrap();
         let mut steps = 0..allowed_steps;
         let _ = shrink(&file, STEP_BYTES, |_| steps.next().is_some());

@@ -216,3 +216,22 @@ fn an_append_overwrites_the_stale_rest_of_its_page() {
     drop(wal);
     assert_eq!(open().1.groups[&1].last.index, 17);
 }
+
+/// A rename has the same effect on the path as a mount.
+#[test]
+fn a_directory_that_takes_over_the_path_is_not_touched() {
+    let (dir, disk) = real_disk();
+    let (data, moved, at) = (dir.path().join("data"), dir.path().join("moved"), Path::new);
+    disk.open(at("old"), OpenMode::CreateNew).unwrap();
+    std::fs::rename(&data, &moved).unwrap();
+    std::fs::create_dir(&data).unwrap();
+    std::fs::write(data.join("old"), "other").unwrap();
+
+    disk.remove(at("old")).unwrap();
+    disk.create_dir(at("a/b")).unwrap();
+    disk.open(at("a/b/new"), OpenMode::CreateNew).unwrap();
+    disk.rename(at("a/b/new"), at("new")).unwrap();
+    assert_eq!(disk.list(at("")).unwrap(), ["a", "new"]);
+    assert_eq!(OsDisk::open(&data).unwrap().list(at("")).unwrap(), ["old"]);
+    assert!(moved.join("new").exists());
+}

@@ -145,7 +145,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         if let (Some(managed), Some(reason)) = (&managed, &reason)
             && managed.comes_back(reason)
         {
-            tracing::warn!("{name} has given up its id, and comes back by itself under a new one");
+            match reason.is_directory_replaced() {
+                true => tracing::warn!("{name} starts again by itself, from the data that has appeared"),
+                false => {
+                    tracing::warn!("{name} has given up its id, and comes back by itself under a new one")
+                }
+            }
             server.shutdown().await;
             continue;
         }

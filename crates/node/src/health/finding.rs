@@ -93,6 +93,8 @@ causes! {
     DiskFull = "disk_full", "Free space on its disk. It then goes on by itself.";
     /// The disk answers a write with an error.
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
+    /// The path of the data directory no longer leads to the directory in use.
+    DirectoryMoved = "directory_moved", "Mount its volume again, or move the directory back. Do not restart it before that.";
     /// The thread of the state machine does not get on.
     ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
     /// The loop that runs consensus does not get on.

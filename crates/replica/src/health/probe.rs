@@ -15,12 +15,13 @@ use super::DiskActivity;
 use crate::queue::{Queue, Taken};
 use crate::storage::WAL_DIR;
 
-/// Probes `disk`, whose calls `activity` notes, until `stop` is closed.
-pub(crate) fn probe_disk(disk: &dyn Disk, activity: &DiskActivity, stop: &Queue<()>) {
+/// Probes `disk`, whose calls `activity` notes, until `stop` is closed. Calls `also` about once a second.
+pub(crate) fn probe_disk(disk: &dyn Disk, activity: &DiskActivity, stop: &Queue<()>, also: impl Fn()) {
     let mut file = None;
     // The start has just synced the log.
     let mut next = Instant::now() + RETRY;
     while stop.take(&mut Vec::new(), Some(next)) == Taken::Open {
+        also();
         next = activity.next_probe();
         if next > Instant::now() {
             // The log has synced since the last probe, so the disk works.

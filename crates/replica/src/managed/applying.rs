@@ -21,7 +21,7 @@ use crate::transport::{self, Questioner};
 /// The end of a wait.
 #[doc(hidden)]
 pub enum Entrance {
-    /// Try the directory again: other members may have come that can repair it.
+    /// Try the directory again: other members may have come that can repair it, or data has appeared in it.
     Retry,
     /// Start in the directory, which is empty now.
     Place(Place, Start),
@@ -61,7 +61,13 @@ impl Managed {
         if let Ok(Entrance::Place(place, Start::Join)) = &entrance {
             let id = format!("{:016x}", place.node.0);
             tracing::info!(%id, "the cluster has given this member a new id; it votes once it has caught up");
-            blocking(move || directory.set_aside()).await?;
+            let examined = *self.shared.examined.lock();
+            let is_examined = move |it: &Directory| examined.is_some() && !it.has_other_data(examined);
+            blocking(move || match is_examined(&directory) {
+                true => directory.set_aside(),
+                false => Ok(()),
+            })
+            .await?;
         }
         entrance
     }
@@ -69,8 +75,12 @@ impl Managed {
     /// Ends a recovery. The directory that was `restored` becomes this member's data. Without one, its work is deleted.
     #[doc(hidden)]
     pub async fn end_recovery(&self, data_dir: &Path, restored: Option<PathBuf>) -> Result<(), StartError> {
-        let directory = Directory(data_dir.to_owned());
+        let (directory, examined) = (Directory(data_dir.to_owned()), *self.shared.examined.lock());
         let ended = blocking(move || match restored {
+            Some(_) if directory.has_other_data(examined) => {
+                tracing::warn!("the result is not used, because other data has appeared in the directory");
+                directory.scratch().map(drop)
+            }
             Some(restored) => directory.adopt(&restored),
             None => directory.scratch().map(drop),
         });
@@ -109,6 +119,9 @@ impl Managed {
             let wanted = shared.list.refreshed().await;
             applicant.set_backup(backup.borrow().clone());
             let answers = questioner.ask(applicant.questions(&wanted)).await;
+            if self.has_data_appeared(directory, found).await {
+                break Entrance::Retry;
+            }
             match applicant.decide(&wanted, &answers) {
                 Step::Wait(wait) if self.is_retry_due(&wait, begun) => break Entrance::Retry,
                 Step::Wait(wait) => {
@@ -132,7 +145,17 @@ impl Managed {
         };
         // The node needs the port next.
         answering.shutdown().await;
-        Ok(entrance)
+        let is_stale = self.has_data_appeared(directory, found).await;
+        Ok(if is_stale { Entrance::Retry } else { entrance })
+    }
+
+    /// True if the path leads to data that was not examined, as after a late mount. The wait began with `former`.
+    async fn has_data_appeared(&self, directory: &Directory, former: Former) -> bool {
+        let (directory, examined) = (directory.clone(), *self.shared.examined.lock());
+        blocking(move || {
+            directory.has_other_data(examined) || ![former, Former::Nothing].contains(&directory.former())
+        })
+        .await
     }
 
     fn is_retry_due(&self, wait: &Wait, begun: Instant) -> bool {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_node::managed::Former;
 use quorate_node::storage::{SET_ASIDE, is_data, is_proof_of_node};
-use quorate_wal::DirLock;
+use quorate_wal::{DirId, DirLock};
 
 use crate::codec::frame::ClusterId;
 use crate::storage::{self, StorageError};
@@ -32,6 +32,16 @@ impl Directory {
     /// True if the directory has anything of a node, usable or not.
     pub(super) fn has_data(&self) -> bool {
         storage::is_used(&self.0) || storage::examine(&self.0).is_err()
+    }
+
+    /// The id of the directory at the path, if it has data.
+    pub(super) fn id_with_data(&self) -> Option<DirId> {
+        DirId::at(&self.0).filter(|_| self.has_data())
+    }
+
+    /// True if the path leads to data in another directory than `examined`.
+    pub(super) fn has_other_data(&self, examined: Option<DirId>) -> bool {
+        self.id_with_data().is_some_and(|found| Some(found) != examined)
     }
 
     /// True if a node has run here. A wrong path can lead to another program's files with the same names.
@@ -94,20 +104,24 @@ impl Directory {
     }
 
     /// Deletes the old data of this cluster, and data whose identity is damaged. That of another is for a person to delete.
-    pub(super) fn forget(&self, cluster: ClusterId) -> io::Result<()> {
+    /// Nothing is deleted once the path leads to another directory than `own`.
+    pub(super) fn forget(&self, cluster: ClusterId, own: Option<DirId>) -> io::Result<()> {
+        let is_own = || DirId::at(&self.0) == own;
         for (_, path) in self.kept() {
             let is_spare = match storage::owner(&path) {
                 Ok(owner) => owner.is_none_or(|owner| owner.cluster == cluster),
                 Err(error) => error.damage().is_some(),
             };
-            if is_spare {
+            if is_spare && is_own() {
                 self.delete(&path)?;
             }
         }
-        // A recovery or a restore that was killed has left it.
-        self.delete(&self.folder(SCRATCH))?;
-        // This fails while something is left.
-        let _ = fs::remove_dir(self.0.join(SET_ASIDE));
+        if is_own() {
+            // A recovery or a restore that was killed has left it.
+            self.delete(&self.folder(SCRATCH))?;
+            // This fails while something is left.
+            let _ = fs::remove_dir(self.0.join(SET_ASIDE));
+        }
         Ok(())
     }
 
@@ -287,7 +301,9 @@ mod tests {
             (directory.has_data(), directory.former()),
             (false, Former::Unknown)
         );
-        directory.forget(ClusterId(1)).unwrap();
+        directory.forget(ClusterId(1), DirId::at(Path::new("/"))).unwrap();
+        assert_eq!(directory.kept().len(), 1, "the node runs in another directory");
+        directory.forget(ClusterId(1), DirId::at(root.path())).unwrap();
         assert!(!root.path().join(SET_ASIDE).exists());
         fs::write(root.path().join(SET_ASIDE), "no folder").unwrap();
         assert_eq!(directory.former(), Former::Unknown);

@@ -136,7 +136,8 @@ impl<M: Machine> Keeping<M> {
 
     async fn forget(&self) {
         let (directory, cluster) = (self.directory.clone(), self.cluster);
-        if let Err(error) = blocking(move || directory.forget(cluster)).await {
+        let own = *self.shared.examined.lock();
+        if let Err(error) = blocking(move || directory.forget(cluster, own)).await {
             let directory = self.directory.0.display();
             tracing::warn!(%error, "cannot delete the old data in {directory}/set-aside, which is no longer needed");
         }

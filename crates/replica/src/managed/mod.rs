@@ -31,6 +31,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_node::managed::{Keeper, Standing};
 use quorate_raft::{MemberKind, NodeId};
+use quorate_wal::DirId;
 
 #[doc(hidden)]
 pub use applying::{Entrance, Recovering};
@@ -65,6 +66,8 @@ struct Shared {
     list: List,
     /// The reason why the data in the directory must not be used, if there is one.
     fate: Mutex<Option<Fate>>,
+    /// The directory whose data was last examined or used. A fate applies to no other.
+    examined: Mutex<Option<DirId>>,
     /// True if the next node starts in a place that it has just got.
     is_placed: Mutex<bool>,
     /// The sentence that says why the process waits, while it does.
@@ -109,6 +112,7 @@ impl Managed {
             name,
             list,
             fate: Mutex::new(None),
+            examined: Mutex::new(None),
             is_placed: Mutex::new(false),
             waiting: Mutex::new(None),
             failed_restore: Mutex::new(None),
@@ -160,9 +164,13 @@ impl Managed {
         }
     }
 
-    /// True if a node has stopped because it needs a new id, which the next [`Self::start`] gets for it.
+    /// True if a node has stopped because it needs a new id, which the next [`Self::start`] gets for it, or because
+    /// its volume was mounted late.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
+        if stopped.is_directory_replaced() {
+            return true;
+        }
         let is_listed = self.wanted().named(&self.shared.name).is_some();
         let is_outdated = self
             .shared
@@ -183,10 +191,14 @@ impl Managed {
         let (directory, shared) = (Directory(data_dir.to_owned()), Arc::clone(&self.shared));
         blocking(move || {
             directory.finish()?;
+            let found = directory.id_with_data();
+            if std::mem::replace(&mut *shared.examined.lock(), found) != found && found.is_some() {
+                *shared.fate.lock() = None;
+            }
             let fate = *shared.fate.lock();
             if fate == Some(Fate::Abandoned) {
                 directory.abandon()?;
-                *shared.fate.lock() = None;
+                (*shared.examined.lock(), *shared.fate.lock()) = (None, None);
             }
             Ok(fate.is_none() && directory.has_data())
         })
@@ -233,6 +245,7 @@ impl Managed {
             let (standing, addresses) = (Box::new(standing), Box::new(addresses));
             requests.set_listed(Listed { standing, addresses });
         }
+        *self.shared.examined.lock() = node.directory.as_ref().map(|it| it.id());
         *self.shared.progress.lock() = Some(node.progress());
         let keeping = Keeping {
             shared: Arc::clone(&self.shared),

@@ -12,3 +12,5 @@ pub(crate) use directory::{examine, failed, is_used, remove_folder};
 pub use directory::{inspect, owner};
 pub use offline::{OfflineDirectory, OfflineError};
 pub use quorate_node::storage::*;
+#[doc(hidden)]
+pub use quorate_wal::{Disk, OpenMode, OsDisk};

@@ -4,18 +4,19 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use quorate_wal::Disk;
+use quorate_raft::NodeId;
+use quorate_wal::{DirId, Disk, OsDisk};
 
 use super::caretaker::Caretaker;
 use super::ports::ApplyWork;
 use super::{PanicGuard, StopSignal, spawn};
 use crate::archive::Archiving;
 use crate::config::Config;
-use crate::error::StartError;
-use crate::health::{Peers, Sources, Watcher, probe_disk};
+use crate::error::{StartError, Stopped};
+use crate::health::{Board, Cause, Effect, Finding, Peers, Sources, Watcher, probe_disk};
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::storage::Identity;
+use crate::storage::{self, Identity};
 
 /// The running threads. Dropping this ends them, and waits for that.
 pub(super) struct HealthThreads {
@@ -39,7 +40,10 @@ impl HealthThreads {
         // A node of a local network has its disk in memory.
         if let Peers::Sockets(_) = sources.peers {
             let activity = Arc::clone(&sources.disk);
-            let probe = move |stop: &Queue<()>| probe_disk(disk.as_ref(), &activity, stop);
+            let (directory, id) = (node.directory.clone(), node.node);
+            let (board, signal) = (Arc::clone(&node.health), Arc::clone(&node.stop_signal));
+            let check = move || check_path(directory.as_deref(), id, &board, &signal);
+            let probe = move |stop: &Queue<()>| probe_disk(disk.as_ref(), &activity, stop, check);
             threads.add(config, "probe", &node.stop_signal, probe)?;
         }
         let mut watcher = Watcher::new(config, sources, Arc::clone(&node.health));
@@ -90,6 +94,27 @@ impl HealthThreads {
         })?);
         Ok(())
     }
+}
+
+/// Stops the node if its path leads to other data. If the path leads to no data, the node goes on with a warning,
+/// because a start there could begin an empty cluster.
+fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Board, signal: &StopSignal<M>) {
+    let Some(directory) = directory else { return };
+    let (path, mut findings) = (directory.root().display(), Vec::new());
+    let found = DirId::at(directory.root());
+    if found != Some(directory.id()) {
+        // The second look keeps its own directory, which may just have come back, from counting as another one.
+        if storage::is_used(directory.root()) && DirId::at(directory.root()) == found {
+            let why = format!(
+                "{path} has become another directory with a node's data, probably through a late mount; nothing in it \
+                 was touched, and what this node wrote meanwhile lies beneath the mount; start it again"
+            );
+            return signal.seal(Stopped::DirectoryReplaced(why.into()));
+        }
+        let detail = format!("goes on with a data directory that is no longer at {path}");
+        findings.push(Finding::new(node, Cause::DirectoryMoved, Effect::Warning, detail));
+    }
+    board.set("directory", findings);
 }
 
 impl Drop for HealthThreads {

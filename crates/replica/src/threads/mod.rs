@@ -12,7 +12,7 @@
 //! | health | the monitor | measurements, reports of peers | the verdict, its own report, transfers of leadership |
 //! | care | nothing | the status, the verdict | gauges, the end of a removed node |
 //! | ship, bases | the calls to the bucket, if there is a continuous backup | the log, snapshots | requests for snapshots |
-//! | probe | a file without a name | nothing | a sync each second while the log is idle |
+//! | probe | a file without a name | nothing | a sync each second while the log is idle, the end of a node whose path leads to other data |
 //!
 //! - The loop never blocks on the log, a socket or the machine: while it does, so do its heartbeats.
 //! - The first failure sets the node's [`StopSignal`]. The loop then ends, fails all waiting requests, and ends the
@@ -109,6 +109,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) requests: Option<Arc<Requests>>,
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
+    /// `None` for a node in memory, or on a disk that the program has given.
+    pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
     ended: watch::Receiver<bool>,
 }
@@ -205,8 +207,8 @@ pub(crate) enum Backend {
 /// Storage and network that are open and belong to a node.
 struct OpenBackend {
     disk: Arc<dyn Disk>,
-    /// Keeps other processes out of the directory.
-    lock: Option<DirLock>,
+    /// The directory behind `disk`, and the lock that keeps other processes out of it.
+    lock: Option<(Arc<OsDisk>, DirLock)>,
     network: PeerNetwork,
 }
 
@@ -228,11 +230,11 @@ impl Backend {
     /// Opens the network first and the storage after it: if the port is in use, nothing on the disk has been
     /// touched. All calls to the disk are noted in `activity`.
     fn open(self, config: &Config, activity: Arc<DiskActivity>) -> Result<OpenBackend, StartError> {
-        let (disk, lock, network) = match self {
+        let (disk, lock, network): (Arc<dyn Disk>, _, _) = match self {
             Self::Directory => {
                 let door = transport::listen(config)?;
                 let (disk, lock) = open_directory(config)?;
-                (disk, Some(lock), PeerNetwork::Sockets(door))
+                (disk.clone(), Some((disk, lock)), PeerNetwork::Sockets(door))
             }
             Self::Disk(disk) => (disk, None, PeerNetwork::Sockets(transport::listen(config)?)),
             Self::Memory(network) => {
@@ -246,14 +248,14 @@ impl Backend {
 }
 
 /// Opens and locks the data directory.
-fn open_directory(config: &Config) -> Result<(Arc<dyn Disk>, DirLock), StartError> {
+fn open_directory(config: &Config) -> Result<(Arc<OsDisk>, DirLock), StartError> {
     // Before the lock's file is created: a directory that is not a node's must not be changed.
     storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
     let disk = OsDisk::open(&config.data_dir).map_err(|source| StorageError::Io {
         path: config.data_dir.display().to_string(),
         source,
     })?;
-    let lock = DirLock::acquire(&config.data_dir).map_err(StorageError::from)?;
+    let lock = disk.lock().map_err(StorageError::from)?;
     Ok((Arc::new(disk.with_freeing_pace(FREEING)), lock))
 }
 
@@ -276,9 +278,9 @@ pub(crate) fn start<M: Machine>(
     let (metrics, machine_kind) = (Metrics::install(&mut config), machine.kind());
     let activity = DiskActivity::new();
     let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
+    let (directory, lock) = lock.unzip();
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
-    let (identity, stored) = (opened.identity, opened.stored);
-    let kind = kind_of(&config, &stored);
+    let (kind, identity, stored) = (kind_of(&config, &opened.stored), opened.identity, opened.stored);
     let mut applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
     applier.replay_first(opened.committed);
     let node = restart_core::<M>(&config, kind, stored, opened.committed)?;
@@ -313,6 +315,7 @@ pub(crate) fn start<M: Machine>(
         requests: connection.requests,
         request_timeout: config.request_timeout,
         election_timeout: config.tick * config.election_ticks,
+        directory,
         disk: workers.watch_disk(&storage),
         ended,
     };
@@ -439,6 +442,7 @@ pub(crate) fn bootstrap_at(
     config.check()?;
     let configuration = config.configuration()?;
     let (disk, _lock) = open_directory(config)?;
+    let disk: Arc<dyn Disk> = disk;
     let options = storage_options(config, configuration)?;
     let directory = options.directory.clone();
     let founded = match config.kind() {

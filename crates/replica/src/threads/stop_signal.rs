@@ -32,7 +32,9 @@ impl<M: Machine> StopSignal<M> {
         if self.reason.set(reason.clone()).is_ok() {
             match &reason {
                 Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("the node shuts down"),
-                Stopped::Failed(why) => tracing::error!(%why, "the node stops"),
+                Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {
+                    tracing::error!(%why, "the node stops")
+                }
                 Stopped::Removed(why) => tracing::warn!(%why, "the node stops"),
             }
             self.inbox.stop();

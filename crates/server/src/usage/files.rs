@@ -4,16 +4,17 @@
 //! is full, or the file cannot be read, the history goes on in memory. Appended lines are not synced, so that they do
 //! not delay the syncs of the log.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate::storage::{Disk, OpenMode, OsDisk};
 use tokio::sync::{oneshot, watch};
 
 use super::history::{History, Unsaved};
@@ -44,7 +45,7 @@ enum Job {
 }
 
 struct Worker {
-    directory: PathBuf,
+    directory: Arc<OsDisk>,
     history: Arc<Mutex<History>>,
     is_closed: Arc<AtomicBool>,
     /// False if the file must be left alone.
@@ -55,11 +56,11 @@ struct Worker {
 
 impl Files {
     /// Starts the thread, which first adds the stored history to `history`.
-    pub(super) fn open(directory: &Path, history: &Arc<Mutex<History>>) -> Files {
+    pub(super) fn open(directory: Arc<OsDisk>, history: &Arc<Mutex<History>>) -> Files {
         let ((jobs, waiting), (loaded, is_loaded)) = (sync_channel(MAX_JOBS), watch::channel(false));
         let is_closed = Arc::default();
         let mut worker = Worker {
-            directory: directory.to_owned(),
+            directory,
             history: Arc::clone(history),
             is_closed: Arc::clone(&is_closed),
             may_write: true,
@@ -115,8 +116,15 @@ impl Files {
 impl Worker {
     fn load(&mut self) {
         let mut content = Vec::new();
-        let file = File::open(self.directory.join(FILE));
-        let read = file.and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut content));
+        let read = self
+            .directory
+            .open(Path::new(FILE), OpenMode::Read)
+            .and_then(|file| {
+                content.resize(usize::try_from(file.len()?.min(MAX_FILE_BYTES)).unwrap_or(0), 0);
+                let read = file.read_at(0, &mut content);
+                content.truncate(*read.as_ref().unwrap_or(&0));
+                read
+            });
         let earlier = History::parse(&content, unix_time());
         let mut history = self.history.lock();
         if read.is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -152,32 +160,30 @@ impl Worker {
     }
 
     fn save(&mut self) {
-        let path = self.directory.join(FILE);
-        let length = fs::metadata(&path).map_or(0, |file| file.len());
-        let Some(unsaved) = self.history.lock().take_unsaved(length) else {
+        let (directory, path) = (&self.directory, Path::new(FILE));
+        let length = directory.open(path, OpenMode::Read).and_then(|file| file.len());
+        let Some(unsaved) = self.history.lock().take_unsaved(length.unwrap_or(0)) else {
             return;
         };
-        let mut options = File::options();
-        options.create(true).mode(0o600);
         let written = match unsaved {
             Unsaved::Append(lines) => {
-                let file = options.append(true).open(&path);
-                file.and_then(|mut file| file.write_all(lines.as_bytes()))
+                let file = directory.open_or_create(path);
+                file.and_then(|file| file.write_at(file.len()?, lines.as_bytes()))
             }
             Unsaved::Replace(text) => {
                 let temporary = path.with_extension("tmp");
-                let file = options.write(true).truncate(true).open(&temporary);
-                let written = file.and_then(|mut file| {
-                    file.write_all(text.as_bytes())?;
+                let written = directory.open_or_create(&temporary).and_then(|file| {
+                    file.set_len(0)?;
+                    file.write_at(0, text.as_bytes())?;
                     file.sync_data()?;
-                    fs::rename(&temporary, &path)
+                    directory.rename(&temporary, path)
                 });
                 // On a full disk it must not keep the space.
-                written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+                written.inspect_err(|_| drop(directory.remove(&temporary)))
             }
         };
         if let (Err(error), None) = (&written, self.failed) {
-            tracing::info!(%error, "{} cannot be written, so events are kept in memory only", path.display());
+            tracing::info!(%error, "{} cannot be written, so events are kept in memory only", directory.root().join(path).display());
         }
         self.failed = written.is_err().then(Instant::now);
         let mut history = self.history.lock();
@@ -192,7 +198,11 @@ impl Worker {
             return folders;
         }
         let mut folders = Folders::default();
-        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.directory.root())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             *match entry.file_name().to_str() {
                 Some("wal") => &mut folders.log,
                 Some("segments") => &mut folders.segments,
@@ -232,7 +242,7 @@ mod tests {
 
     fn worker(directory: &Path) -> Worker {
         let mut worker = Worker {
-            directory: directory.to_owned(),
+            directory: Arc::new(OsDisk::open(directory).unwrap()),
             history: Arc::default(),
             is_closed: Arc::default(),
             may_write: true,

@@ -21,7 +21,6 @@ mod traffic;
 mod troubles;
 mod watchers;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -60,12 +59,12 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// Begins to read the history in a data directory, which the caller has locked.
-    pub(crate) fn open(traffic: Arc<Traffic>, data_dir: &Path) -> Usage {
+    pub(crate) fn open(traffic: Arc<Traffic>, directory: Arc<quorate::storage::OsDisk>) -> Usage {
         let history = Arc::default();
         Usage {
             traffic,
             watchers: Watchers::default(),
-            files: Files::open(data_dir, &history),
+            files: Files::open(directory, &history),
             history,
             notices: Mutex::default(),
             space_notice: Mutex::default(),

@@ -1,0 +1,52 @@
+//! The system calls that take a path, made relative to an open directory.
+//!
+//! A mount or a rename can give a path to another directory at any time. A descriptor keeps its directory.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::io::retry_on_intr;
+
+/// An open directory. The empty path means the directory itself.
+#[derive(Debug)]
+pub(crate) struct Root(pub(crate) File);
+
+impl Root {
+    pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<File> {
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        Ok(retry_on_intr(|| openat(&self.0, or_dot(path), flags, mode))?.into())
+    }
+
+    pub(crate) fn stat(&self, path: &Path, flags: AtFlags) -> io::Result<Stat> {
+        Ok(retry_on_intr(|| statat(&self.0, or_dot(path), flags))?)
+    }
+
+    /// Creates a directory with its parents, unless it exists.
+    pub(crate) fn create_dir(&self, path: &Path) -> io::Result<()> {
+        let is_dir = |found: Stat| FileType::from_raw_mode(found.st_mode).is_dir();
+        let exists = || self.stat(path, AtFlags::empty()).is_ok_and(is_dir);
+        let Some(parent) = path.parent().filter(|_| !exists()) else {
+            return Ok(());
+        };
+        self.create_dir(parent)?;
+        let made = retry_on_intr(|| mkdirat(&self.0, path, Mode::RWXU));
+        made.or_else(|error| exists().then_some(()).ok_or(error.into()))
+    }
+
+    pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        Ok(retry_on_intr(|| renameat(&self.0, from, &self.0, to))?)
+    }
+
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        Ok(retry_on_intr(|| unlinkat(&self.0, path, AtFlags::empty()))?)
+    }
+}
+
+fn or_dot(path: &Path) -> &Path {
+    match path.as_os_str().is_empty() {
+        true => Path::new("."),
+        false => path,
+    }
+}
