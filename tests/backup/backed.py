@@ -90,7 +90,7 @@ class BackedCluster(Cluster):
             node.kill()
 
     def start(self, node: Node) -> None:
-        members = ["--members-file", str(self.folder / "members")] if self.is_managed else self.initial_cluster()
+        members = ["--members-file", str(node.folder / "members")] if self.is_managed else self.initial_cluster()
         backup = ["--backup-url", self.url] if self.url else []
         key = ["--backup-key-file", str(self.key)] if self.key else []
         self.launch(node, [*members, *backup, *key, *self.flags])

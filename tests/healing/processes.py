@@ -68,6 +68,12 @@ class Node:
     def data(self) -> Path:
         return self.folder / "data"
 
+    def write_file(self, text: str) -> None:
+        """Gives this node alone a list of members."""
+        draft = self.folder / "members.new"
+        draft.write_text(text)
+        draft.replace(self.folder / "members")
+
     def log(self) -> str:
         """The output of the latest process."""
         return (self.folder / "log").read_bytes()[self.log_start :].decode(errors="replace")
@@ -126,7 +132,7 @@ class Node:
 
 
 class Cluster:
-    """Nodes that share one file of members."""
+    """Nodes, and the list of members that all of them should have."""
 
     def __init__(self, binary: Path, folder: Path) -> None:
         self.binary = binary
@@ -135,6 +141,7 @@ class Cluster:
         self.nodes: list[Node] = []
         self.listed: list[Node] = []
         self.listed_port = PEER_PORT
+        self.text = ""
         # What other threads have seen go wrong. The next wait reports it.
         self.violations: list[str] = []
 
@@ -148,20 +155,21 @@ class Cluster:
         node = Node(name, f"{self.network}.{number}", self.folder / f"{number}-{name}")
         node.data.mkdir(parents=True)
         (node.folder / "log").touch()
+        node.write_file(self.text)
         self.nodes.append(node)
         return node
 
     def write_file(self, nodes: Iterable[Node], last_line: str = "") -> None:
         self.listed = list(nodes)
         lines = [f"{node.name}={node.host}:{self.listed_port}" for node in self.listed]
-        draft = self.folder / "members.new"
-        draft.write_text("\n".join([*lines, last_line, ""]))
-        draft.replace(self.folder / "members")
+        self.text = "\n".join([*lines, last_line, ""])
+        for node in self.nodes:
+            node.write_file(self.text)
 
     def start(self, node: Node) -> None:
         command = [
             *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
-            *("--members-file", str(self.folder / "members")),
+            *("--members-file", str(node.folder / "members")),
             *("--listen-peer-urls", f"http://{node.host}:{PEER_PORT}"),
             *("--listen-client-urls", f"http://{node.host}:{CLIENT_PORT}"),
             *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),

@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Callable
 
+import careless
 from processes import RELAY_PORT, Failure, Node
 from steps import WATCH_SECONDS, Trial, damage_log, mark_log, return_volume, take_volume
 
@@ -260,5 +261,7 @@ SCENARIOS: dict[str, Callable[[Trial], None]] = {
     for scenario in (
         *(volumes, rolling, two_lost, two_of_five_lost, three_lost, start_order, old_copy),
         *(damaged_log, crashes, same_name, partition, resize, recover),
+        *(careless.wrong_port, careless.cut_off_file, careless.empty_and_alone, careless.copies_elsewhere),
+        *(careless.all_move, careless.two_put_back, careless.renamed),
     )
 }

@@ -50,6 +50,7 @@
 //! - [`codec`]: the frames between members, and the records in files.
 //! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
 //! - [`managed`]: the decisions of a cluster that manages its own members.
+//! - [`roster`]: the peers that a node dials and admits.
 //! - [`link`]: decides which messages overtake entries on their way to a peer.
 //! - [`clock`]: compares the readings of several clocks, for leases.
 //!
@@ -69,6 +70,7 @@ pub mod link;
 pub mod machine;
 pub mod maintenance;
 pub mod managed;
+pub mod roster;
 pub mod saver;
 pub mod sessions;
 pub mod storage;

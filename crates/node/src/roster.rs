@@ -1,7 +1,10 @@
-//! The present members, and their addresses.
+//! The peers that a node dials and admits, and their addresses.
 //!
 //! - They come from the configuration in effect. The settings only fill gaps: the address of a member without one,
 //!   or all members while no configuration is known.
+//! - A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
+//!   entries that name it. So a node that may be behind also admits the *later members* that its peers know.
+//! - A managed member that has [moved](crate::managed::Keeper::moved) is dialed at its new address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +12,14 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 
 use crate::codec::MemberContext;
-use crate::config::Config;
 
 /// The name and the address of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Contact {
-    pub(crate) name: String,
-    pub(crate) address: String,
+pub struct Contact {
+    /// Its name, which is empty if nobody has given one.
+    pub name: String,
+    /// Its peer port, as `host:port`.
+    pub address: String,
 }
 
 impl Contact {
@@ -30,58 +34,106 @@ impl Contact {
 
 /// The other members at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Roster {
+pub struct Roster {
     own: NodeId,
     configuration: Arc<Configuration>,
-    contacts: BTreeMap<NodeId, Contact>,
-    /// The contacts that only other members know as members: see `later_members`.
+    settings: BTreeMap<NodeId, Contact>,
+    /// The contacts that only other members know as members.
     later: BTreeMap<NodeId, Contact>,
+    moved: BTreeMap<NodeId, String>,
+    /// The result of all the above.
+    contacts: BTreeMap<NodeId, Contact>,
 }
 
 impl Roster {
-    pub(crate) fn new(
-        own: NodeId,
-        configuration: Arc<Configuration>,
-        settings: &BTreeMap<NodeId, Contact>,
-    ) -> Self {
-        let contacts = if configuration.is_unknown() {
-            settings.clone()
-        } else {
-            let members = configuration.members().into_iter();
-            members
-                .filter_map(|node| Some((node, contact(node, &configuration, settings.get(&node))?)))
-                .collect()
-        };
-        let mut roster = Self {
+    /// The roster of the node `own` at its start.
+    #[must_use]
+    pub fn new(own: NodeId, configuration: Arc<Configuration>, settings: &BTreeMap<NodeId, Contact>) -> Self {
+        let roster = Self {
             own,
             configuration,
-            contacts,
+            settings: settings.clone(),
             later: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            contacts: BTreeMap::new(),
         };
-        roster.contacts.remove(&own);
-        roster
+        roster.changed(|_| {})
     }
 
-    /// The same roster with these later members in the place of those that it has.
-    pub(super) fn with_later(&self, mut later: BTreeMap<NodeId, Contact>) -> Self {
+    /// The same roster with another configuration in effect.
+    #[must_use]
+    pub fn with_configuration(&self, configuration: Arc<Configuration>) -> Self {
+        self.changed(|roster| roster.configuration = configuration)
+    }
+
+    /// The same roster with these addresses in the place of those in the log.
+    #[must_use]
+    pub fn with_moved(&self, moved: &BTreeMap<NodeId, String>) -> Self {
+        self.changed(|roster| roster.moved.clone_from(moved))
+    }
+
+    /// The same roster with the later members of these configurations, which are those of peers in its cluster.
+    #[must_use]
+    pub fn with_later(&self, of_peers: &[Configuration]) -> Self {
+        let mut later = BTreeMap::new();
+        for members in of_peers.iter().filter(|members| members.is_member(self.own)) {
+            let contacts = members.members().into_iter();
+            later.extend(contacts.filter_map(|node| Some((node, contact(node, members, None)?))));
+        }
+        self.changed(|roster| roster.later = later)
+    }
+
+    /// True if it has later members, which it keeps only while it [may be behind](Self::may_be_behind).
+    #[must_use]
+    pub fn has_later(&self) -> bool {
+        !self.later.is_empty()
+    }
+
+    /// True unless the log of a node names both itself and its leader.
+    #[must_use]
+    pub fn may_be_behind(members: &Configuration, own: NodeId, leader: Option<NodeId>) -> bool {
+        !(members.is_member(own) && leader.is_some_and(|leader| members.is_member(leader)))
+    }
+
+    /// The addresses to ask for later members. None of those is asked, because one that was removed would vouch for
+    /// itself.
+    pub fn known_addresses(&self) -> impl Iterator<Item = &String> {
+        let known = self
+            .contacts
+            .iter()
+            .filter(|(node, _)| !self.later.contains_key(node));
+        known.map(|(_, contact)| &contact.address)
+    }
+
+    fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut roster = self.clone();
-        roster.contacts.retain(|node, _| !self.later.contains_key(node));
-        later.retain(|node, _| *node != self.own && !roster.contacts.contains_key(node));
-        roster.contacts.extend(later.clone());
-        Self { later, ..roster }
-    }
-
-    pub(super) fn later(&self) -> &BTreeMap<NodeId, Contact> {
-        &self.later
+        change(&mut roster);
+        let (members, settings) = (&roster.configuration, &roster.settings);
+        let of_member = |node| Some((node, contact(node, members, settings.get(&node))?));
+        let mut contacts: BTreeMap<NodeId, Contact> = match members.is_unknown() {
+            true => settings.clone(),
+            false => members.members().into_iter().filter_map(of_member).collect(),
+        };
+        contacts.remove(&roster.own);
+        roster
+            .later
+            .retain(|node, _| *node != self.own && !contacts.contains_key(node));
+        contacts.extend(roster.later.clone());
+        for (node, contact) in &mut contacts {
+            if let Some(address) = roster.moved.get(node) {
+                contact.address.clone_from(address);
+            }
+        }
+        Self { contacts, ..roster }
     }
 
     /// The other members whose addresses are known.
-    pub(crate) fn contacts(&self) -> &BTreeMap<NodeId, Contact> {
+    pub fn contacts(&self) -> &BTreeMap<NodeId, Contact> {
         &self.contacts
     }
 
     /// The same members, each with its kind.
-    pub(crate) fn kinds(&self) -> Vec<(NodeId, MemberKind)> {
+    pub fn kinds(&self) -> Vec<(NodeId, MemberKind)> {
         Vec::from_iter(
             self.contacts
                 .keys()
@@ -89,25 +141,26 @@ impl Roster {
         )
     }
 
-    pub(crate) fn configuration(&self) -> &Arc<Configuration> {
+    /// The configuration in effect.
+    pub fn configuration(&self) -> &Arc<Configuration> {
         &self.configuration
     }
 
     /// True if `node` may connect: it is a member, or this node does not know the members yet.
-    pub(crate) fn admits(&self, node: NodeId) -> bool {
+    pub fn admits(&self, node: NodeId) -> bool {
         self.configuration.is_unknown()
             || self.configuration.is_member(node)
             || self.later.contains_key(&node)
     }
 
     /// True if this node and the connected ones form a quorum.
-    pub(crate) fn has_quorum(&self, is_connected: impl Fn(NodeId) -> bool) -> bool {
+    pub fn has_quorum(&self, is_connected: impl Fn(NodeId) -> bool) -> bool {
         self.configuration
             .has_quorum(|node| node == self.own || is_connected(node))
     }
 
     /// The other voters that are not connected.
-    pub(crate) fn missing(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    pub fn missing(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let members = self.configuration.members().into_iter();
         members
             .filter(|node| *node != self.own && self.configuration.is_voter(*node) && !is_connected(*node))
@@ -119,7 +172,7 @@ impl Roster {
     ///
     /// Their word is final: a voter is left out of the configuration only by an entry that is appended after the
     /// joint configuration is committed (thesis §4.3).
-    pub(crate) fn was_removed(&self, says_so: impl Fn(NodeId) -> bool) -> bool {
+    pub fn was_removed(&self, says_so: impl Fn(NodeId) -> bool) -> bool {
         let members = self.configuration.members().into_iter();
         let others = members.filter(|node| *node != self.own && self.configuration.is_voter(*node));
         let (say_so, others) = others.fold((0, 0), |(say_so, others), node| {
@@ -130,7 +183,7 @@ impl Roster {
 
     /// The node's description in log lines: name, id in hexadecimal digits, address. `name` is its present name, if
     /// that is known, and `former` its contact from before it was removed.
-    pub(crate) fn describe(&self, node: NodeId, name: Option<String>, former: Option<&Contact>) -> String {
+    pub fn describe(&self, node: NodeId, name: Option<String>, former: Option<&Contact>) -> String {
         match self.contacts.get(&node).or(former) {
             Some(contact) => contact.describe(node, name),
             None => match name {
@@ -141,24 +194,8 @@ impl Roster {
     }
 }
 
-/// The names and addresses of the members in the settings.
-pub(crate) fn settings(config: &Config) -> BTreeMap<NodeId, Contact> {
-    let contact = |(node, address): (&NodeId, &String)| {
-        let contact = Contact {
-            name: config.names.get(node).cloned().unwrap_or_default(),
-            address: address.clone(),
-        };
-        (*node, contact)
-    };
-    config.peers.iter().map(contact).collect()
-}
-
 /// The contact of `node` according to the configuration, or else according to the settings.
-pub(super) fn contact(
-    node: NodeId,
-    configuration: &Configuration,
-    settings: Option<&Contact>,
-) -> Option<Contact> {
+fn contact(node: NodeId, configuration: &Configuration, settings: Option<&Contact>) -> Option<Contact> {
     let MemberContext { name, addresses } = MemberContext::of(&configuration.info(node));
     let Some(address) = addresses.into_iter().next() else {
         return settings.cloned();
@@ -168,13 +205,6 @@ pub(super) fn contact(
         Some(_) | None => name,
     };
     Some(Contact { name, address })
-}
-
-/// The host in `host:port`, without brackets.
-pub(crate) fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    inner.unwrap_or(host)
 }
 
 #[cfg(test)]
@@ -268,17 +298,5 @@ mod tests {
             "a learner is not counted"
         );
         assert_eq!(roster.missing(|node| node == NodeId(2)), [NodeId(3)]);
-    }
-
-    #[test]
-    fn a_host_has_no_port_and_no_brackets() {
-        for (address, host) in [
-            ("a:1", "a"),
-            ("10.0.0.1:2", "10.0.0.1"),
-            ("[::1]:3", "::1"),
-            ("a", "a"),
-        ] {
-            assert_eq!(host_of(address), host);
-        }
     }
 }

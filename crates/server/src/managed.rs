@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::BufWriter;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -179,14 +179,7 @@ impl ManagedServer {
         let Some(archive) = self.options.backup.clone() else {
             return Ok(());
         };
-        let token =
-            getrandom::u64().map_err(|error| quorate::StartError::System(std::io::Error::other(error)))?;
-        let member = ServerConfig {
-            data_dir: restoring.into.clone(),
-            // Two restores of one state must not give the same ids.
-            initial_cluster_token: token.to_string(),
-            ..self.config()
-        };
+        let member = self.new_cluster_in(&restoring.into)?;
         let restore = ArchiveRestore::new(archive, Goal::default(), Bump::BeyondClients, member);
         let progress = restoring.progress(&self.managed);
         let work = move || restore.run(&mut |it| progress(it.done, it.total), &AtomicBool::new(false));
@@ -199,6 +192,17 @@ impl ManagedServer {
             .await?)
     }
 
+    /// The settings of a new cluster of this member. The token is random, so that no two restores give the same ids.
+    fn new_cluster_in(&self, data_dir: &Path) -> Result<ServerConfig, quorate::StartError> {
+        let token =
+            getrandom::u64().map_err(|error| quorate::StartError::System(std::io::Error::other(error)))?;
+        Ok(ServerConfig {
+            data_dir: data_dir.to_owned(),
+            initial_cluster_token: token.to_string(),
+            ..self.config()
+        })
+    }
+
     /// Restores the old data as a cluster of one member. Clients may have seen later revisions, so the revision jumps.
     async fn recover(&self, recovering: Recovering) -> Result<(), StartError> {
         let restore = Restore {
@@ -206,10 +210,7 @@ impl ManagedServer {
             check: HashCheck::Required,
             bump_revision: REVISION_BUMP,
             mark_compacted: true,
-            member: ServerConfig {
-                data_dir: recovering.into.clone(),
-                ..self.config()
-            },
+            member: self.new_cluster_in(&recovering.into)?,
         };
         let from = recovering.from.clone();
         let work = move || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use quorate_node::apply::{Applier, SnapshotPolicy};
 use quorate_node::clock::ClockReading;
+use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::codec::{Incarnation, StartRecord};
 use quorate_node::machine::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::saver::Saver;
 use quorate_node::storage::{
-    Allowance, Backlog, Housekeeper, Identity, LogReader, Opened, Options, PeerStarts, SEGMENTS_DIR,
-    SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
+    Allowance, Backlog, Housekeeper, Identity, LogReader, Opened, Options, PeerStarts, ProgressFile,
+    SEGMENTS_DIR, SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
 };
 use quorate_node::transfer::Receiver;
 use quorate_node::tuning::PACE;
@@ -153,8 +153,8 @@ pub(crate) struct Process {
     disruption: DisruptionCheck,
     /// The starts of other nodes that it remembers.
     pub(crate) starts: PeerStarts,
-    /// The record of its own current start.
-    pub(crate) start: Option<StartRecord>,
+    /// The record of its start, and of a leader that it has refused.
+    pub(crate) progress: ProgressFile,
     /// The index up to which its disk knew entries to be committed. It serves nothing before they are applied.
     serves_from: Index,
     outcomes: Outcomes,
@@ -530,7 +530,8 @@ impl Process {
         let outbox = Outbox::default();
         let view = node.view();
         let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
-        let receiver = Arc::new(Mutex::new(Receiver::new(view.id, storage.snapshots())));
+        let receiver = Receiver::new(view.id, storage.snapshots()).with_progress(storage.progress_file());
+        let receiver = Arc::new(Mutex::new(receiver));
         Self {
             driver: SimDriver::new(node, DriverOutputs::new(Rc::clone(&outbox))),
             reader: storage.reader(),
@@ -541,7 +542,7 @@ impl Process {
             rescue: Rescue::attach(view.id, &storage.snapshots(), Arc::downgrade(&receiver)),
             receiver,
             starts,
-            start: storage.progress_file().start(),
+            progress: storage.progress_file(),
             serves_from: view.commit_index,
             log: LogSide::new(storage),
             apply: ApplySide {

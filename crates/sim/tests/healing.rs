@@ -16,7 +16,7 @@ fn run(seed: u64, trace_lines: usize) -> Report {
 #[test]
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [0, 1, 2, 3, 4, 8, 10, 12, 16, 20, 29, 33, 37, 5169] {
+    for seed in [0, 1, 2, 3, 4, 8, 10, 12, 16, 20, 24, 28, 29, 33, 37, 11_468] {
         marks.add(&run(seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);
@@ -46,5 +46,12 @@ fn an_old_copy_of_a_survivor_joins_the_recovered_cluster() {
 #[test]
 fn a_member_that_is_behind_learns_of_the_others_from_its_list() {
     let report = run(28_688, 0);
+    assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
+}
+
+/// A cluster of one began with a wrong address. A newcomer got that one, and dialed it for ever.
+#[test]
+fn a_newcomer_finds_a_leader_whose_address_was_corrected() {
+    let report = run(4764, 0);
     assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
 }

@@ -177,6 +177,10 @@ mutants! {
     M125 Healing "Working voters are removed while the listed ones are missing.";
     M126 Healing "A backup that cannot be read counts as empty.";
     M127 Healing "The first member restores the backup before the others have agreed to that process.";
+    M128 Healing "A leader follows its own list, whatever the other voters have.";
+    M129 Healing "A leader commits its own listed address without an answer from there.";
+    M130 Healing "A caller is believed although another process answers at its address.";
+    M131 Healing "A caller is believed although nobody answers at its address.";
 }
 
 impl fmt::Display for Mutant {

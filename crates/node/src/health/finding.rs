@@ -131,6 +131,10 @@ causes! {
     StateMachine = "state_machine", "Correct the state machine, and restart the members one after the other.";
     /// Committed entries do not reach the continuous backup.
     BackupBehind = "backup_behind", "Writes go on, and the member keeps trying. Other settings for the backup need a restart.";
+    /// The member's list of members is not that of the cluster.
+    ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. No restart is needed.";
+    /// The member has committed entries that a leader has lacked.
+    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member; to keep this member's, restore the cluster from its data.";
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
 }

@@ -24,6 +24,10 @@ pub struct Applicant {
     backup: Backup,
     /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
     agreed: Option<(Place, u32)>,
+    /// The cluster of the last node that has dialed this process as a member.
+    caller: Option<ClusterId>,
+    /// The number of rounds since its start, or since that call.
+    quiet_rounds: u32,
 }
 
 /// What an applicant knows of the continuous backup in its settings.
@@ -72,6 +76,8 @@ pub enum Wait {
     NotListed(Vec<String>),
     /// It is the only listed member, and another process answers at its address.
     Displaced,
+    /// It is the only listed member, and a node of this cluster expects a member at its address.
+    Expected(ClusterId),
     /// The cluster has a leader, which has not added it yet.
     ForLeader,
     /// These members run, and have no leader.
@@ -105,7 +111,14 @@ impl Applicant {
             former,
             backup: Backup::Absent,
             agreed,
+            caller: None,
+            quiet_rounds: 0,
         }
+    }
+
+    /// Notes that a node of `cluster` has dialed this process, and so expects a member at its address.
+    pub fn note_call(&mut self, cluster: ClusterId) {
+        (self.caller, self.quiet_rounds) = (Some(cluster), 0);
     }
 
     /// Takes the latest look at the backup. With a backup in the settings, call it before any other method.
@@ -137,6 +150,7 @@ impl Applicant {
         if let Some(step) = self.offered(answers) {
             return step;
         }
+        self.quiet_rounds = self.quiet_rounds.saturating_add(1);
         let names = |has: &dyn Fn(Option<State>) -> bool| -> Vec<String> {
             let those = wanted
                 .members()
@@ -164,6 +178,9 @@ impl Applicant {
             Wait::ForAnswers(silent)
         } else if !with_past.is_empty() {
             Wait::Lost(with_past)
+        } else if wanted.members().len() == 1 && self.quiet_rounds < QUIET_ROUNDS {
+            // One list is no proof that there is no cluster. If there is one, its members dial this address.
+            self.caller.map_or(Wait::ForAgreement, Wait::Expected)
         } else if !differing.is_empty() {
             Wait::OtherList(differing)
         } else {
@@ -277,6 +294,11 @@ impl fmt::Display for Wait {
                 f,
                 "another process with its name answers at its address: stop one of the two"
             ),
+            Self::Expected(cluster) => write!(
+                f,
+                "its list has no other member, but a node of the cluster {cluster} expects a member at its address, so no \
+                 empty cluster begins: give it that cluster's list of members"
+            ),
             Self::ForLeader => write!(
                 f,
                 "the leader has not added it yet. If this lasts, the leader's list of members lacks it, the leader \
@@ -326,5 +348,7 @@ impl fmt::Display for Wait {
     }
 }
 
+/// The rounds without a call before a process begins a cluster alone. Members dial at least once a second by default.
+const QUIET_ROUNDS: u32 = 8;
 /// It keeps the id of a cluster of one member apart from the id of that member.
 const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,8 +1,8 @@
 //! The decisions of a running member.
 //!
-//! A leader asks the addresses at which it hears no member, and changes the members to the wanted ones. A member that
-//! has had no leader for some time asks all addresses, to find out whether it still has a place. A healthy cluster
-//! asks nothing.
+//! A leader asks all addresses while a listed one is silent, or its list differs from the voters. It
+//! changes the members to the wanted ones. A member that has had no leader for some time asks all addresses, to find
+//! out whether it still has a place and where the others are. A healthy cluster asks nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,9 +10,10 @@ use std::time::Duration;
 use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
 
 use super::leading::Round;
-use super::{Answers, Membership, State, Wanted};
+use super::{Answers, Membership, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
+use crate::health::{Cause, Effect, Finding};
 
 /// The care of one running member for the members of its cluster.
 #[derive(Debug)]
@@ -26,6 +27,10 @@ pub struct Keeper {
     leaderless_since: Option<Duration>,
     /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
     stuck_since: Option<Duration>,
+    /// The checksum of the list, and the time since which it has been that.
+    list_since: Option<(u32, Duration)>,
+    /// The members that have answered only at their listed addresses, and not at those in the log.
+    moved: BTreeMap<NodeId, String>,
 }
 
 /// What a member does after a round of questions.
@@ -55,34 +60,41 @@ impl Keeper {
             silent_since: BTreeMap::new(),
             leaderless_since: None,
             stuck_since: None,
+            list_since: None,
+            moved: BTreeMap::new(),
         }
     }
 
     /// The addresses to ask in a round.
     pub fn questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
-        self.observe(status, now);
+        self.observe(status, wanted, now);
         let members = &status.configuration;
-        // A survivor asks its own address too, because another process may have its name.
-        let is_survivor = self.is_survivor(status, wanted);
-        let listed = wanted
-            .members()
-            .iter()
-            .filter(|member| member.name != self.name || is_survivor);
-        let listed: BTreeSet<String> = listed.map(|member| member.address.clone()).collect();
-        let others = || members.members().into_iter().filter(|node| *node != status.id);
-        let known: BTreeSet<String> = others().filter_map(|node| address_of(members, node)).collect();
+        let addresses = |nodes: &mut dyn Iterator<Item = NodeId>| -> BTreeSet<String> {
+            nodes.filter_map(|node| address_of(members, node)).collect()
+        };
+        let listed = BTreeSet::from_iter(wanted.members().iter().map(|member| member.address.clone()));
+        let known = addresses(&mut members.members().into_iter());
+        let voting = addresses(&mut Target::of(members).voters().iter().copied());
         let is_leader = status.role == RoleKind::Leader;
-        // Before a removal, a leader needs the answers of those that remain.
-        let has_unlisted = !known.is_subset(&listed) || wanted.named(&self.name).is_none();
-        if is_leader && !has_unlisted {
-            let heard = others().filter(|node| is_heard(status, *node));
-            let heard = heard.filter_map(|node| address_of(members, node)).collect();
-            listed.difference(&heard).cloned().collect()
-        } else if is_leader || self.has_lasted(self.leaderless_since, now) {
-            listed.union(&known).cloned().collect()
-        } else {
-            Vec::new()
+        let is_settled = listed == voting && Target::of(members).voters() == members.voters();
+        if is_leader && is_settled {
+            let heard = members
+                .members()
+                .into_iter()
+                .filter(|node| is_heard(status, *node));
+            if addresses(&mut { heard }).is_superset(&listed) {
+                return Vec::new();
+            }
         }
+        if !is_leader && !self.has_lasted(self.leaderless_since, now) {
+            return Vec::new();
+        }
+        // A survivor asks its own address too, because another process may have its name.
+        let own = address_of(members, status.id).filter(|_| !self.is_survivor(status, wanted));
+        let asked = listed
+            .union(&known)
+            .filter(|address| Some(*address) != own.as_ref());
+        asked.cloned().collect()
     }
 
     /// Decides from the answers of one round, and the status after it.
@@ -93,18 +105,20 @@ impl Keeper {
         answers: &Answers,
         now: Duration,
     ) -> Option<Action> {
-        self.observe(status, now);
+        self.observe(status, wanted, now);
+        self.follow_moves(status, wanted, answers);
         if status.role == RoleKind::Leader {
             let gone = self
                 .silent_since
                 .iter()
                 .filter(|(_, since)| self.has_lasted(Some(**since), now));
             let round = Round {
-                name: &self.name,
                 cluster: self.cluster,
                 status,
                 wanted,
+                is_list_steady: self.is_list_steady(now),
                 answers,
+                moved: &self.moved,
                 gone: gone.map(|(node, _)| *node).collect(),
             };
             round.target().map(Action::Change)
@@ -113,6 +127,47 @@ impl Keeper {
         } else {
             None
         }
+    }
+
+    /// The addresses at which members are to be dialed in the place of those in the log. Without them, a cluster whose
+    /// majority has moved could elect no leader to record that.
+    #[must_use]
+    pub fn moved(&self) -> &BTreeMap<NodeId, String> {
+        &self.moved
+    }
+
+    /// The warning of a member whose list differs from the voters, although a change has had the time to begin.
+    #[must_use]
+    pub fn finding(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<Finding> {
+        let members = &status.configuration;
+        if members.is_unknown()
+            || !members.is_member(status.id)
+            || !self.is_list_steady(now.saturating_sub(self.patience))
+        {
+            return None;
+        }
+        let line = |node: &NodeId| {
+            Some((
+                address_of(members, *node)?,
+                MemberContext::of(&members.info(*node)).name,
+            ))
+        };
+        let voters = BTreeMap::from_iter(Target::of(members).voters().iter().filter_map(line));
+        let is_listed = |address: &String| wanted.members().iter().any(|member| member.address == *address);
+        // Members that were added without a list may have no name in the log.
+        let is_voter = |it: &WantedMember| {
+            voters
+                .get(&it.address)
+                .is_some_and(|name| name.is_empty() || *name == it.name)
+        };
+        let extra = wanted.members().iter().filter(|member| !is_voter(member));
+        let extra = extra.map(|member| format!("{}={} is no voter", member.name, member.address));
+        let missing = voters.iter().filter(|(address, _)| !is_listed(address));
+        let missing = missing.map(|(address, name)| format!("{name}={address} is not listed"));
+        let differences = Vec::from_iter(extra.chain(missing)).join(", ");
+        let detail = format!("has a list of members that differs from the cluster: {differences}");
+        (!differences.is_empty())
+            .then(|| Finding::new(status.id, Cause::ListDiffers, Effect::Warning, detail))
     }
 
     /// The end of a node that has started from a directory, if it cannot go on. One that was stopped before it had
@@ -135,13 +190,41 @@ impl Keeper {
         is_committed && status.leader.is_some() && status.configuration.is_voter(status.id)
     }
 
-    fn observe(&mut self, status: &Status, now: Duration) {
+    fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
+        let list = wanted.digest();
+        self.list_since = self
+            .list_since
+            .filter(|(same, _)| *same == list)
+            .or(Some((list, now)));
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = status.leader.is_none().then_some(since);
         self.stuck_since = self.stuck_since.filter(|_| status.leader.is_none());
         let silent = status.progress.iter().filter(|(_, peer)| !peer.active);
         let since = |node: &NodeId| self.silent_since.get(node).copied().unwrap_or(now);
         self.silent_since = silent.map(|(node, _)| (*node, since(node))).collect();
+    }
+
+    fn follow_moves(&mut self, status: &Status, wanted: &Wanted, answers: &Answers) {
+        let (members, cluster) = (&status.configuration, self.cluster);
+        for listed in wanted.members() {
+            if let Some(State::Member(peer)) = answers.of(listed)
+                && peer.cluster == cluster
+                && status.leader.is_none()
+            {
+                self.moved.insert(peer.node, listed.address.clone());
+            }
+        }
+        // If a node also answers at its address in the log, the other process may be a copy of it.
+        self.moved.retain(|node, new| {
+            let has_left = |old: String| old != *new && answers.node_at(&old, cluster) != Some(*node);
+            // A newcomer has no log yet, and may have been given an address that was corrected since.
+            address_of(members, *node).is_none_or(has_left)
+                && wanted.members().iter().any(|listed| listed.address == *new)
+        });
+    }
+
+    fn is_list_steady(&self, now: Duration) -> bool {
+        self.has_lasted(self.list_since.map(|(_, since)| since), now)
     }
 
     fn has_lasted(&self, since: Option<Duration>, now: Duration) -> bool {

@@ -1,4 +1,12 @@
 //! The members that a leader asks for, after one round of questions.
+//!
+//! 1. The leader's list counts only if a majority of the voters has the same one. Otherwise the present members take
+//!    its place, so that lost directories are still replaced.
+//! 2. Each listed address belongs to the member that is heard there, or else to the process that answers there. So no
+//!    address is committed at which that very node has not answered.
+//! 3. A voter without a listed address leaves if another node has taken over its name. If its name is not listed
+//!    either, it leaves once the list is steady and the voter agrees or is gone.
+//! 4. Nobody leaves if too few would remain, or too few that work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +19,19 @@ use crate::codec::frame::ClusterId;
 
 /// The knowledge of a leader in one round.
 pub(super) struct Round<'a> {
-    pub(super) name: &'a str,
     pub(super) cluster: ClusterId,
     pub(super) status: &'a Status,
     pub(super) wanted: &'a Wanted,
+    /// True if the list has not changed lately. A file that is being written can look like a shorter list.
+    pub(super) is_list_steady: bool,
     pub(super) answers: &'a Answers,
+    /// The members that are dialed at their listed addresses, and so are not heard at those in the log.
+    pub(super) moved: &'a BTreeMap<NodeId, String>,
     /// The members that have been silent for longer than the keeper's patience.
     pub(super) gone: BTreeSet<NodeId>,
 }
+
+type Voters = BTreeMap<NodeId, MemberInfo>;
 
 impl Round<'_> {
     /// The members that the cluster should have now, unless it has them or is changing to them.
@@ -27,53 +40,57 @@ impl Round<'_> {
         if members.is_joint() || self.status.configuration_index > self.status.commit_index {
             return None;
         }
-        let (mut voters, mut settled) = (BTreeMap::new(), BTreeSet::new());
-        for member in self.wanted.members() {
-            if let Some(node) = self.occupant(member) {
-                voters.insert(node, self.info(node, member));
-            }
-            settled.extend(self.at(member));
-        }
-        let present = Target::of(members);
-        let is_unlisted = |node: &&NodeId| !settled.contains(*node) && !voters.contains_key(*node);
+        let (present, list) = (Target::of(members), self.list());
         let described = |node: &NodeId| (*node, members.info(*node));
-        let learners: Vec<_> = present
-            .learners()
-            .iter()
-            .filter(is_unlisted)
-            .map(described)
-            .collect();
-        let unlisted: Vec<NodeId> = members.voters().iter().filter(is_unlisted).copied().collect();
-        let (mut leaving, staying): (Vec<NodeId>, _) =
-            unlisted.iter().partition(|node| self.may_leave(**node));
+        let placed = |place| self.occupant(place).map(|node| (node, self.info(node, place)));
+        let mut voters: Voters = list.iter().filter_map(placed).collect();
+        let has_listed_address = |node: NodeId| list.iter().any(|place| self.at(place).any(|it| it == node));
+        let is_unplaced = |node: &&NodeId| !voters.contains_key(*node) && !has_listed_address(**node);
+        let learners = Vec::from_iter(present.learners().iter().filter(is_unplaced).map(described));
+        let unplaced = members.voters().iter().filter(is_unplaced).copied();
+        let (mut leaving, staying): (Vec<_>, Vec<_>) =
+            unplaced.partition(|node| self.may_leave(*node, &list));
         voters.extend(staying.iter().map(described));
         // A list with names that never come, for example by a typing error, must not cost copies of the data.
-        if voters.len() < self.wanted.members().len() {
-            let is_needed = |node: &mut NodeId| !self.gone.contains(node) && !self.has_successor(*node);
+        if voters.len() < list.len() {
+            let is_needed =
+                |node: &mut NodeId| !self.gone.contains(node) && !self.has_successor(*node, &list);
             voters.extend(leaving.extract_if(.., is_needed).map(|node| described(&node)));
         }
-        // A change needs a majority of the new voters too. Newcomers count, because it waits until they have caught up.
-        // A member that has just died is still heard, so a removal begins only with answers of this round.
         let has_begun = leaving.iter().all(|node| !present.voters().contains(node));
-        let works = |node: NodeId| is_heard(self.status, node) && (has_begun || self.has_answered(node));
-        let working = voters
-            .keys()
-            .filter(|node| works(**node) || !members.is_voter(**node));
-        if 2 * working.count() <= voters.len() {
+        if !self.has_working_majority(&voters, |node| has_begun || self.answer_of(node).is_some()) {
             voters.extend(leaving.iter().map(described));
         }
-        Target::new(voters, learners)
-            .ok()
-            .filter(|target| *target != present)
+        voters
+            .iter()
+            .for_each(|(node, info)| self.assert_reachable(*node, info));
+        let target = Target::new(voters, learners).ok();
+        target.filter(|target| *target != present)
     }
 
-    /// The node that should vote in the place of a wanted member.
-    fn occupant(&self, member: &WantedMember) -> Option<NodeId> {
-        let members = &self.status.configuration;
-        if member.name == self.name {
-            return Some(self.status.id);
+    /// The list that counts in this round.
+    fn list(&self) -> Vec<WantedMember> {
+        let (members, own) = (&self.status.configuration, Some(self.wanted.digest()));
+        let agrees = |node| {
+            node == self.status.id || self.answer_of(node).is_some_and(|peer| peer.list_checksum == own)
+        };
+        if members.has_quorum(agrees) {
+            return self.wanted.members().to_vec();
         }
-        let answered = match self.answers.of(member) {
+        let place = |node: &NodeId| {
+            Some(WantedMember {
+                name: self.name_of(*node),
+                address: address_of(members, *node)?,
+                kind: members.kind(*node),
+            })
+        };
+        Target::of(members).voters().iter().filter_map(place).collect()
+    }
+
+    /// The node that should vote in a place.
+    fn occupant(&self, place: &WantedMember) -> Option<NodeId> {
+        let members = &self.status.configuration;
+        let answered = match self.answers.of(place) {
             Some(State::Vacant(vacancy)) => self.admits(vacancy.former).then_some(vacancy.candidate),
             // A node that is no member any more may have an old copy of its directory. It has to apply again.
             Some(State::Member(peer)) => {
@@ -81,7 +98,7 @@ impl Round<'_> {
             }
             None => None,
         };
-        let (voters, newcomers): (Vec<NodeId>, _) = self.at(member).partition(|node| members.is_voter(*node));
+        let (voters, newcomers): (Vec<NodeId>, _) = self.at(place).partition(|node| members.is_voter(*node));
         let heard = voters
             .iter()
             .chain(&newcomers)
@@ -92,14 +109,16 @@ impl Round<'_> {
         heard.or(answered).or(starting).or(voters.first().copied())
     }
 
-    /// The members that have the address of a wanted member.
-    fn at(&self, member: &WantedMember) -> impl Iterator<Item = NodeId> {
+    /// The members that have the address of a place.
+    fn at(&self, place: &WantedMember) -> impl Iterator<Item = NodeId> {
         let members = &self.status.configuration;
-        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&member.address);
-        members.members().into_iter().filter(is_there)
+        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&place.address);
+        let has_left = |node: &NodeId| self.moved.contains_key(node) && self.wanted.members().contains(place);
+        let nodes = members.members().into_iter();
+        nodes.filter(move |node| is_there(node) && !has_left(node))
     }
 
-    /// False for the data of another cluster, which a wrong address must not cost.
+    /// Refuses a process with another cluster's data, so that a wrong address cannot wipe it.
     fn admits(&self, former: Former) -> bool {
         let recovered = self.wanted.recovery().map(|recovery| recovery.cluster);
         match former {
@@ -108,43 +127,63 @@ impl Round<'_> {
         }
     }
 
-    /// The description of a node in the place of a wanted member. One that has moved gets the new address.
-    fn info(&self, node: NodeId, member: &WantedMember) -> MemberInfo {
+    /// The description of a node in a place. One that has moved gets the new address.
+    fn info(&self, node: NodeId, place: &WantedMember) -> MemberInfo {
         let members = &self.status.configuration;
-        match (
-            members.is_member(node),
-            self.at(member).any(|other| other == node),
-        ) {
-            (false, _) => member.info(),
+        match (members.is_member(node), self.at(place).any(|other| other == node)) {
+            (false, _) => place.info(),
             (true, true) => members.info(node),
             (true, false) => MemberInfo {
-                context: member.info().context,
+                context: place.info().context,
                 ..members.info(node)
             },
         }
     }
 
-    /// True if a voter that this leader's list lacks is gone, has a successor, or agrees. Lists reach the members at
-    /// different times.
-    fn may_leave(&self, node: NodeId) -> bool {
-        let agrees = |peer: &Membership| peer.cluster == self.cluster && peer.node == node && !peer.is_wanted;
+    /// True if a voter without a place may go. Lists reach the members at different times, so one that runs is asked.
+    fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
         let is_leaving = !Target::of(&self.status.configuration).voters().contains(&node);
-        node == self.status.id
-            || is_leaving
-            || self.has_successor(node)
-            || self.gone.contains(&node)
-            || self.answers.members().any(agrees)
+        let is_named = list.iter().any(|place| place.name == self.name_of(node));
+        let agrees = node == self.status.id || self.answer_of(node).is_some_and(|peer| !peer.is_wanted);
+        let is_due = is_leaving || self.is_list_steady && (agrees || self.gone.contains(&node));
+        !is_named && is_due || self.has_successor(node, list)
     }
 
-    /// True if the name of a member is listed at another address, and another node has that place.
-    fn has_successor(&self, node: NodeId) -> bool {
-        let name = MemberContext::of(&self.status.configuration.info(node)).name;
-        let occupant = self.wanted.named(&name).and_then(|member| self.occupant(member));
-        occupant.is_some_and(|occupant| occupant != node)
+    /// True if the name of a member is listed at another address, and another node of that name has that place.
+    fn has_successor(&self, node: NodeId, list: &[WantedMember]) -> bool {
+        let (members, name) = (&self.status.configuration, self.name_of(node));
+        let place = list.iter().find(|place| place.name == name);
+        let occupant = place.and_then(|place| self.occupant(place));
+        occupant.is_some_and(|it| it != node && (!members.is_member(it) || self.name_of(it) == name))
     }
 
-    fn has_answered(&self, node: NodeId) -> bool {
-        let is_it = |peer: &Membership| peer.cluster == self.cluster && peer.node == node;
-        node == self.status.id || self.answers.members().any(is_it)
+    /// A change needs a majority of the new voters too. Newcomers count, because it waits until they have caught up.
+    /// A member that has just died is still heard, so each other one must also be `confirmed`.
+    fn has_working_majority(&self, voters: &Voters, is_confirmed: impl Fn(NodeId) -> bool) -> bool {
+        let status = self.status;
+        let works = |node: NodeId| node == status.id || is_heard(status, node) && is_confirmed(node);
+        let counts = |node: &&NodeId| works(**node) || !status.configuration.is_voter(**node);
+        2 * voters.keys().filter(counts).count() > voters.len()
+    }
+
+    fn assert_reachable(&self, node: NodeId, info: &MemberInfo) {
+        let address = MemberContext::of(info).addresses.into_iter().next();
+        let answered = address
+            .as_deref()
+            .and_then(|address| self.answers.node_at(address, self.cluster));
+        assert!(
+            address == address_of(&self.status.configuration, node) || answered == Some(node),
+            "{}: {node} would get the address {address:?}, at which it has not answered",
+            self.status.id
+        );
+    }
+
+    fn answer_of(&self, node: NodeId) -> Option<&Membership> {
+        let is_it = |peer: &&Membership| peer.cluster == self.cluster && peer.node == node;
+        self.answers.members().find(is_it)
+    }
+
+    fn name_of(&self, node: NodeId) -> String {
+        MemberContext::of(&self.status.configuration.info(node)).name
     }
 }

@@ -7,6 +7,7 @@
 //!   that has lost its directory never votes again.
 //! - A cluster begins only when all wanted members have no data and have agreed on each other's ids.
 //! - Only a leader changes the members, and only for an answer that it has fetched from a wanted address itself.
+//! - A list changes the members only if a majority of the voters has it.
 //! - Silence replaces nobody. It removes only a member that is no longer wanted.
 //! - A directory stays where it is until a majority has given its process a new id, or a person has named it as the
 //!   survivor.

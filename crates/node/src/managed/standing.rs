@@ -74,6 +74,8 @@ pub struct Membership {
     pub has_leader: bool,
     /// True if its own list of members has its name.
     pub is_wanted: bool,
+    /// The checksum of its list of members. Release 0.2.0 does not report it.
+    pub list_checksum: Option<u32>,
 }
 
 /// The answers of one round of questions, by address. An address that has not answered is missing.
@@ -94,6 +96,14 @@ impl Answers {
     pub(super) fn of(&self, member: &WantedMember) -> Option<&State> {
         let standing = self.0.get(&member.address)?;
         (standing.name == member.name).then_some(&standing.state)
+    }
+
+    /// The node of `cluster` that has answered at an address, or the id under which the process there would join.
+    pub(super) fn node_at(&self, address: &str, cluster: ClusterId) -> Option<NodeId> {
+        match &self.0.get(address)?.state {
+            State::Member(member) => (member.cluster == cluster).then_some(member.node),
+            State::Vacant(vacancy) => Some(vacancy.candidate),
+        }
     }
 
     /// The answers of running nodes, of whichever cluster.
@@ -119,6 +129,7 @@ impl Standing {
             commit_index: status.commit_index,
             has_leader: status.leader.is_some(),
             is_wanted: wanted.named(name).is_some(),
+            list_checksum: Some(wanted.digest()),
         };
         let (name, state) = (name.to_owned(), State::Member(Box::new(member)));
         Self { name, state }
@@ -146,6 +157,7 @@ impl Standing {
                 commit_index: member.commit_index.0,
                 has_leader: member.has_leader,
                 is_wanted: member.is_wanted,
+                list_checksum: member.list_checksum,
             })),
         };
         let (name, state) = (self.name.clone(), Some(state));
@@ -183,6 +195,7 @@ impl Standing {
                 commit_index: Index(wire.commit_index),
                 has_leader: wire.has_leader,
                 is_wanted: wire.is_wanted,
+                list_checksum: wire.list_checksum,
             })),
         };
         Ok(Self { name, state })
@@ -235,6 +248,8 @@ struct WireMembership {
     has_leader: bool,
     #[prost(bool, tag = "6")]
     is_wanted: bool,
+    #[prost(fixed32, optional, tag = "7")]
+    list_checksum: Option<u32>,
 }
 
 const VERSION: u8 = 1;

@@ -71,8 +71,26 @@ fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
     let asked = other.questions(&wanted).into_iter();
     let answers = Answers(asked.map(|address| (address, found.standing(&wanted))).collect());
     assert_eq!(other.decide(&wanted, &answers), Step::Wait(Wait::Displaced));
-    assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
+    for _ in 0..8 {
+        assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
+    }
     assert!(matches!(found.decide(&wanted, &answers), Step::Begin(place) if place.cluster.0 != place.node.0));
+}
+
+#[test]
+fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dials_it() {
+    let (wanted, answers) = ("a=h:1".parse().unwrap(), Answers::default());
+    let mut alone = Applicant::new("a", NodeId(1), Former::Nothing);
+    for round in 0..100 {
+        if round % 4 == 0 {
+            alone.note_call(ClusterId(8));
+        }
+        assert_eq!(
+            alone.decide(&wanted, &answers),
+            Step::Wait(Wait::Expected(ClusterId(8)))
+        );
+    }
+    assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), Step::Begin(_))));
 }
 
 #[test]
@@ -122,6 +140,7 @@ fn examples() -> [Standing; 2] {
         commit_index: Index(5),
         has_leader: true,
         is_wanted: true,
+        list_checksum: None,
     };
     [State::Vacant(vacancy), State::Member(Box::new(member))].map(|state| Standing {
         name: "a".into(),

@@ -68,7 +68,7 @@ pub use recovery::{Contradiction, last_after};
 pub use room::DiskRoom;
 pub use snapshot_repair::SnapshotRepair;
 pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWriter, Snapshots};
-pub use starts::{OldCopy, PeerStarts, Unsaved};
+pub use starts::{AtAddress, OldCopy, PeerStarts, Unproven, Unsaved};
 
 pub use crate::compat::remove_segments;
 pub(crate) use records::Export;

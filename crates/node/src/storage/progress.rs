@@ -7,6 +7,7 @@
 //! term 5 2                      (the term and the vote in it, if there is one)
 //! committed 1234                (an entry that the log must reach)
 //! ended 1240 5                  (the last entry and its term, written when the node stopped in good order)
+//! disputed 1234                 (a leader has lacked committed entries up to this one)
 //! outdated …                    (the reason why this directory must not be used any more)
 //! crc32c 1a2b3c4d               (of all lines above)
 //! ```
@@ -43,6 +44,7 @@ struct Progress {
     start: StartRecord,
     held: Held,
     ended: Option<EntryId>,
+    disputed: Option<Index>,
     outdated: Option<String>,
 }
 
@@ -120,6 +122,7 @@ impl ProgressFile {
                 committed,
             },
             ended: None,
+            disputed: before.disputed,
             outdated: None,
         };
         let mut file = Self {
@@ -157,6 +160,24 @@ impl ProgressFile {
     #[must_use]
     pub fn is_retired(&self) -> bool {
         self.written.lock().outdated.is_some()
+    }
+
+    /// Records that a leader lacks entries which are committed here, up to `commit_index`. They may have no other copy.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn dispute(&self, commit_index: Index) -> Result<(), StorageError> {
+        let changed = self.change(|progress| progress.disputed = Some(commit_index));
+        // On a full disk it holds all the same, and is written with the next change.
+        self.written.lock().disputed = Some(commit_index);
+        changed
+    }
+
+    /// The index from [`Self::dispute`], until a later entry is committed: only a leader whose log agrees can do that.
+    #[must_use]
+    pub fn disputed(&self) -> Option<Index> {
+        let written = self.written.lock();
+        written.disputed.filter(|index| written.held.committed <= *index)
     }
 
     pub(super) fn note(&self, held: Held) -> ProgressNote {
@@ -244,6 +265,7 @@ fn format(progress: &Progress) -> String {
         start,
         held,
         ended,
+        disputed,
         outdated,
     } = progress;
     let mut lines = format!("{TITLE}\nformat {FORMAT}\nstarts {}", start.number);
@@ -258,6 +280,9 @@ fn format(progress: &Progress) -> String {
     let _ = writeln!(lines, "\ncommitted {}", held.committed.0);
     if let Some(ended) = ended {
         let _ = writeln!(lines, "ended {} {}", ended.index.0, ended.term.0);
+    }
+    if let Some(index) = disputed {
+        let _ = writeln!(lines, "disputed {}", index.0);
     }
     if let Some(reason) = outdated {
         let _ = writeln!(lines, "outdated {reason}");
@@ -301,6 +326,7 @@ fn parse(text: &[u8]) -> Result<Progress, String> {
             [index, term] => Some(EntryId::new(Index(index), Term(term))),
             _ => None,
         },
+        disputed: number("disputed", 0)?.map(Index),
         outdated: field(&lines, "outdated").map(str::to_owned),
     })
 }
@@ -336,11 +362,12 @@ mod tests {
                 committed: Index(9),
             },
             ended: None,
+            disputed: None,
             outdated: None,
         };
         assert_eq!(parse(format(&progress).as_bytes()), Ok(progress.clone()));
         progress.held.hard_state.vote = Some(NodeId(0));
-        progress.ended = Some(id(12, 4));
+        (progress.ended, progress.disputed) = (Some(id(12, 4)), Some(Index(9)));
         progress.outdated = Some("it is an older copy".to_owned());
         let text = format(&progress);
         assert_eq!(parse(text.as_bytes()), Ok(progress));
@@ -366,6 +393,7 @@ mod tests {
                 committed: Index(9),
             },
             ended: Some(id(12, 4)),
+            disputed: None,
             outdated: Some("it is an older copy".to_owned()),
         };
         let released = include_str!("../../tests/golden/progress-v1.txt");

@@ -9,6 +9,8 @@
 //! ```
 //!
 //! - A peer must have every entry that it acknowledged to this node as the leader and that is committed.
+//! - A start is believed only of the process that answers at the peer's address. So a copy that runs elsewhere cannot
+//!   make the original look old.
 //! - Only a contradiction counts. If all directories of a cluster are restored together, no node remembers more
 //!   than the others have.
 //! - Losing the end of this file in a crash breaks no promise of Raft: some old copies are then not noticed.
@@ -72,6 +74,31 @@ pub enum OldCopy {
     },
 }
 
+/// The process that answers at the address of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AtAddress {
+    /// No node with the peer's id answers.
+    Nobody,
+    /// A node that does not report its start, as those of release 0.2.0.
+    Unknown,
+    /// A node in the start with this name.
+    Start(u64),
+}
+
+/// The reason why a caller is not taken for the member that it claims to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unproven {
+    /// Another process has the member's address.
+    #[error(
+        "another process with that id answers at that address, so the caller runs on a copy of that member's data directory. Stop the copy; \
+         for a test cluster, restore a backup"
+    )]
+    Copy,
+    /// Nothing shows who has the member's address.
+    #[error("that node does not answer at that address. The caller is admitted once it can be reached there")]
+    Unreachable,
+}
+
 impl PeerStarts {
     /// Reads the file. Without a file nothing is known.
     ///
@@ -92,6 +119,29 @@ impl PeerStarts {
             handed_out: 0,
             written: Arc::default(),
         })
+    }
+
+    /// True if this start is the recorded one, so that a caller needs no further proof.
+    #[must_use]
+    pub fn knows(&self, peer: NodeId, start: &StartRecord) -> bool {
+        let known = self.known.get(&peer);
+        known.is_some_and(|known| (known.number, known.name) == (start.number, start.name()))
+    }
+
+    /// Decides whether a caller with an unknown start may be [met](Self::meet).
+    ///
+    /// # Errors
+    /// Unless it has the peer's address. One that contradicts the record needs no proof, because `meet` refuses it.
+    pub fn check_caller(&self, peer: NodeId, start: &StartRecord, found: AtAddress) -> Result<(), Unproven> {
+        let is_old = self
+            .known
+            .get(&peer)
+            .is_some_and(|known| known.check(start).is_err());
+        match found {
+            AtAddress::Start(name) if name != start.name() => Err(Unproven::Copy),
+            AtAddress::Nobody if !is_old => Err(Unproven::Unreachable),
+            AtAddress::Start(_) | AtAddress::Nobody | AtAddress::Unknown => Ok(()),
+        }
     }
 
     /// Compares the start that a peer reports with the record, and remembers it.

@@ -2,20 +2,22 @@
 //!
 //! - One snapshot is received at a time. An incomplete one is kept for a while, so that its sender can resume.
 //! - One request is under way at a time, which bounds the memory of both ends.
+//! - A snapshot cannot be compared with the log. So a node that has refused a leader takes none, even after a restart.
 //! - A full disk refuses the snapshot, and older snapshots give way, so that the next offer may succeed.
 
-use quorate_raft::{EntryId, Envelope, Index, Message, NodeId, SnapshotMeta};
+use quorate_raft::{EntryId, Envelope, IncompleteLeader, Index, Message, NodeId, SnapshotMeta};
 
 use super::{TransferError, unexpected};
 use crate::codec::frame::SnapshotOffer;
 use crate::codec::{Frame, Refusal};
-use crate::storage::{Incoming, SnapshotWriter, Snapshots, StorageError};
+use crate::storage::{Incoming, ProgressFile, SnapshotWriter, Snapshots, StorageError};
 
 /// Receives the snapshots that peers send to a node.
 #[derive(Debug)]
 pub struct Receiver {
     own: NodeId,
     snapshots: Snapshots,
+    progress: Option<ProgressFile>,
     partial: Option<Partial>,
 }
 
@@ -79,8 +81,16 @@ impl Receiver {
         Self {
             own,
             snapshots,
+            progress: None,
             partial: None,
         }
+    }
+
+    /// Refuses all snapshots while the node's log is [disputed](ProgressFile::disputed).
+    #[must_use]
+    pub fn with_progress(self, progress: ProgressFile) -> Self {
+        let progress = Some(progress);
+        Self { progress, ..self }
     }
 
     /// Takes the next frame of a stream.
@@ -148,6 +158,12 @@ impl Receiver {
         is_listed: bool,
     ) -> Result<Received, TransferError> {
         let meta = self.announced(stream, &offer.announcement)?;
+        if let Some(index) = self.progress.as_ref().and_then(ProgressFile::disputed) {
+            return Ok(Received::Refuse(Refusal::because(format!(
+                "this node keeps its log, because a leader has lacked its committed entries up to {index}: {}",
+                IncompleteLeader::ADVICE
+            ))));
+        }
         // A node that asks may have a damaged file of this name.
         if stream.requested.is_none()
             && self

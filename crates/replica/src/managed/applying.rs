@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Applicant, Former, Place, ROUND, Step, Wait};
 use quorate_raft::NodeId;
-use tokio::sync::watch;
 
 use super::aside::Directory;
 use super::restoring::{Restoring, follow_backup};
@@ -16,7 +15,7 @@ use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::storage::predecessor::Predecessor;
 use crate::threads::random;
-use crate::transport::{self, Questioner};
+use crate::transport::{self, Questioner, Waiting};
 
 /// The end of a wait.
 #[doc(hidden)]
@@ -111,14 +110,20 @@ impl Managed {
             Ok::<_, StartError>(applicant)
         };
         let (mut applicant, questioner) = (draw()?, Questioner::new(config.tls.clone()));
-        let standing = watch::Sender::new(applicant.standing(&shared.list.get()));
-        let mut answering = transport::answer(transport::listen(config)?, &standing.subscribe())
-            .map_err(StartError::System)?;
+        let port = Arc::new(Waiting {
+            standing: applicant.standing(&shared.list.get()).into(),
+            caller: None.into(),
+        });
+        let mut answering =
+            transport::answer(transport::listen(config)?, &port).map_err(StartError::System)?;
         let said = LogThrottle::once_in(Duration::from_secs(60));
         let entrance = loop {
             let wanted = shared.list.refreshed().await;
             applicant.set_backup(backup.borrow().clone());
             let answers = questioner.ask(applicant.questions(&wanted)).await;
+            if let Some(cluster) = port.caller.lock().take() {
+                applicant.note_call(cluster);
+            }
             if self.has_data_appeared(directory, found).await {
                 break Entrance::Retry;
             }
@@ -140,7 +145,7 @@ impl Managed {
                 Step::Begin(place) => break Entrance::Place(place, Start::Bootstrap),
                 Step::Join(place) => break Entrance::Place(place, Start::Join),
             }
-            standing.send_replace(applicant.standing(&wanted));
+            *port.standing.lock() = applicant.standing(&wanted);
             tokio::time::sleep(ROUND).await;
         };
         // The node needs the port next.

@@ -14,9 +14,10 @@ use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::driver::DriverInput;
 use crate::error::Stopped;
+use crate::health::Board;
 use crate::machine::Machine;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::transport::Questioner;
+use crate::transport::{Questioner, Requests};
 
 /// The parts of a node that its keeper needs. They do not keep the node running.
 pub(super) struct Keeping<M: Machine> {
@@ -28,6 +29,8 @@ pub(super) struct Keeping<M: Machine> {
     pub(super) status: watch::Receiver<Arc<Status>>,
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) stop_signal: Arc<StopSignal<M>>,
+    pub(super) health: Arc<Board>,
+    pub(super) requests: Option<Arc<Requests>>,
 }
 
 impl<M: Machine> Keeping<M> {
@@ -52,7 +55,13 @@ impl<M: Machine> Keeping<M> {
             let Some(status) = self.stop_signal.reason().is_none().then(|| self.status()) else {
                 return;
             };
+            let moved = self.keeper.moved().clone();
             let action = self.keeper.decide(&status, &wanted, &answers, origin.elapsed());
+            if let Some(requests) = self.requests.as_ref().filter(|_| *self.keeper.moved() != moved) {
+                requests.set_moved(self.keeper.moved());
+            }
+            let finding = self.keeper.finding(&status, &wanted, origin.elapsed());
+            self.health.set("list", Vec::from_iter(finding));
             self.act(action, &status, &answers, &said);
             if has_old_data && Keeper::is_established(&status) {
                 has_old_data = false;
@@ -116,7 +125,9 @@ impl<M: Machine> Keeping<M> {
         let wanted = self.shared.list.get();
         let line = Recovery::new(&self.shared.name, self.cluster, status.last);
         if answers.0.values().any(|standing| is_foreign(&standing.state)) {
-            "The listed members run another cluster. To join it, stop this member and move its directory away"
+            "A listed member runs another cluster, and the data of both is kept. Look at the keys of each before you choose: \
+             this member may have the only copy of the real data. Then stop the members of the cluster that you do not want, \
+             and move their directories away"
                 .to_owned()
         } else if status.configuration.kind(status.id) == MemberKind::Witness {
             "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()

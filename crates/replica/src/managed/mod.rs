@@ -256,6 +256,8 @@ impl Managed {
             status: node.status.clone(),
             inbox: Arc::clone(&node.inbox),
             stop_signal: Arc::clone(&node.stop_signal),
+            health: Arc::clone(&node.health),
+            requests: node.requests.clone(),
         };
         tokio::spawn(keeping.run());
     }

@@ -42,7 +42,15 @@ impl HealthThreads {
             let activity = Arc::clone(&sources.disk);
             let (directory, id) = (node.directory.clone(), node.node);
             let (board, signal) = (Arc::clone(&node.health), Arc::clone(&node.stop_signal));
-            let check = move || check_path(directory.as_deref(), id, &board, &signal);
+            let progress = node.progress();
+            let check = move || {
+                check_path(directory.as_deref(), id, &board, &signal);
+                let detail =
+                    |index| format!("keeps committed entries up to {index} that a leader has lacked");
+                let finding =
+                    |index| Finding::new(id, Cause::HistoryDiffers, Effect::NotStoring, detail(index));
+                board.set("history", Vec::from_iter(progress.disputed().map(finding)));
+            };
             let probe = move |stop: &Queue<()>| probe_disk(disk.as_ref(), &activity, stop, check);
             threads.add(config, "probe", &node.stop_signal, probe)?;
         }

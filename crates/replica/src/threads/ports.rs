@@ -243,6 +243,9 @@ impl<M: Machine> Ports for ThreadPorts<M> {
                 "it {event}: some member lost its data. Stop that member before starting this one again: the others go on without it, and it can be replaced by a new one"
             ));
         }
+        if let (Event::LeaderLacksCommitted(lacking), PeerOutbox::Sockets(outbox)) = (event, &self.post) {
+            outbox.dispute(lacking.to);
+        }
         if let Event::EntriesLost { leader, .. } = event {
             let why = format!("it {}", self.with_name(event, *leader));
             self.stop_signal.fail(&match &self.post {

@@ -125,12 +125,9 @@ async fn listen_to(
         let hello = hello.map_err(|_elapsed| ConnectionError::TimedOut)??;
         // Before the answer, so that a refusal is logged with the name of the peer.
         from = Some(hello.from);
-        connection.answer(shared, &hello).await?;
+        connection.answer(shared, &hello, address.ip()).await?;
         // Not before the answer: whoever is refused still counts as a stranger.
         entered.identified();
-        if let Some(contact) = shared.roster().contacts().get(&hello.from) {
-            shared.hosts.note_caller(&contact.address, address.ip());
-        }
         match hello.stream {
             StreamKind::Messages => receive::messages(shared, connection, hello.from).await,
             StreamKind::Signals => receive::signals(shared, connection, hello.from).await,

@@ -2,7 +2,9 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -20,8 +22,8 @@ use super::links::Step;
 use super::reach::Unreached;
 use super::roster::host_of;
 use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
-use crate::codec::{DecodeError, Frame, Hello, Refusal, StreamKind, Welcome};
-use crate::storage::Identity;
+use crate::codec::{DecodeError, Frame, Hello, Inquiry, Refusal, StreamKind, Welcome};
+use crate::storage::{AtAddress, Identity};
 use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream, socket_of};
 
 /// The reason why a connection was not established, or ended.
@@ -193,15 +195,7 @@ impl Connection {
         address: &str,
         kind: StreamKind,
     ) -> Result<Self, ConnectionError> {
-        let socket = shared.hosts.connect(address, shared.patience).await?;
-        set_up(&socket, shared.patience)?;
-        let stream = match &shared.security {
-            None => (Stream::from(socket), None),
-            Some(security) => security.connect(host_of(address), socket, HANDSHAKE).await?,
-        };
-        let mut connection = Self::new(stream);
-        let admitted = shared.check_stranger(connection.certificate());
-        admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
+        let mut connection = Self::connect(shared, address).await?;
         connection.write(&Frame::Hello(shared.hello(to, kind))).await?;
         let answer = timeout(HANDSHAKE, connection.read(MAX_HANDSHAKE_BYTES)).await;
         match answer.map_err(|_elapsed| ConnectionError::NoWelcome)?? {
@@ -214,6 +208,41 @@ impl Connection {
             other => return Err(ConnectionError::Unexpected(other.name())),
         }
         connection.fit_to(kind)?;
+        Ok(connection)
+    }
+
+    /// Asks the process at the address of `peer` for the name of its start.
+    pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address: &str) -> AtAddress {
+        let asking = async {
+            let mut connection = Self::connect(shared, address).await?;
+            let inquiry = Inquiry {
+                version: frame::VERSION,
+                oldest_version: frame::OLDEST_VERSION,
+                address: String::new(),
+            };
+            connection.write(&Frame::Inquiry(inquiry)).await?;
+            connection.read(MAX_FETCHED_BYTES).await
+        };
+        match timeout(CALL_BACK, asking).await {
+            Ok(Ok(Frame::Introduction(it))) if it.cluster == shared.identity.cluster => match it.start {
+                Some((node, name)) if node == peer => AtAddress::Start(name),
+                Some(_) => AtAddress::Nobody,
+                None => AtAddress::Unknown,
+            },
+            _ => AtAddress::Nobody,
+        }
+    }
+
+    async fn connect(shared: &TransportContext, address: &str) -> Result<Self, ConnectionError> {
+        let socket = shared.hosts.connect(address, shared.patience).await?;
+        set_up(&socket, shared.patience)?;
+        let stream = match &shared.security {
+            None => (Stream::from(socket), None),
+            Some(security) => security.connect(host_of(address), socket, HANDSHAKE).await?,
+        };
+        let connection = Self::new(stream);
+        let admitted = shared.check_stranger(connection.certificate());
+        admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
         Ok(connection)
     }
 
@@ -251,10 +280,16 @@ impl Connection {
         &mut self,
         shared: &TransportContext,
         hello: &Hello,
+        ip: IpAddr,
     ) -> Result<(), ConnectionError> {
         // The certificate comes first: `check_hello` records the directory of whoever claims to be that node.
         let checked = shared.check_certificate(hello.from, self.certificate());
         self.refuse_unless(checked).await?;
+        if let Some(contact) = shared.roster().contacts().get(&hello.from)
+            && hello.cluster == shared.identity.cluster
+        {
+            shared.hosts.note_caller(&contact.address, ip);
+        }
         let welcome = self.refuse_unless(shared.check_hello(hello).await).await?;
         self.version = welcome.version;
         shared.links.note_version(hello.from, welcome.version);
@@ -497,6 +532,9 @@ impl TransportContext {
                 hello.to.0, node.0
             ));
         }
+        if self.is_repairing.load(Ordering::Relaxed) {
+            return refuse("this node fetches a snapshot before it starts".to_owned());
+        }
         if !self.roster().admits(hello.from) {
             self.later_members.note_stranger();
             let from = hello.from.0;
@@ -512,6 +550,7 @@ impl TransportContext {
             });
         }
         // Only now: strangers must not fill the list of known peers.
+        self.check_caller(hello.from, hello.start.as_ref()).await?;
         self.check_incarnation(hello.from, hello.incarnation).await?;
         self.meet(hello.from, hello.start.as_ref())?;
         Ok(Welcome {
@@ -538,6 +577,8 @@ impl TransportContext {
 }
 
 const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The time for asking a caller's address who is there. The caller waits for [`HANDSHAKE`] meanwhile.
+const CALL_BACK: Duration = Duration::from_secs(4);
 /// The first bytes of a TLS connection: the kind of the record, and then its version.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;

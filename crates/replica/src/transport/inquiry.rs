@@ -274,6 +274,10 @@ impl TransportContext {
             node,
             members: members.as_ref().clone(),
             was_here: node.is_some_and(|node| self.known.lock().has_seen(node)),
+            start: self
+                .start_checks
+                .own_start()
+                .map(|start| (self.identity.node, start.name())),
         }
     }
 }
@@ -292,6 +296,7 @@ mod tests {
             node: Some(NodeId(id)),
             members: Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap(),
             was_here,
+            start: None,
         };
         (format!("{id}"), answer)
     }

@@ -1,18 +1,17 @@
 //! Members that joined after the end of this node's log.
 //!
-//! A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
-//! entries that name it. So a node that may be behind, and is called by a stranger, asks the addresses that it knows for
-//! their members. It lets these in until it has caught up.
+//! A node that may be behind, and is called by a stranger, asks the addresses that it knows for their members. The
+//! [`Roster`] admits these until the node has caught up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_raft::{NodeId, Status};
+use quorate_raft::{Configuration, Status};
 use tokio::sync::{Notify, watch};
 
-use super::roster::{Contact, Roster, contact};
+use super::roster::Roster;
 use super::{TransportContext, inquiry};
 
 /// What the loop and the connections tell the task that asks.
@@ -24,9 +23,8 @@ pub(super) struct Signs {
 
 impl Signs {
     pub(super) fn note_status(&self, status: &Status) {
-        let is_member = |node| status.configuration.is_member(node);
-        let is_current = is_member(status.id) && status.leader.is_some_and(is_member);
-        self.may_be_behind.store(!is_current, Ordering::Relaxed);
+        let may_be_behind = Roster::may_be_behind(&status.configuration, status.id, status.leader);
+        self.may_be_behind.store(may_be_behind, Ordering::Relaxed);
     }
 
     /// Notes a call from a node of this cluster that is not known as a member.
@@ -45,24 +43,19 @@ pub(super) async fn keep(shared: Arc<TransportContext>, roster: watch::Sender<Ar
         };
         let later = match (signs.may_be_behind.load(Ordering::Relaxed), is_called) {
             (true, true) => ask(&shared).await,
-            (false, _) if has_later => BTreeMap::new(),
+            (false, _) if has_later => Vec::new(),
             (true, false) | (false, _) => continue,
         };
-        has_later = !later.is_empty();
-        roster.send_modify(|roster| *roster = Arc::new(roster.with_later(later)));
+        roster.send_modify(|roster| *roster = Arc::new(roster.with_later(&later)));
+        has_later = roster.borrow().has_later();
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// The members that this node lacks, according to those that count it as a member.
-async fn ask(shared: &TransportContext) -> BTreeMap<NodeId, Contact> {
-    let (roster, security, own) = (shared.roster(), shared.security.clone(), shared.identity);
-    // A later member is not asked, because one that was removed would vouch for itself.
-    let known = roster
-        .contacts()
-        .iter()
-        .filter(|(node, _)| !roster.later().contains_key(node));
-    let mut addresses: BTreeSet<String> = known.map(|(_, contact)| contact.address.clone()).collect();
+/// The members according to each peer that answers.
+async fn ask(shared: &TransportContext) -> Vec<Configuration> {
+    let security = shared.security.clone();
+    let mut addresses: BTreeSet<String> = shared.roster().known_addresses().cloned().collect();
     // All that the log knows may have lost their data since.
     addresses.extend(shared.requests.listed_addresses());
     let addresses = Vec::from_iter(addresses);
@@ -70,18 +63,9 @@ async fn ask(shared: &TransportContext) -> BTreeMap<NodeId, Contact> {
     let (sender, answers) = tokio::sync::oneshot::channel();
     let asking = move || drop(sender.send(inquiry::ask_each(&addresses, "", security.as_deref())));
     let _ = std::thread::Builder::new().spawn(asking);
-    let mut later = BTreeMap::new();
-    for (_, answer) in answers.await.unwrap_or_default() {
-        if answer.cluster == own.cluster && answer.members.is_member(own.node) {
-            let unknown = answer
-                .members
-                .members()
-                .into_iter()
-                .filter(|node| !roster.configuration().is_member(*node));
-            later.extend(unknown.filter_map(|node| Some((node, contact(node, &answer.members, None)?))));
-        }
-    }
-    later
+    let answers = answers.await.unwrap_or_default().into_iter();
+    let of_peers = answers.filter(|(_, answer)| answer.cluster == shared.identity.cluster);
+    of_peers.map(|(_, answer)| answer.members).collect()
 }
 
 /// The least time between two questions, so that strangers cause little work.

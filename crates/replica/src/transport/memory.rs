@@ -3,6 +3,7 @@
 //! - Each handshake reports the present start of the node. If that contradicts the peer's memory, the node has an
 //!   older copy of its data directory, or has lost the end of its log: it has forgotten votes and acknowledged
 //!   entries. It is refused with the reason, records that in its directory, and ends.
+//! - A caller in a new start is called back at its address first, so that a copy of a directory is never recorded.
 //! - After a start, a node handles no requests for votes until it has tried to reach each member once, or an
 //!   election timeout has passed. By then every reachable peer that remembers more has said so.
 //! - The peers' starts are written on threads that may wait for a disk, not on the loop's thread.
@@ -17,7 +18,8 @@ use quorate_raft::{Envelope, Message, NodeId, RoleKind, Status};
 use tokio::sync::Semaphore;
 
 use super::TransportContext;
-use super::roster::Roster;
+use super::connection::Connection;
+use super::roster::{Contact, Roster};
 use crate::codec::{Refusal, StartRecord};
 use crate::config::Host;
 use crate::storage::{KnownPeers, OldCopy, PeerStarts, ProgressFile};
@@ -35,7 +37,7 @@ pub(crate) struct Memory {
 /// The starts that nodes report to each other.
 pub(super) struct StartChecks {
     starts: Mutex<PeerStarts>,
-    own: ProgressFile,
+    pub(super) own: ProgressFile,
     host: Host,
     /// The members that this node has tried to reach since its start, whether or not they answered.
     tried: Mutex<BTreeSet<NodeId>>,
@@ -149,6 +151,27 @@ fn save_later(start_checks: &Arc<StartChecks>) {
 }
 
 impl TransportContext {
+    /// Checks that a caller in a new start is the process at its address, before anything is recorded about it.
+    pub(super) async fn check_caller(
+        &self,
+        peer: NodeId,
+        start: Option<&StartRecord>,
+    ) -> Result<(), Refusal> {
+        let (roster, starts) = (self.roster(), &self.start_checks.starts);
+        let new = start.filter(|start| !starts.lock().knows(peer, start));
+        let (Some(start), Some(Contact { address, .. })) = (new, roster.contacts().get(&peer)) else {
+            return Ok(());
+        };
+        let found = Connection::find_start(self, peer, address).await;
+        let checked = starts.lock().check_caller(peer, start, found);
+        checked.map_err(|why| {
+            Refusal::because(format!(
+                "the caller claims to be {}, but {why}",
+                self.describe(peer)
+            ))
+        })
+    }
+
     /// Compares the start that a peer reports with the record. Releases that report none are accepted.
     pub(super) fn meet(&self, peer: NodeId, start: Option<&StartRecord>) -> Result<(), Refusal> {
         let Some(start) = start else { return Ok(()) };

@@ -46,13 +46,13 @@ mod standing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_node::transfer::Receiver;
-use quorate_raft::{Configuration, EntryId, Envelope, NodeId, SendSnapshot, SnapshotSent, Status};
+use quorate_raft::{Configuration, EntryId, Envelope, Index, NodeId, SendSnapshot, SnapshotSent, Status};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
@@ -72,7 +72,7 @@ use peer_streams::SendQueues;
 pub(crate) use requests::{Listed, Requests};
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
-pub(crate) use standing::{Questioner, answer};
+pub(crate) use standing::{Questioner, Waiting, answer};
 
 /// The receiver of everything that the transport brings. No method may block.
 pub(crate) trait Deliver: Send + Sync + 'static {
@@ -99,10 +99,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
 pub(crate) struct Outbox {
     /// The start from which the timers of the loop and of the transport count, so that they wake the thread together.
     pub(crate) origin: Instant,
-    own: NodeId,
     lanes: Arc<SendQueues>,
     snapshots: mpsc::UnboundedSender<SendSnapshot>,
-    settings: BTreeMap<NodeId, Contact>,
     roster: watch::Sender<Arc<Roster>>,
     later_members: Arc<later_members::Signs>,
     start_checks: Arc<StartChecks>,
@@ -132,6 +130,13 @@ impl Outbox {
         self.start_checks.retire(reason)
     }
 
+    /// Records that a leader lacks entries which are committed here, so that no snapshot replaces them.
+    pub(crate) fn dispute(&self, commit_index: Index) {
+        if let Err(error) = self.start_checks.own.dispute(commit_index) {
+            tracing::warn!(%error, "the refusal of the leader could not be recorded");
+        }
+    }
+
     /// True once this node has tried to reach every member.
     pub(crate) fn has_tried_all(&self) -> bool {
         self.start_checks.has_tried_all(&self.roster.borrow())
@@ -139,9 +144,8 @@ impl Outbox {
 
     /// Sets the members.
     pub(crate) fn configure(&self, members: Arc<Configuration>) {
-        let roster = Roster::new(self.own, members, &self.settings);
         self.roster
-            .send_modify(|old| *old = Arc::new(roster.with_later(old.later().clone())));
+            .send_modify(|roster| *roster = Arc::new(roster.with_configuration(members)));
     }
 }
 
@@ -151,6 +155,8 @@ struct TransportContext {
     origin: Instant,
     identity: Identity,
     host: Host,
+    /// True while the node fetches a snapshot before its start, and so admits no peer.
+    is_repairing: AtomicBool,
     /// A random number of the present start.
     life: u64,
     roster: watch::Receiver<Arc<Roster>>,
@@ -444,7 +450,7 @@ impl Transport {
         let known = memory.known;
         let start_checks = Arc::new(StartChecks::new(
             memory.starts,
-            memory.progress,
+            memory.progress.clone(),
             config.tick * config.election_ticks,
             config.host,
         ));
@@ -456,19 +462,18 @@ impl Transport {
         let links = Arc::new(Links::new(roster.clone()));
         let outbox = Outbox {
             origin: Instant::now(),
-            own: config.node,
             lanes: Arc::clone(&lanes),
             snapshots: snapshot_sender,
-            settings,
             roster: roster_sender.clone(),
             later_members: Arc::default(),
             start_checks: Arc::clone(&start_checks),
         };
-        let (requests, outgoing) = Requests::new();
+        let (requests, outgoing) = Requests::new(roster_sender.clone());
         let shared = TransportContext {
             origin: outbox.origin,
             identity,
             host: config.host,
+            is_repairing: AtomicBool::new(false),
             life,
             roster,
             later_members: Arc::clone(&outbox.later_members),
@@ -479,7 +484,9 @@ impl Transport {
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
             patience: (config.tick * config.election_ticks * 2).max(LEAST_PATIENCE),
-            receiver: OffLoop::new(Receiver::new(identity.node, snapshots.clone())),
+            receiver: OffLoop::new(
+                Receiver::new(identity.node, snapshots.clone()).with_progress(memory.progress),
+            ),
             snapshots,
             deliver,
             observer: config.observer.clone(),
@@ -540,17 +547,23 @@ impl Transport {
         repair::fetcher(self.repairs.0.clone())
     }
 
+    /// Accepts connections on the current runtime.
+    fn accept(&mut self) -> std::io::Result<()> {
+        let room = accept::ConnectionSlots::new(self.most);
+        for listener in self.listeners.drain(..) {
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            tokio::spawn(accept::accept(Arc::clone(&self.shared), listener, room.clone()));
+        }
+        Ok(())
+    }
+
     /// Starts the tasks on the current runtime.
     pub(crate) fn spawn(mut self) -> std::io::Result<RunningTransport> {
         let running = RunningTransport {
             lanes: Arc::clone(&self.lanes),
             start_checks: Arc::clone(&self.shared.start_checks),
         };
-        let room = accept::ConnectionSlots::new(self.most);
-        for listener in self.listeners {
-            let listener = tokio::net::TcpListener::from_std(listener)?;
-            tokio::spawn(accept::accept(Arc::clone(&self.shared), listener, room.clone()));
-        }
+        self.accept()?;
         if let Some(security) = &self.shared.security {
             let security = Arc::clone(security);
             tokio::spawn(async move { security.keep_fresh().await });

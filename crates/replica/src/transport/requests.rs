@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_raft::NodeId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
+use super::roster::Roster;
 use super::{LinkState, TransportContext, bulk};
 use crate::codec::frame::{MAX_BODY_BYTES, REQUESTS_SINCE};
 use crate::codec::{Frame, Refusal};
@@ -54,6 +55,7 @@ pub(crate) struct Requests {
     handler: OnceLock<Handler>,
     /// Set if the member is managed.
     listed: OnceLock<Listed>,
+    roster: watch::Sender<Arc<Roster>>,
 }
 
 /// What the transport of a managed member may ask. Both run on the loop's thread.
@@ -81,7 +83,7 @@ struct Pool {
 }
 
 impl Requests {
-    pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
+    pub(super) fn new(roster: watch::Sender<Arc<Roster>>) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
         let (handler, listed) = (OnceLock::new(), OnceLock::new());
         (
@@ -89,6 +91,7 @@ impl Requests {
                 outgoing,
                 handler,
                 listed,
+                roster,
             }),
             receiver,
         )
@@ -97,6 +100,12 @@ impl Requests {
     /// Makes the member a managed one.
     pub(crate) fn set_listed(&self, listed: Listed) {
         self.listed.get_or_init(|| listed);
+    }
+
+    /// Dials these members at these addresses, whatever the log says.
+    pub(crate) fn set_moved(&self, moved: &BTreeMap<NodeId, String>) {
+        self.roster
+            .send_modify(|roster| *roster = Arc::new(roster.with_moved(moved)));
     }
 
     /// The addresses in the list of members, if there is one.

@@ -1,12 +1,15 @@
 //! Carries the requests of a [`Search`] for a snapshot: for a node that cannot start from its own, or whose machine
 //! cannot go on.
 //!
-//! A node that has not started accepts no connection and sends no message of Raft meanwhile.
+//! A node that has not started admits no peer and sends no message of Raft meanwhile. It answers inquiries, because
+//! the members that it asks call it back.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -35,14 +38,15 @@ pub(crate) fn fetch(
         starts: PeerStarts::open(Arc::clone(disk), &directory)?,
         progress: repair.progress.clone(),
     };
+    let listeners: io::Result<_> = listener.listeners.iter().map(TcpListener::try_clone).collect();
     let listener = PeerListener {
-        listeners: vec![listener.listeners[0].try_clone().map_err(StartError::System)?],
+        listeners: listeners.map_err(StartError::System)?,
         security: listener.security.clone(),
     };
     let (storage, members) = ((repair.snapshots.clone(), memory), Arc::clone(&repair.members));
     let failure = Arc::new(Failure::default());
     // It offers no snapshots, so it needs no number to tell them apart.
-    let (transport, _) = Transport::new(
+    let (mut transport, _) = Transport::new(
         config,
         repair.identity,
         0,
@@ -51,11 +55,15 @@ pub(crate) fn fetch(
         members,
         failure.clone(),
     )?;
+    transport.shared.is_repairing.store(true, Ordering::Relaxed);
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(search(&transport.shared, repair.least, &failure))
+        runtime.block_on(async {
+            transport.accept()?;
+            search(&transport.shared, repair.least, &failure).await
+        })
     };
     // The caller may be in a runtime, where no other one can be run.
     let fetched = std::thread::scope(|scope| scope.spawn(run).join());

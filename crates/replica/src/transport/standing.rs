@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quorate_node::managed::{Answers, QUESTION, Standing};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ use super::PeerListener;
 use super::connection::ConnectionError;
 use super::reach::Hosts;
 use super::roster::host_of;
-use crate::codec::frame::{self, MAX_HANDSHAKE_BYTES};
+use crate::codec::frame::{self, ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::tls::{CertificateWatch, PeerTls, Security, Stream};
 use quorate_connections::LogThrottle;
@@ -94,15 +94,19 @@ async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing,
     }
 }
 
+/// What a process without a node shares with the tasks that answer on its peer port.
+pub(crate) struct Waiting {
+    pub(crate) standing: Mutex<Standing>,
+    /// The cluster of a node that has dialed this process as a member.
+    pub(crate) caller: Mutex<Option<ClusterId>>,
+}
+
 /// Answers on the peer port of a process that runs no node, until the returned tasks are dropped.
-pub(crate) fn answer(
-    port: PeerListener,
-    standing: &watch::Receiver<Standing>,
-) -> std::io::Result<JoinSet<()>> {
+pub(crate) fn answer(port: PeerListener, waiting: &Arc<Waiting>) -> std::io::Result<JoinSet<()>> {
     let mut tasks = JoinSet::new();
     for listener in port.listeners {
         let listener = TcpListener::from_std(listener)?;
-        tasks.spawn(accept(listener, port.security.clone(), standing.clone()));
+        tasks.spawn(accept(listener, port.security.clone(), Arc::clone(waiting)));
     }
     if let Some(security) = port.security {
         tasks.spawn(async move { security.keep_fresh().await });
@@ -110,7 +114,7 @@ pub(crate) fn answer(
     Ok(tasks)
 }
 
-async fn accept(listener: TcpListener, security: Option<Arc<Security>>, standing: watch::Receiver<Standing>) {
+async fn accept(listener: TcpListener, security: Option<Arc<Security>>, waiting: Arc<Waiting>) {
     let mut open = JoinSet::new();
     loop {
         while open.try_join_next().is_some() {}
@@ -122,10 +126,10 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, standing
             tokio::time::sleep(PATIENCE).await;
             continue;
         };
-        let (security, standing) = (security.clone(), standing.clone());
+        let (security, waiting) = (security.clone(), Arc::clone(&waiting));
         // The asker reports what goes wrong.
         open.spawn(async move {
-            drop(timeout(PATIENCE, answer_one(socket, security.as_deref(), &standing)).await)
+            drop(timeout(PATIENCE, answer_one(socket, security.as_deref(), &waiting)).await)
         });
     }
 }
@@ -133,15 +137,20 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, standing
 async fn answer_one(
     socket: TcpStream,
     security: Option<&Security>,
-    standing: &watch::Receiver<Standing>,
+    waiting: &Arc<Waiting>,
 ) -> Result<(), ConnectionError> {
     let mut stream = match security {
         None => Stream::from(socket),
         Some(security) => admitted(security, security.accept(socket, PATIENCE).await?)?,
     };
     let answer = match read(&mut stream, MAX_HANDSHAKE_BYTES).await? {
-        Frame::Request(body) if body == QUESTION => Frame::Response(standing.borrow().encode()),
-        _ => Frame::Refusal(Refusal::because("it has no usable data, and waits for a new id")),
+        Frame::Request(body) if body == QUESTION => Frame::Response(waiting.standing.lock().encode()),
+        other => {
+            if let Frame::Hello(hello) = other {
+                *waiting.caller.lock() = Some(hello.cluster);
+            }
+            Frame::Refusal(Refusal::because("it has no usable data, and waits for a new id"))
+        }
     };
     write(&mut stream, &answer).await
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Former, Recovery};
+use quorate_node::managed::{Backup, Former, Recovery, Wait};
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, RoleKind, Stage, Status};
 
 use super::HealingMark;
@@ -74,7 +74,9 @@ impl World {
                 .filter(|member| !is_left_out(member.node.view().id));
             member.is_some_and(|member| Some(member.cluster) == intact)
         };
-        if intact.is_some() && waited >= LIMIT / 2 && !self.listed_hosts().any(is_member) {
+        let is_expected = |host: usize| matches!(&self.hosts[host].process, Process::Applying(it) if matches!(it.said, Some(Wait::Expected(_))));
+        let has_data = intact.is_some() || self.listed_hosts().any(is_expected);
+        if has_data && waited >= LIMIT / 2 && !self.listed_hosts().any(is_member) {
             self.end(HealingMark::DataUnlisted);
             return Ok(());
         }

@@ -25,6 +25,8 @@ pub(super) struct Faults {
     pub(super) names: usize,
     /// The names in the newest list.
     pub(super) listed: BTreeSet<usize>,
+    /// The names that some correct list has lacked.
+    pub(super) ever_unlisted: BTreeSet<usize>,
     /// The survivor that the person has named last.
     pub(super) recovery: Option<Recovery>,
     /// True if the address of a process that is down times out, and does not refuse.
@@ -39,7 +41,7 @@ pub(super) struct Faults {
     ambushes: Chance,
     rng: Rng,
     strikes: u64,
-    edition: u64,
+    pub(super) edition: u64,
     end: Time,
 }
 
@@ -111,6 +113,7 @@ impl Faults {
             have_ended: false,
             names: nodes.max(5),
             listed: (0..nodes).collect(),
+            ever_unlisted: (nodes..nodes.max(5)).collect(),
             recovery: None,
             dead_hosts_are_silent: rng.coin(),
             twins: BTreeMap::new(),
@@ -130,7 +133,7 @@ impl Faults {
         Rc::new(self.text().parse().expect("the person writes correct lists"))
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
         for name in &self.listed {
@@ -184,13 +187,16 @@ impl World {
         self.publish(Duration::ZERO);
     }
 
-    /// The host to which a name leads when `asker` looks it up.
-    pub(super) fn resolve(&mut self, asker: usize, name: usize) -> usize {
-        match self.faults.twins.get(&name) {
-            Some((twin, Askers::These(bits))) if bits >> asker & 1 == 1 => *twin,
-            Some((twin, Askers::AnySometimes)) if self.rng.coin() => *twin,
-            Some(_) | None => name,
-        }
+    /// The host to which an address leads when `asker` looks it up. None listens at a wrong port.
+    pub(super) fn resolve(&mut self, asker: usize, address: &str) -> Option<usize> {
+        let name = name_in(address);
+        address
+            .ends_with(":2380")
+            .then(|| match self.faults.twins.get(&name) {
+                Some((twin, Askers::These(bits))) if bits >> asker & 1 == 1 => *twin,
+                Some((twin, Askers::AnySometimes)) if self.rng.coin() => *twin,
+                Some(_) | None => name,
+            })
     }
 
     /// True if a process that starts now is told that there has been a cluster.
@@ -231,11 +237,16 @@ impl World {
         }
         let is_in_use = |host: &usize| self.hosts[*host].life > 0 || self.hosts[*host].is_listed();
         let mut hosts: Vec<usize> = (0..self.hosts.len()).filter(is_in_use).collect();
+        if hosts.is_empty() {
+            // Nothing has started yet, and wrong lists name nobody.
+            return;
+        }
         rng.shuffle(&mut hosts);
         let host = near.filter(|_| rng.coin()).unwrap_or(hosts[0]);
         let lasts = rng.span(Duration::ZERO, self.profile.strike_lasts);
         *self.faults.counts.entry(fault).or_default() += 1;
         self.note(host, || format!("is struck: s{nth} {fault}, for {lasts:?}"));
+        self.make_mistake(nth, host, lasts);
         let (alone, half) = (1 << host, rng.number());
         if fault == Fault::Crash {
             self.crash(host, lasts);
@@ -345,6 +356,8 @@ impl World {
             rng.shuffle(&mut names);
         }
         self.faults.listed = names.into_iter().take(size).collect();
+        let unlisted = (0..self.faults.names).filter(|name| !self.faults.listed.contains(name));
+        self.faults.ever_unlisted.extend(unlisted);
         self.publish(spread);
     }
 

@@ -40,5 +40,7 @@ marks! {
     DataUnlisted "data-unlisted" "The run ended early: a list led to none of the members of a cluster that had data.";
     BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";
+    ListMistyped "list-mistyped" "The person wrote a wrong list, and corrected it later.";
+    CopyRefused "copy-refused" "A member refused a copy of a directory that ran at another address.";
     Restored "restored" "An applicant restored the backup as a cluster of itself alone.";
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Keeper;
+use quorate_node::roster::Roster;
 use quorate_node::storage::PeerStarts;
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, Envelope, Event as CoreEvent, GroupId, Index, Input, Limits,
@@ -14,7 +15,6 @@ use quorate_raft::{
 };
 
 use super::HealingMark;
-use super::links::contacts;
 use super::process::Process;
 use super::volume::{Condition, Data, position};
 use super::world::{Checked, Event, Life, Local, World, letter};
@@ -31,11 +31,7 @@ pub(super) struct Member {
     pub(super) halted_at: Option<EntryId>,
     /// The time at which each follower last answered this node in its present term.
     pub(super) answered: BTreeMap<NodeId, Time>,
-    pub(super) members: Arc<Configuration>,
-    /// The names of the nodes that it dials.
-    pub(super) contacts: BTreeMap<NodeId, usize>,
-    /// The contacts that only other members know as members.
-    pub(super) later: BTreeSet<NodeId>,
+    pub(super) roster: Roster,
     pub(super) links: BTreeMap<NodeId, Life>,
     pub(super) starts: PeerStarts,
     /// The peers that have refused it as a removed member.
@@ -72,6 +68,9 @@ impl World {
         };
         let (cluster, id, last) = (data.cluster, data.node, data.last());
         let node = Node::restarted(config, data.stored(), data.committed).expect("the log is consistent");
+        let settings = Roster::new(id, Arc::new(told.clone()), &BTreeMap::new())
+            .contacts()
+            .clone();
         let member = Member {
             cluster,
             node: if learns {
@@ -82,9 +81,7 @@ impl World {
             keeper: Keeper::new(letter(own.name), cluster, TICK * ELECTION_TICKS),
             halted_at: None,
             answered: BTreeMap::new(),
-            members: Arc::new(Configuration::unknown()),
-            contacts: contacts(told, id),
-            later: BTreeSet::new(),
+            roster: Roster::new(id, Arc::new(Configuration::unknown()), &settings),
             links: BTreeMap::new(),
             starts: PeerStarts::open(Arc::new(data.starts.clone()), "").expect("nothing damages this file"),
             removed_by: BTreeSet::new(),
@@ -135,7 +132,7 @@ impl World {
         let Some((member, data)) = self.running(host) else {
             return Ok(());
         };
-        if !member.members.is_member(data.node) || member.removed_for > 0 {
+        if !member.roster.configuration().is_member(data.node) || member.removed_for > 0 {
             let status = member.node.status();
             let is_removed = status.removed && status.role != RoleKind::Leader;
             member.removed_for = if is_removed { member.removed_for + 1 } else { 0 };
@@ -222,9 +219,7 @@ impl World {
             }
             let members = ready.configuration.filter(|members| !members.is_unknown());
             if let Some(members) = &members {
-                member.contacts.retain(|node, _| member.later.contains(node));
-                member.contacts.extend(contacts(members, data.node));
-                member.members = Arc::clone(members);
+                member.roster = member.roster.with_configuration(Arc::clone(members));
             }
             if let Some(write) = ready.write {
                 member.submit(write, data);

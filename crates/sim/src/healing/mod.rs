@@ -1,7 +1,7 @@
 //! The scenario [`Healing`](crate::Scenario::Healing): processes that manage their members from a list.
 //!
-//! The decisions are those of production: `Applicant`, `Keeper`, the consensus core, the encoding of standings, and the
-//! record of the peers' starts. The rest is a small model of `quorate::managed`, so that a seed takes milliseconds.
+//! The decisions are those of production: `Applicant`, `Keeper`, the consensus core, the encoding of standings, the
+//! roster and the record of the peers' starts. The rest is a small model of `quorate::managed`, so that a seed takes milliseconds.
 //!
 //! ```text
 //! world ─┬─ process    starts, rounds of questions, and what the decisions lead to
@@ -10,6 +10,7 @@
 //!        ├─ volume     what outlasts a process
 //!        ├─ bucket     the continuous backup, and the applicants' looks at it
 //!        ├─ faults     what goes wrong, and the person who edits the lists
+//!        ├─ mistakes   wrong lists and copied directories
 //!        ├─ judge      what must be true at each decision and commit
 //!        └─ ending     what must be true once the faults have ended
 //! ```
@@ -23,6 +24,7 @@ mod judge;
 mod links;
 mod mark;
 mod member;
+mod mistakes;
 mod process;
 mod volume;
 mod world;

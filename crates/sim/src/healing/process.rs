@@ -14,7 +14,7 @@ use super::HealingMark;
 use super::bucket::Restore;
 use super::member::Member;
 use super::volume::{Condition, Data};
-use super::world::{Checked, Local, World, letter, name_in};
+use super::world::{Checked, Local, World, letter};
 use crate::schedule::Time;
 
 pub(super) enum Process {
@@ -35,10 +35,10 @@ pub(super) enum Entrance {
 }
 
 pub(super) struct Applying {
-    applicant: Applicant,
+    pub(super) applicant: Applicant,
     /// Its answer, as of its last round.
     standing: Bytes,
-    said: Option<Wait>,
+    pub(super) said: Option<Wait>,
 }
 
 /// The round of questions that is under way.
@@ -199,10 +199,12 @@ impl World {
     }
 
     pub(super) fn on_question(&mut self, host: usize, address: String) {
-        let asked = self.resolve(host, name_in(&address));
+        let found = self.resolve(host, &address);
+        let asked = found.unwrap_or(host);
         let back = self.latency().filter(|_| self.faults.connects(host, asked));
         let other = &self.hosts[asked];
         let answer = match &other.process {
+            _ if found.is_none() => None,
             Process::Applying(applying) => Some(applying.standing.clone()),
             Process::Member(member) => {
                 let status = member.node.status();
@@ -249,7 +251,9 @@ impl World {
             Process::Member(member) => {
                 let status = member.node.status();
                 let action = member.keeper.decide(&status, &list, &answers, now);
+                member.roster = member.roster.with_moved(member.keeper.moved());
                 if let Some(Action::Change(target)) = &action {
+                    self.judge_evidence(host, &status, target)?;
                     self.judge_change(host, &status, &list, target)?;
                     self.judge_remainder(host, &status, &list, target, began)?;
                 }

@@ -43,6 +43,8 @@ pub enum ServiceRule {
     MembersHeal,
     /// G9: a removal leaves a majority that runs, and takes no working voter while listed ones are missing.
     RemovalsKeepEnough,
+    /// G10: no wrong list gives a member a wrong address, or removes one.
+    MistakesChangeNothing,
 }
 
 impl ServiceRule {
@@ -67,7 +69,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 17] = [
+const NAMES: [(ServiceRule, &str); 18] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -85,6 +87,7 @@ const NAMES: [(ServiceRule, &str); 17] = [
     (ServiceRule::SilenceRemovesNobody, "G7 silence removes nobody"),
     (ServiceRule::MembersHeal, "G8 the members heal"),
     (ServiceRule::RemovalsKeepEnough, "G9 removals leave enough"),
+    (ServiceRule::MistakesChangeNothing, "G10 mistakes change nothing"),
 ];
 
 const OF_SAFETY: [(ServiceRule, Invariant); 5] = [

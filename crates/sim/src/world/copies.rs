@@ -140,6 +140,10 @@ impl World {
 
     /// Records what an event of a node means for a loss: it reports it, or it hides it.
     pub(super) fn note_for_losses(&mut self, node: NodeId, event: &Event) {
+        if let (Event::LeaderLacksCommitted(lacking), Some(process)) = (event, &self.servers[&node].process) {
+            // As in production, a disk that refuses this write does not end the node.
+            let _ = process.progress.dispute(lacking.to);
+        }
         let state = &mut self.forgetting;
         state.named |= matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_));
         state.replaced |= state.unnoticed && matches!(event, Event::SnapshotInstalled { .. });
@@ -217,7 +221,10 @@ impl World {
             return Ok(true);
         }
         for (node, peer) in [(a, b), (b, a)] {
-            let start = self.servers[&peer].process.as_ref().and_then(|it| it.start);
+            let start = self.servers[&peer]
+                .process
+                .as_ref()
+                .and_then(|it| it.progress.start());
             let (Some(start), Some(process)) = (start, self.server(node).process.as_mut()) else {
                 return Ok(true);
             };

@@ -108,6 +108,8 @@ pub struct Introduction {
     /// True if that member has been in contact with the answering node. If its directory is empty now, it has lost
     /// its data.
     pub was_here: bool,
+    /// The answering node, and the name of its present start. `None` from releases that do not report them.
+    pub start: Option<(NodeId, u64)>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -171,6 +173,10 @@ pub(super) struct WireIntroduction {
     /// Absent in messages from the first release.
     #[prost(bool, tag = "4")]
     was_here: bool,
+    #[prost(fixed64, optional, tag = "5")]
+    start: Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    answering: Option<u64>,
 }
 
 impl From<&Refusal> for WireRefusal {
@@ -220,6 +226,8 @@ impl From<&Introduction> for WireIntroduction {
             node: introduction.node.map(|node| node.0),
             members: Some((&introduction.members).into()),
             was_here: introduction.was_here,
+            start: introduction.start.map(|(_, name)| name),
+            answering: introduction.start.map(|(node, _)| node.0),
         }
     }
 }
@@ -233,6 +241,7 @@ impl TryFrom<WireIntroduction> for Introduction {
             node: wire.node.map(NodeId),
             members: wire.members.unwrap_or_default().try_into()?,
             was_here: wire.was_here,
+            start: wire.answering.map(NodeId).zip(wire.start),
         })
     }
 }
