@@ -16,7 +16,9 @@ fn run(seed: u64, trace_lines: usize) -> Report {
 #[test]
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [0, 1, 2, 3, 4, 8, 10, 12, 16, 20, 24, 28, 29, 33, 37, 11_468] {
+    for seed in [
+        0, 1, 2, 3, 4, 8, 10, 12, 13, 16, 20, 24, 28, 29, 33, 37, 126, 11_468,
+    ] {
         marks.add(&run(seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);
@@ -49,7 +51,7 @@ fn a_member_that_is_behind_learns_of_the_others_from_its_list() {
     assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
 }
 
-/// A cluster of one began with a wrong address. A newcomer got that one, and dialed it for ever.
+/// A cluster of one began with another member's address. A newcomer dialed that for ever, and its owner got no place.
 #[test]
 fn a_newcomer_finds_a_leader_whose_address_was_corrected() {
     let report = run(4764, 0);

@@ -1,8 +1,8 @@
 //! The decisions of a running member.
 //!
-//! A leader asks all addresses while a listed one is silent, or its list differs from the voters. It
-//! changes the members to the wanted ones. A member that has had no leader for some time asks all addresses, to find
-//! out whether it still has a place and where the others are. A healthy cluster asks nothing.
+//! A leader asks all addresses while a listed one is silent, or its list differs from the voters. It changes the
+//! members to the wanted ones. A member that has had no leader for some time asks all addresses, to find out
+//! whether it still has a place and where the others are. A healthy cluster asks nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,7 +76,8 @@ impl Keeper {
         let known = addresses(&mut members.members().into_iter());
         let voting = addresses(&mut Target::of(members).voters().iter().copied());
         let is_leader = status.role == RoleKind::Leader;
-        let is_settled = listed == voting && Target::of(members).voters() == members.voters();
+        let is_settled =
+            listed == voting && self.moved.is_empty() && Target::of(members).voters() == members.voters();
         if is_leader && is_settled {
             let heard = members
                 .members()
@@ -89,8 +90,10 @@ impl Keeper {
         if !is_leader && !self.has_lasted(self.leaderless_since, now) {
             return Vec::new();
         }
-        // A survivor asks its own address too, because another process may have its name.
-        let own = address_of(members, status.id).filter(|_| !self.is_survivor(status, wanted));
+        // Another process may have the address of a survivor, or of a member that is listed elsewhere.
+        let is_listed_there = |own: &String| wanted.named(&self.name).is_some_and(|it| it.address == *own);
+        let own = address_of(members, status.id)
+            .filter(|own| is_listed_there(own) && !self.is_survivor(status, wanted));
         let asked = listed
             .union(&known)
             .filter(|address| Some(*address) != own.as_ref());

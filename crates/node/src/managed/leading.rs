@@ -113,9 +113,18 @@ impl Round<'_> {
     fn at(&self, place: &WantedMember) -> impl Iterator<Item = NodeId> {
         let members = &self.status.configuration;
         let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&place.address);
-        let has_left = |node: &NodeId| self.moved.contains_key(node) && self.wanted.members().contains(place);
         let nodes = members.members().into_iter();
-        nodes.filter(move |node| is_there(node) && !has_left(node))
+        nodes.filter(move |node| is_there(node) && !self.has_left(*node, place))
+    }
+
+    /// True if a member runs at another listed address than this one, which the log gives it.
+    fn has_left(&self, node: NodeId, place: &WantedMember) -> bool {
+        let (listed, found) = (self.wanted.members(), |at: &WantedMember| {
+            self.answers.node_at(&at.address, self.cluster)
+        });
+        let is_displaced =
+            found(place).is_some_and(|it| it != node) && listed.iter().any(|at| found(at) == Some(node));
+        (is_displaced || self.moved.contains_key(&node)) && listed.contains(place)
     }
 
     /// Refuses a process with another cluster's data, so that a wrong address cannot wipe it.
