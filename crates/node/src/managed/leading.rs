@@ -91,6 +91,8 @@ impl Round<'_> {
     fn occupant(&self, place: &WantedMember) -> Option<NodeId> {
         let members = &self.status.configuration;
         let answered = match self.answers.of(place) {
+            // A member that may be about to leave needs no new id.
+            Some(State::Vacant(_)) if self.wanted.named(&place.name).is_none() => None,
             Some(State::Vacant(vacancy)) => self.admits(vacancy.former).then_some(vacancy.candidate),
             // A node that is no member any more may have an old copy of its directory. It has to apply again.
             Some(State::Member(peer)) => {
