@@ -16,7 +16,7 @@ use quorate_raft::{
 
 use super::HealingMark;
 use super::process::Process;
-use super::volume::{Condition, Data, position};
+use super::volume::{Condition, Data, configuration_of, position};
 use super::world::{Checked, Event, Life, Local, World, letter};
 use crate::fault::Fault;
 use crate::marks::Mark;
@@ -222,8 +222,13 @@ impl World {
                 member.roster = member.roster.with_configuration(Arc::clone(members));
             }
             if let Some(write) = ready.write {
+                // A change of members that is slow to commit shows who acts on it too early.
+                let is_change = write
+                    .entries
+                    .iter()
+                    .any(|entry| configuration_of(entry).is_some());
                 member.submit(write, data);
-                let delay = self.sync_time();
+                let delay = self.sync_time(Chance::percent(if is_change { 60 } else { 15 }));
                 self.after(delay, host, Local::Synced);
             }
             for request in ready.read_log {
@@ -273,10 +278,10 @@ impl World {
         Ok(())
     }
 
-    fn sync_time(&mut self) -> Duration {
+    fn sync_time(&mut self, stalls: Chance) -> Duration {
         let disk = &self.profile.disk;
         let may_stall = !self.faults.have_ended && self.profile.faults.contains(&Fault::DiskStall);
-        match may_stall && self.rng.chance(Chance::percent(15)) {
+        match may_stall && self.rng.chance(stalls) {
             true => self.rng.span(disk.latency, LONGEST_SYNC),
             false => self.rng.tail(disk.latency, disk.jitter),
         }

@@ -104,6 +104,13 @@ impl World {
         let has_long_logs = self.profile.node.limits.retained_entries == Limits::default().retained_entries;
         if !is_snapshot && has_long_logs && self.servers[&node].process.is_some() {
             self.stay_away(node);
+            // One bit seldom hits a value that a command needs meanwhile.
+            for _ in 0..BITS_WHILE_AWAY {
+                if let Some((path, length)) = any_file(&disk, SEGMENTS_DIR, rng) {
+                    disk.flip(&path, rng.below(length), 1)
+                        .expect("the file has that byte");
+                }
+            }
         }
         if is_snapshot || rng.below(6) > 0 {
             self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
@@ -267,3 +274,5 @@ const BREAKING: [DiskOp; 6] = [
     DiskOp::Remove,
     DiskOp::SyncDir,
 ];
+/// The further bits that rot in the segments of a node that stays away.
+const BITS_WHILE_AWAY: usize = 12;
