@@ -297,10 +297,12 @@ step_build_releases() {
     done
 }
 
+# Releases share their dependencies. Cargo would also take the crates of one release for those of another.
+forget_built_release() { rm -rf "$target"/releases/debug/.fingerprint/quorate*; }
+
 build_earlier() {
     mkdir -p "$scratch/$1" && git archive "$1" | tar -x -C "$scratch/$1" || return
-    # Releases share their dependencies. Cargo would also take the crates of one release for those of another.
-    rm -rf "$target"/releases/debug/.fingerprint/quorate*
+    forget_built_release
     CARGO_TARGET_DIR="$target/releases" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
         cargo build --quiet --manifest-path "$scratch/$1/Cargo.toml" -p quorate-cli --bin quorate &&
         mv "$target/releases/debug/quorate" "$scratch/$1"
@@ -317,6 +319,7 @@ step_upgrade() {
 # `cargo install --git` works.
 step_installation() {
     # It builds beside the earlier releases, which have nearly the same dependencies.
+    forget_built_release
     mkdir -p "$target/releases" && check "installed from the repository" timeout 900 tests/e2e/install.sh "$target/releases"
 }
 
