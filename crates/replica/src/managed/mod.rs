@@ -127,7 +127,7 @@ impl Managed {
         self.shared.list.get()
     }
 
-    /// Changes the list. Do that in every process: the leader follows its own.
+    /// Changes the list. Do that in every process: a list counts once a majority of the voters has it.
     pub fn set_wanted(&self, wanted: Wanted) {
         self.shared.list.set(wanted);
     }
