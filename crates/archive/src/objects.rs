@@ -20,7 +20,7 @@ pub struct Point {
     pub index: Index,
     /// Its revision. For a state machine of your own, that is the index.
     pub revision: u64,
-    /// A time at which a member had applied that entry, by its clock.
+    /// A time at which a member had applied that entry, by the clocks of a majority of the voters.
     pub time: SystemTime,
 }
 

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use quorate_node::health::{Finding, Verdict};
 use quorate_node::managed::Backup;
@@ -53,7 +54,7 @@ impl ArchiveConfig {
         match *self {}
     }
 
-    pub(crate) fn tick(&self, _: &mut Verdict) {}
+    pub(crate) fn tick(&self, _: &mut Verdict, _: Option<(Duration, Instant)>) {}
 
     pub(crate) fn finding(&self, _: &Status) -> Option<Finding> {
         match *self {}

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,6 +11,7 @@ use quorate_node::supervisor::{Notices, Program};
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
 
+use crate::clock::ClusterTime;
 use crate::driver::Failure;
 use crate::error::Stopped;
 use crate::health::{Cause, Effect, Finding};
@@ -25,9 +25,7 @@ pub(crate) struct Supervision {
     pub(crate) programs: Mutex<BTreeMap<NodeId, Program>>,
     /// The version in effect and the last change, for those who wait for one of them.
     pub(crate) progress: watch::Sender<(Option<u32>, u64)>,
-    started: Instant,
-    /// The cluster's time at the moment `started`, in nanoseconds since 1970. `UNKNOWN` until enough clocks are known.
-    time_at_start: AtomicU64,
+    pub(crate) time: ClusterTime,
     /// The time by which a test has set this node's clock ahead.
     #[cfg(test)]
     pub(crate) clock_step: Mutex<Duration>,
@@ -39,24 +37,10 @@ impl Supervision {
             progress: watch::Sender::new((notices.version(), notices.last_change())),
             notices,
             programs: Mutex::default(),
-            started: Instant::now(),
-            time_at_start: AtomicU64::new(UNKNOWN),
+            time: ClusterTime::new(),
             #[cfg(test)]
             clock_step: Mutex::default(),
         })
-    }
-
-    /// The cluster's time since 1970. It runs by the monotonic clock, so setting this node's clock does not move it.
-    pub(crate) fn time_of_day(&self) -> Option<Duration> {
-        let at_start = self.time_at_start.load(Ordering::Relaxed);
-        (at_start != UNKNOWN).then(|| Duration::from_nanos(at_start) + self.started.elapsed())
-    }
-
-    /// Records that the cluster's time was `time` at the moment `at`.
-    pub(crate) fn set_time(&self, time: Duration, at: Instant) {
-        let at_start = time.saturating_sub(at.saturating_duration_since(self.started));
-        let nanos = u64::try_from(at_start.as_nanos()).unwrap_or(UNKNOWN);
-        self.time_at_start.store(nanos, Ordering::Relaxed);
     }
 
     /// Wakes those who wait, if a batch of entries has changed the version or published something.
@@ -74,7 +58,7 @@ impl Supervision {
     }
 
     fn log_time_ahead(&self) -> Option<Finding> {
-        let ahead = self.notices.log_time().checked_sub(self.time_of_day()?)?;
+        let ahead = self.notices.log_time().checked_sub(self.time.now()?)?;
         (ahead > MOST_AHEAD).then(|| {
             let detail = format!(
                 "has a time in its log that is {} ahead of the members' clocks: timers may have fired early, and \
@@ -124,7 +108,7 @@ impl<M: Machine> Replica<M> {
         let Some(supervision) = &self.shared.supervision else {
             return Ok(command);
         };
-        match supervision.time_of_day() {
+        match supervision.time.now() {
             Some(time) => supervision
                 .notices
                 .stamp::<M>(command, time)
@@ -136,16 +120,17 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-const UNKNOWN: u64 = u64::MAX;
 /// Well above the difference between the times of two members whose clocks are in order.
 const MOST_AHEAD: Duration = Duration::from_secs(5);
 
-#[cfg(test)]
+#[cfg(all(test, feature = "archive"))]
 mod tests {
+    use std::net::TcpListener;
     use std::time::SystemTime;
 
     use super::*;
-    use crate::{Config, Context, LocalNetwork, StateMachine, Typed};
+    use crate::archive::ArchiveConfig;
+    use crate::{Config, Context, StateMachine};
 
     /// Answers each command with its time.
     #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -165,37 +150,49 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_clock_of_three_does_not_move_the_time_and_two_are_reported() {
-        let (network, month, begun) = (
-            LocalNetwork::new(),
-            Duration::from_secs(30 * 86_400),
-            SystemTime::now(),
-        );
-        let nodes = [1, 2, 3].map(|node| {
-            let config = Config::new(node).peers([1, 2, 3].map(|node| (node, "nowhere")));
-            Replica::start_local(config, Typed::<Clock>::default(), &network).unwrap()
+    async fn one_clock_of_three_moves_no_time_and_no_backup_and_two_are_reported() {
+        let (month, begun) = (Duration::from_secs(30 * 86_400), SystemTime::now());
+        let [data, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let archive = ArchiveConfig::new(folder.path().to_str().unwrap()).unwrap();
+        let ports = [1, 2, 3].map(|node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap())));
+        let mut nodes = ports.clone().map(|(node, port)| {
+            let peers = ports
+                .iter()
+                .map(|(node, port)| (*node, port.local_addr().unwrap().to_string()));
+            let mut config = Config::new(node).peers(peers).archive(archive.clone());
+            (config.listener, config.data_dir) = (Some(port), data.path().join(node.to_string()));
+            config.start::<Clock>().unwrap()
         });
+        nodes[0].propose(()).await.unwrap();
+        let leader = nodes[0].status().await.unwrap().leader;
+        nodes.sort_by_key(|node| Some(node.node()) != leader);
+        let span = || tokio::task::block_in_place(|| archive.open().unwrap().list().ok()?.spans.pop());
         let step = |node: usize, by| *nodes[node].shared.supervision.as_ref().unwrap().clock_step.lock() = by;
         let pause = || tokio::time::sleep(Duration::from_millis(20));
-        for (round, node) in nodes.iter().cycle().take(90).enumerate() {
-            step(0, month * u32::from(round >= 15));
-            let time = node.propose(()).await.unwrap();
-            assert!(
-                (begun..SystemTime::now() + MOST_AHEAD).contains(&time),
-                "{time:?}"
-            );
-            pause().await;
-        }
-        let reported = async {
+        let story = async {
+            // The leader's clock is ahead for more than one shipment.
+            for (round, node) in nodes.iter().cycle().take(200).enumerate() {
+                step(0, month * u32::from(round >= 15));
+                let time = node.propose(()).await.unwrap();
+                for time in span().map(|span| span.last.time).into_iter().chain([time]) {
+                    assert!(
+                        (begun..SystemTime::now() + MOST_AHEAD).contains(&time),
+                        "{time:?}"
+                    );
+                }
+                pause().await;
+            }
+            assert_eq!(span().unwrap().bases, 1, "no copy is a day old");
             step(1, month);
-            while nodes[2].propose(()).await.unwrap() < begun + month {}
+            let has_followed = || span().is_some_and(|span| span.bases > 1 && span.last.time > begun + month);
+            while nodes[2].propose(()).await.unwrap() < begun + month || !has_followed() {}
             (0..2).for_each(|node| step(node, Duration::ZERO));
             let is_it = |finding: &Finding| finding.to_string().contains("log that is 30 days ahead");
             while !nodes.iter().all(|node| node.health().findings.iter().any(is_it)) {
                 pause().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), reported)
+        tokio::time::timeout(Duration::from_secs(60), story)
             .await
             .unwrap();
     }

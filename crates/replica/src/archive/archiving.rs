@@ -3,11 +3,12 @@
 //! - The apply thread notes its progress here, and the health thread makes points of it, four times a second.
 //! - Members tell each other in their reports of health how far the backup has come. So each one knows the lag, and
 //!   keeps the part of its log that it would need as the next leader.
+//! - Dates and expiry go by the cluster's time. Nothing is dated or shipped until that is known.
 //! - No lock is held during a call to the bucket or the disk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_archive::{Archive, ArchiveError, Head, Point, Policy, Shipper, Timeline};
@@ -16,6 +17,7 @@ use quorate_node::health::{Cause, Effect, Finding, Span, Verdict};
 use quorate_raft::{EntryId, Index, RoleKind, Status, Term};
 use quorate_wal::Disk;
 
+use crate::clock::ClusterTime;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::storage::{LogHold, LogReader, Snapshots, Storage};
@@ -33,14 +35,15 @@ pub(crate) struct Archiving {
     /// The index and the revision of the machine.
     applied: Mutex<(Index, u64)>,
     pub(super) shared: Mutex<Shared>,
+    pub(super) time: ClusterTime,
     origin: Instant,
 }
 
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) timeline: Timeline,
-    /// The last snapshots that this node has begun.
-    pub(super) snapshots: VecDeque<(EntryId, Point)>,
+    /// The last snapshots that this node has begun, each with its revision and its moment.
+    pub(super) snapshots: VecDeque<(EntryId, u64, Instant)>,
     /// The work of this node as the leader of a term.
     pub(super) leading: Option<Leading>,
     /// True while the node is about to stop or to step down, so that entries do not wait for their turn.
@@ -82,6 +85,7 @@ impl Archiving {
             hold: LogHold::default(),
             applied: Mutex::default(),
             shared: Mutex::default(),
+            time: ClusterTime::new(),
             origin: Instant::now(),
         })))
     }
@@ -103,14 +107,14 @@ impl Archiving {
     pub(crate) fn note_snapshot(&self, id: EntryId, revision: u64) {
         let snapshots = &mut self.shared.lock().snapshots;
         snapshots.truncate(KNOWN_SNAPSHOTS - 1);
-        snapshots.push_front((id, Point::new(id.index, revision, time_of_day())));
+        snapshots.push_front((id, revision, Instant::now()));
     }
 
     /// The present state.
-    pub(super) fn present(&self) -> Point {
+    pub(super) fn present(&self) -> Option<Point> {
         // The clock is read last, so that no write is dated too early.
         let (index, revision) = *self.applied.lock();
-        Point::new(index, revision, time_of_day())
+        Some(Point::new(index, revision, self.time.now()?))
     }
 
     /// The highest index that is known to be in the backup.
@@ -118,13 +122,14 @@ impl Archiving {
         self.shared.lock().timeline.safe()
     }
 
-    /// Notes a point and what the members report, and adds the lag to their verdict.
-    pub(crate) fn tick(&self, verdict: &mut Verdict) {
+    /// Notes the cluster's time at a moment, a point and what the members report, and adds the lag to their verdict.
+    pub(crate) fn tick(&self, verdict: &mut Verdict, time: Option<(Duration, Instant)>) {
+        time.inspect(|(time, at)| self.time.set(*time, *at));
         let (present, now) = (self.present(), self.origin.elapsed());
         let mut shared = self.shared.lock();
         let reported = verdict.members.values().map(|member| member.archived_index).max();
         shared.timeline.note_safe(reported.unwrap_or_default());
-        shared.timeline.note(present, now);
+        present.inspect(|present| shared.timeline.note(*present, now));
         let shipped = shared.leading.as_ref().and_then(|leading| leading.head);
         let shipped = shipped.map_or(shared.timeline.safe(), |head| head.last());
         self.hold.keep_after(Shipper::needs_after(shipped));
@@ -174,7 +179,7 @@ impl Archiving {
 
     /// Waits a little until what was applied is in the backup, if this node ships it and the bucket works.
     pub(crate) async fn flush(&self) {
-        let (goal, deadline) = (self.present().index, Instant::now() + FLUSH_PATIENCE);
+        let (goal, deadline) = (self.applied.lock().0, Instant::now() + FLUSH_PATIENCE);
         let is_pending = || {
             let shared = self.shared.lock();
             let works = |leading: &Leading| leading.log_error.is_none() && leading.upkeep_error.is_none();
@@ -217,10 +222,6 @@ impl Shared {
             }
         }
     }
-}
-
-fn time_of_day() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 /// The lag from which health has a finding.

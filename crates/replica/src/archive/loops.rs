@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate_archive::{ArchiveError, HeadState, Member, Shipment, Shipper, Snapshot, Source, Upkeep, Writer};
+use quorate_archive::{
+    ArchiveError, HeadState, Member, Point, Shipment, Shipper, Snapshot, Source, Upkeep, Writer,
+};
 use quorate_node::health::TICK;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Index, Status, Term};
@@ -32,7 +34,7 @@ impl Archiving {
                 shipper.forget();
                 pace = Pace::new();
             }
-            let present = self.present();
+            let Some(present) = self.present() else { continue };
             let is_idle = shipper.head().is_some_and(|head| head.last() >= present.index);
             if is_idle || !(pace.is_due() || shared.is_urgent) {
                 continue;
@@ -92,7 +94,7 @@ impl Archiving {
                 .leading
                 .as_ref()
                 .map(|it| (it.term, it.head, it.is_outdated));
-            let Some((term, Some(head), false)) = leading else {
+            let (Some((term, Some(head), false)), Some(time)) = (leading, self.time.now()) else {
                 continue;
             };
             if led.replace((term, head.lineage())) != Some((term, head.lineage())) {
@@ -112,7 +114,7 @@ impl Archiving {
                 term,
                 begun,
             };
-            let outcome = match upkeep.step(&head, SystemTime::now(), &mut member) {
+            let outcome = match upkeep.step(&head, SystemTime::UNIX_EPOCH + time, &mut member) {
                 // Nobody sees the error if the reason is that the node no longer leads.
                 Err(ArchiveError::Stopped) if !member.goes_on() => {
                     Err(ArchiveError::Local(SCARCE.to_owned()))
@@ -152,7 +154,12 @@ impl Member for Leader<'_> {
                 &self.archiving.snapshots,
                 self.archiving.shared.lock().snapshots.clone(),
             );
-            for (id, point) in begun.into_iter().filter(|(id, _)| id.index >= index) {
+            for (id, revision, at) in begun.into_iter().filter(|(id, ..)| id.index >= index) {
+                // The age is read first, so that no state is dated too early.
+                let (age, now) = (
+                    at.elapsed(),
+                    self.archiving.time.now().ok_or(ArchiveError::Stopped)?,
+                );
                 let files = match snapshots.send(id) {
                     Err(StorageError::NoSnapshot { .. }) => continue,
                     opened => opened.map_err(|error| local(&error))?,
@@ -161,7 +168,7 @@ impl Member for Leader<'_> {
                     cluster: self.identity.cluster,
                     kind: self.kind.map(str::to_owned),
                     meta: snapshots.meta(id).map_err(|error| local(&error))?,
-                    point,
+                    point: Point::new(id.index, revision, now.saturating_sub(age)),
                     files,
                     id: getrandom::u64().map_err(|error| local(&error))?,
                 });

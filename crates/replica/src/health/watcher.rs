@@ -98,24 +98,30 @@ impl<W> Watcher<W> {
                     .fold(clocks.real, |real, it| real + *it.clock_step.lock()),
                 ..clocks
             };
-            let verdict = Arc::new(self.judge(&status, clocks));
+            let mut verdict = self.judge(&status, clocks);
             let report = self.monitor.report().encode();
             match &self.sources.peers {
                 Peers::Sockets(links) => links.publish(report),
                 Peers::Local(network) => network.publish_report(status.id, report),
             }
-            if let Some(supervision) = self.sources.supervision.clone() {
+            let time = self.cluster_time(&verdict, &status, clocks);
+            let time = time.map(|time| (time, self.origin + clocks.monotonic));
+            if let Some(supervision) = &self.sources.supervision {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
-                match self.cluster_time(&verdict, &status, clocks) {
-                    Some(time) => supervision.set_time(time, self.origin + clocks.monotonic),
+                match time {
+                    Some((time, at)) => supervision.time.set(time, at),
                     // The first commands wait for the time.
                     None if clocks.monotonic < 4 * TICK => next = Instant::now() + TICK / 25,
                     None => {}
                 }
             }
+            if let Some(archiving) = &self.sources.archiving {
+                archiving.tick(&mut verdict, time);
+            }
             if let Some(successor) = self.monitor.successor() {
                 (self.sources.hand_over)(successor);
             }
+            let verdict = Arc::new(verdict);
             self.board.post(Arc::clone(&verdict));
             self.log(&verdict, &status);
         }
@@ -202,11 +208,7 @@ impl<W> Watcher<W> {
             program: self.sources.supervision.as_ref().map(|own| own.notices.program()),
             ..Sample::new(status, clocks.real)
         };
-        let mut verdict = self.monitor.tick(now, &sample);
-        if let Some(archiving) = &self.sources.archiving {
-            archiving.tick(&mut verdict);
-        }
-        verdict
+        self.monitor.tick(now, &sample)
     }
 
     /// The troubles that are not waits.

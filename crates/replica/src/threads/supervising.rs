@@ -33,7 +33,7 @@ impl Supervising {
             return;
         }
         let status = Arc::clone(&self.status.borrow());
-        let time_of_day = self.supervision.time_of_day();
+        let time_of_day = self.supervision.time.now();
         let tick = Tick {
             node: status.id,
             // The entries of a leader carry the time, so they wait until it is known.
