@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::health::Span;
+use quorate_node::health::{Span, TICK};
 use quorate_node::supervisor::{Notices, Program};
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
 
 use crate::clock::ClusterTime;
 use crate::driver::Failure;
-use crate::error::Stopped;
+use crate::error::{ProposeError, Stopped};
 use crate::health::{Cause, Effect, Finding};
 use crate::machine::Machine;
 use crate::replica::Replica;
@@ -54,19 +54,21 @@ impl Supervision {
         let troubles = self.notices.troubles().into_iter();
         let troubles =
             troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail));
-        troubles.chain(self.log_time_ahead())
-    }
-
-    fn log_time_ahead(&self) -> Option<Finding> {
-        let ahead = self.notices.log_time().checked_sub(self.time.now()?)?;
-        (ahead > MOST_AHEAD).then(|| {
+        troubles.chain(self.time_behind_log().map(|time| {
             let detail = format!(
-                "has a time in its log that is {} ahead of the members' clocks: timers may have fired early, and \
-                 `context.now()` stays ahead until the clocks reach it",
-                Span(ahead)
+                "has a time in its log that is {} ahead of the members' clocks: timers may have fired early. Once all \
+                 clocks are right, call `Replica::rewind_time` on one member",
+                Span(self.notices.log_time().saturating_sub(time))
             );
             Finding::new(None, Cause::ClockSkew, Effect::Warning, detail)
-        })
+        }))
+    }
+
+    /// The cluster's time, if the log's time is far ahead of it.
+    fn time_behind_log(&self) -> Option<Duration> {
+        self.time
+            .now()
+            .filter(|time| *time + MOST_AHEAD < self.notices.log_time())
     }
 }
 
@@ -85,6 +87,31 @@ impl<M: Machine> Replica<M> {
     /// If the node stops first.
     pub async fn wait_for_version(&self, version: u32) -> Result<(), Stopped> {
         self.wait_for_progress(|(now, _)| *now >= Some(version)).await
+    }
+
+    /// Takes [`Context::now`](crate::Context::now) back to the clocks of a majority, if this node's health reports that
+    /// it is ahead of them. Returns false if not. Each timer keeps the time that it has left, and the times in your state
+    /// stay as they are. Call it only when all clocks are right.
+    ///
+    /// # Errors
+    /// [`ProposeError::TooNew`] while a member is not heard or runs release 0.2.0, and [`ProposeError::Unknown`] after
+    /// the request timeout. It is safe to call it again.
+    pub async fn rewind_time(&self) -> Result<bool, ProposeError> {
+        let supervision = self.shared.supervision.as_ref();
+        let Some(supervision) = supervision.filter(|it| it.time_behind_log().is_some()) else {
+            return Ok(false);
+        };
+        // Members that have not heard of a corrected clock yet still stamp their commands ahead.
+        tokio::time::sleep(4 * TICK).await;
+        let deadline = Instant::now() + self.shared.request_timeout;
+        while let Some(time) = supervision.time_behind_log() {
+            if Instant::now() >= deadline {
+                return Err(self.failure().map_or(ProposeError::Unknown, Into::into));
+            }
+            drop(self.shared.inbox.propose(supervision.notices.rewind(time)?));
+            tokio::time::sleep(TICK).await;
+        }
+        Ok(true)
     }
 
     pub(crate) async fn wait_for_progress(
@@ -150,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_clock_of_three_moves_no_time_and_no_backup_and_two_are_reported() {
+    async fn one_clock_of_three_moves_no_time_and_no_backup_and_two_are_undone() {
         let (month, begun) = (Duration::from_secs(30 * 86_400), SystemTime::now());
         let [data, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let archive = ArchiveConfig::new(folder.path().to_str().unwrap()).unwrap();
@@ -191,6 +218,8 @@ mod tests {
             while !nodes.iter().all(|node| node.health().findings.iter().any(is_it)) {
                 pause().await;
             }
+            assert_eq!(nodes[1].rewind_time().await, Ok(true));
+            assert!(nodes[2].propose(()).await.unwrap() < SystemTime::now() + MOST_AHEAD);
         };
         tokio::time::timeout(Duration::from_secs(60), story)
             .await

@@ -81,6 +81,7 @@ impl Report {
             commands: self.program.map_or(0, |program| program.commands),
             state: self.program.map_or(0, |program| program.state),
             archived_index: self.archived_index.0,
+            can_rewind: self.program.is_some_and(|program| program.can_rewind),
         };
         while wire.encoded_len() >= MAX_BYTES && wire.findings.pop().is_some() {}
         [&[VERSION][..], &wire.encode_to_vec()].concat().into()
@@ -130,6 +131,7 @@ impl Report {
                 version: wire.version,
                 commands: wire.commands,
                 state: wire.state,
+                can_rewind: wire.can_rewind,
             }),
             archived_index: Index(wire.archived_index),
         })
@@ -171,6 +173,8 @@ struct WireReport {
     state: u64,
     #[prost(uint64, tag = "16")]
     archived_index: u64,
+    #[prost(bool, tag = "17")]
+    can_rewind: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

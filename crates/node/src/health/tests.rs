@@ -503,6 +503,7 @@ fn example() -> Report {
             version: 2,
             commands: 77,
             state: 78,
+            can_rewind: false,
         }),
         archived_index: Index::ZERO,
     }

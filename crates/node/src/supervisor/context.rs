@@ -85,7 +85,8 @@ impl<S> Context<'_, S> {
         self.effects.version
     }
 
-    /// The time at which the command was proposed, by the clocks of a majority of the voters. It never goes back.
+    /// The time at which the command was proposed, by the clocks of a majority of the voters. It goes back only if you
+    /// call `Replica::rewind_time`.
     #[must_use]
     #[allow(clippy::disallowed_types, reason = "it comes from the log, not from a clock")]
     pub fn now(&self) -> std::time::SystemTime {

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::comparison::{Comparison, Memory, StateDigest};
 use super::context::Effects;
-use super::entries::{Own, Upgrade};
+use super::entries::{Own, Shift, Upgrade};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::timers::Timers;
@@ -89,6 +89,7 @@ impl<A: Application> Supervisor<A> {
             version: A::VERSION,
             commands: commands.hash(),
             state: state.hash(),
+            can_rewind: true,
         };
         Self {
             application,
@@ -229,6 +230,7 @@ impl<A: Application> Supervisor<A> {
             state: hash_bytes(&encoded_state),
             version: self.effects.version,
             commands: hash_bytes(&encoded),
+            can_rewind: true,
         };
         self.recorded = Some(Recorded {
             program,
@@ -247,7 +249,12 @@ impl<A: Application> Supervisor<A> {
         self.begin(id);
         match own {
             Own::Upgrade(upgrade) => return self.upgrade(upgrade),
-            Own::Time(time) => {
+            Own::Shift(Shift { from, .. }) if self.effects.time < from => {}
+            Own::Shift(Shift { from, to }) if to < from => {
+                self.effects.timers.rewind(self.effects.time - to);
+                (self.effects.time, self.waited) = (to, Duration::ZERO);
+            }
+            Own::Time(time) | Own::Shift(Shift { to: time, .. }) => {
                 self.patience = Duration::ZERO;
                 self.advance(time)?;
             }
@@ -273,7 +280,14 @@ impl<A: Application> Supervisor<A> {
     fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let (program, mut upgrade) = (self.program(), self.effects.notices.upgrade());
         let peers = || members.iter().copied().filter(|member| *member != tick.node);
-        let is_other = |member: &NodeId| tick.programs.get(member).is_some_and(|theirs| *theirs != program);
+        let machine = |it: &Program| (it.version, it.commands, it.state);
+        let is_other = |member: &NodeId| {
+            tick.programs
+                .get(member)
+                .is_some_and(|it| machine(it) != machine(&program))
+        };
+        let can_rewind = |member: &NodeId| tick.programs.get(member).is_some_and(|it| it.can_rewind);
+        upgrade.without_rewind = peers().filter(|member| !can_rewind(member)).collect();
         upgrade.others = peers().filter(is_other).collect();
         upgrade.unheard = peers()
             .filter(|member| !tick.programs.contains_key(member))
@@ -282,12 +296,18 @@ impl<A: Application> Supervisor<A> {
             .recorded
             .as_ref()
             .is_some_and(|recorded| recorded.program == program);
+        // The first one gives the time to members that a snapshot of 0.1 has left without it. No other may undo a rewind.
+        let logged = if self.recorded.is_none() {
+            self.effects.time
+        } else {
+            0
+        };
         (!is_recorded && upgrade.others.is_empty() && upgrade.unheard.is_empty()).then(|| {
             Own::Upgrade(Upgrade {
                 version: program.version,
                 commands: self.commands.encode(),
                 state: self.state.encode(),
-                time: self.effects.time.max(micros(tick.time_of_day)),
+                time: logged.max(micros(tick.time_of_day)),
             })
         })
     }
@@ -301,8 +321,8 @@ impl<A: Application> Supervisor<A> {
             return (due <= clock).then_some(Own::Time(clock));
         }
         // A wrong clock has left the log's time in the future, where no stamp moves it. Timers still get their duration.
-        let measured = logged.saturating_add(micros(self.waited));
-        (due <= measured || self.waited >= REPEAT_AFTER).then_some(Own::Time(measured))
+        let (from, to) = (logged, logged.saturating_add(micros(self.waited)));
+        (due <= to || self.waited >= REPEAT_AFTER).then_some(Own::Shift(Shift { from, to }))
     }
 }
 
@@ -376,9 +396,9 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
-        self.effects.notices.set_log_time(self.effects.time);
         let mut entries: Vec<Own> = Vec::new();
         let due = [self.due_upgrade(tick, members), self.due_time(tick)];
+        self.effects.notices.set_log_time(self.effects.time);
         self.patience = self.patience.saturating_sub(tick.passed);
         if tick.is_leader && self.patience.is_zero() {
             entries.extend(due.into_iter().flatten());

@@ -24,6 +24,19 @@ pub(super) enum Own {
     /// The hash that is right. A member that has found another stops.
     #[prost(message, tag = "5")]
     Verdict(Found),
+    /// The time moves on or back, unless it has gone back since this was proposed.
+    #[prost(message, tag = "6")]
+    Shift(Shift),
+}
+
+/// Both times are in microseconds since 1970.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Shift {
+    /// The time that the proposer has seen in the log.
+    #[prost(uint64, tag = "1")]
+    pub(super) from: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) to: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -58,14 +71,19 @@ pub(super) struct Found {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Wire {
-    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6")]
     own: Option<Own>,
 }
 
 impl Own {
     pub(super) fn into_entry(self) -> Bytes {
-        let body = Wire { own: Some(self) }.encode_to_vec();
-        [&[MARK, FORMAT][..], &body].concat().into()
+        // The last known field of a oneof counts. So release 0.2.0 takes a shift forward for a time, and stops at one back.
+        let earlier = match self {
+            Self::Shift(Shift { from, to }) if to >= from => Some(Self::Time(to)),
+            _ => None,
+        };
+        let [earlier, body] = [earlier, Some(self)].map(|own| Wire { own }.encode_to_vec());
+        [&[MARK, FORMAT][..], &earlier, &body].concat().into()
     }
 
     pub(super) fn of_entry(entry: &[u8]) -> Option<Self> {
@@ -83,6 +101,7 @@ pub(crate) fn describe(entry: &[u8]) -> Option<String> {
     Some(match Own::of_entry(entry)? {
         Own::Upgrade(upgrade) => format!("all members run version {}", upgrade.version),
         Own::Time(time) => format!("timers are due: the time is {time} microseconds since 1970"),
+        Own::Shift(Shift { to, .. }) => format!("the time is set to {to} microseconds since 1970"),
         Own::Check(_) => "the members compare their states".to_owned(),
         Own::Found(found) => format!("a member has hashed its state at entry {}", found.check),
         Own::Verdict(found) => format!("the states at entry {} were compared", found.check),

@@ -6,7 +6,7 @@
 //! - The log records the version in effect and the [`Shape`](crate::encoding::Shape) of its commands, once every
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A command that a member cannot read whole stops that member.
-//! - Time comes from the stamps of commands, and from the leader when a timer is due. It never goes back.
+//! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it back.
 //! - A member whose state differs from that of the others stops.
 //! - Members of releases without a supervisor ignore stamps and the end of a snapshot. They announce no program, so the
 //!   first version is recorded, and comparisons begin, only when the last of them is gone. None can join after that.
@@ -98,6 +98,8 @@ pub struct Program {
     pub commands: u64,
     /// A hash of the shape of its state.
     pub state: u64,
+    /// True if its release of Quorate can apply the entry of [`Notices::rewind`].
+    pub can_rewind: bool,
 }
 
 /// A command that was not applied, because not all members know it yet.

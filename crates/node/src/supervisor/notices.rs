@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::NodeId;
 
 use super::changes::{ChangeLog, Forgotten};
+use super::entries::{Own, Shift};
 use super::stamp::Stamp;
 use super::{Program, TooNew, list, micros};
 use crate::machine::Machine;
@@ -34,6 +35,8 @@ pub(super) struct Upgrade {
     pub(super) others: Vec<NodeId>,
     /// The members that have not told their program lately.
     pub(super) unheard: Vec<NodeId>,
+    /// Those, and the members whose release would stop at a rewind.
+    pub(super) without_rewind: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,6 +77,27 @@ impl Notices {
 
     pub(super) fn set_log_time(&self, micros: u64) {
         self.log_time.store(micros, Ordering::Relaxed);
+    }
+
+    /// The entry that takes the log's time back from [`Self::log_time`] to `time_of_day`, and the timers with it.
+    ///
+    /// # Errors
+    /// If a member may not be able to apply it.
+    pub fn rewind(&self, time_of_day: Duration) -> Result<Bytes, TooNew> {
+        let (from, to, upgrade) = (micros(self.log_time()), micros(time_of_day), self.upgrade());
+        let reason = match upgrade.without_rewind.as_slice() {
+            [] if upgrade.is_recorded => return Ok(Own::Shift(Shift { from, to }).into_entry()),
+            [] => "the members do not run the same program yet".to_owned(),
+            members => format!(
+                "{} must first run a release of Quorate after 0.2.0, and be heard",
+                list(members.to_vec())
+            ),
+        };
+        let may_pass_soon = false;
+        Err(TooNew {
+            reason,
+            may_pass_soon,
+        })
     }
 
     /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.

@@ -381,22 +381,30 @@ fn a_timer_fires_once_at_its_time_across_restarts_and_leaders() {
 }
 
 #[test]
-fn timers_get_their_duration_after_a_clock_was_far_ahead() {
+fn timers_keep_their_duration_while_the_time_is_ahead_and_when_it_goes_back() {
     let (mut cluster, year) = (Cluster::settled(), Duration::from_secs(365 * 86_400));
     cluster.now += year;
     cluster.propose(1, Command::Add(0)).unwrap();
     cluster.now -= year;
     cluster.pass(10);
-    cluster
-        .propose(
-            1,
-            Command::AddIn {
-                seconds: 5,
-                amount: 1,
-            },
-        )
-        .unwrap();
-    cluster.pass(4);
+    let (seconds, amount) = (5, 1);
+    cluster.propose(1, Command::AddIn { seconds, amount }).unwrap();
+    cluster.pass(2);
+    let notices = Arc::clone(cluster.member(2).own().notices());
+    let third = cluster.running.remove(&NodeId(3)).unwrap();
+    cluster.tick();
+    assert!(notices.rewind(cluster.now).unwrap_err().reason.contains("n3"));
+    cluster.running.insert(NodeId(3), third);
+    cluster.tick();
+    // The leader's next entry is under way, and two members call at once.
+    let (from, back) = (micros(notices.log_time()), notices.rewind(cluster.now).unwrap());
+    let on = entries::Own::Shift(entries::Shift { from, to: from + 1 }).into_entry();
+    check_golden("supervisor-shifts-v1.txt", [&on, &back]);
+    for entry in [&back, &on, &back] {
+        cluster.commit(entry.clone());
+        cluster.pass(u64::from(entry == &back));
+    }
+    assert!(notices.log_time() < cluster.now - Duration::from_secs(1));
     assert_eq!(cluster.totals(), [0; 3]);
     cluster.pass(2);
     assert_eq!(cluster.totals(), [1; 3]);
@@ -558,17 +566,22 @@ fn eventful() -> Cluster {
     cluster
 }
 
-#[test]
-fn entries_and_snapshots_are_as_in_the_golden_file() {
-    let mut cluster = eventful();
-    let snapshot = cluster.member(1).snapshot();
-    let hex = |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
-    let text: String = cluster.log.iter().chain([&snapshot]).map(hex).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/supervisor-v1.txt");
+fn check_golden<'a>(name: &str, lines: impl IntoIterator<Item = &'a Bytes>) {
+    let text: String = lines.into_iter().map(|bytes| format!("{bytes:x}\n")).collect();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden")
+        .join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &text).unwrap();
     }
     assert_eq!(std::fs::read_to_string(path).unwrap(), text);
+}
+
+#[test]
+fn entries_and_snapshots_are_as_in_the_golden_file() {
+    let mut cluster = eventful();
+    let snapshot = cluster.member(1).snapshot();
+    check_golden("supervisor-v1.txt", cluster.log.iter().chain([&snapshot]));
     let total = cluster.member(1).total();
     assert_eq!(cluster.replay(new::<2>(0)), Ok(total));
     assert_eq!(restored::<1>(snapshot.clone()).unwrap().snapshot(), snapshot);

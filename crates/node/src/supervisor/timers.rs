@@ -39,6 +39,13 @@ impl Timers {
         self.remove(name)
     }
 
+    /// Makes all timers due that much earlier.
+    pub(super) fn rewind(&mut self, by: u64) {
+        for (name, (due, command)) in std::mem::take(self).by_name {
+            self.set(name, due.saturating_sub(by), command);
+        }
+    }
+
     /// The times and names. The bytes of a command may differ between members, by the order of a hash map.
     pub(super) fn schedule(&self) -> &BTreeSet<(u64, String)> {
         &self.by_time
