@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::sessions::{Command, Outstanding, Refusal, Seq, SessionId, TimeToLive};
 use quorate_node::{DriverInput, Failure};
-use quorate_raft::{Consistency, Entry, Index, NodeId, Payload};
+use quorate_raft::{Consistency, Entry, Index, NodeId, Payload, Rejection};
 
 use super::cluster::{Cluster, Event};
 use super::problem::{Kind, Problem};
@@ -158,7 +158,10 @@ impl Cluster<'_> {
                 )
             }
         };
-        let (text, time_of_day) = (call.text.clone(), self.time_of_day(node));
+        let (text, Some(time_of_day)) = (call.text.clone(), self.cluster_time(node)?) else {
+            let failure = Failure::Rejected(Rejection::NoLeader);
+            return self.answer(node, Some(line), Outcome::Failed(failure), true);
+        };
         let running = self.running(node).expect("it was chosen because it runs");
         let command = match running.process.stamp(command, time_of_day) {
             Ok(command) => command,

@@ -168,7 +168,10 @@ impl<'a> Cluster<'a> {
 
     /// The time since 1970 by a member's clock.
     pub(super) fn time_of_day(&self, node: NodeId) -> Duration {
-        FIRST_DAY + self.now() + self.skipped + self.members[&node].clock_ahead
+        match self.members[&node].wrong_clock {
+            Some((time, until)) if self.now() < until => time,
+            _ => FIRST_DAY + self.now() + self.skipped + self.members[&node].clock_ahead,
+        }
     }
 
     /// The name of a member in a report, with its release if there are two.
@@ -230,4 +233,4 @@ fn network_profile(is_lossy: bool) -> NetworkProfile {
 }
 
 /// The time since 1970 at which each run begins: 1 January 2030.
-const FIRST_DAY: Duration = Duration::from_secs(1_893_456_000);
+pub(super) const FIRST_DAY: Duration = Duration::from_secs(1_893_456_000);

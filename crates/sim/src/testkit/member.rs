@@ -11,14 +11,14 @@ use quorate_node::codec::frame::{self, Frame};
 use quorate_node::driver::{Driver, DriverInput, InputOf};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::storage::Storage;
-use quorate_node::supervisor::{Program, Tick};
+use quorate_node::supervisor::{ClusterClock, Program, Tick};
 use quorate_node::transfer::{self, Receiver, Sender, Stream};
 use quorate_node::{SnapshotPolicy, health};
 use quorate_raft::{
     Configuration, Delivery, EntryId, Index, MemberKind, Node, NodeId, RoleKind, SendSnapshot,
 };
 
-use super::cluster::{Cluster, Event, Work};
+use super::cluster::{Cluster, Event, FIRST_DAY, Work};
 use super::ports::Outputs;
 use super::problem::{Kind, Problem};
 use super::program::{Caller, Outcome, Process, Release, Task};
@@ -33,6 +33,8 @@ pub(super) struct Member {
     pub(super) release: Release,
     pub(super) has_run_new: bool,
     pub(super) clock_ahead: Duration,
+    /// The time that its clock shows instead, and the end of that.
+    pub(super) wrong_clock: Option<(Duration, Duration)>,
     pub(super) running: Option<Running>,
 }
 
@@ -45,6 +47,7 @@ pub(super) struct Running {
     tasks: VecDeque<Task>,
     /// The release of each other member, and the time at which it has reported that.
     heard: BTreeMap<NodeId, (Program, Duration)>,
+    clock: ClusterClock,
     next_report: Duration,
     since_upkeep: Duration,
     /// True if its state has come from a snapshot.
@@ -62,6 +65,7 @@ impl Member {
         let mut host = Server::new(seed, (node, MemberKind::Full), profile, first);
         Self {
             clock_ahead: host.rng.span(Duration::ZERO, MOST_SKEW),
+            wrong_clock: None,
             host,
             release,
             has_run_new: false,
@@ -111,6 +115,7 @@ impl Cluster<'_> {
             process,
             tasks: VecDeque::new(),
             heard: BTreeMap::new(),
+            clock: ClusterClock::default(),
             next_report: Duration::ZERO,
             since_upkeep: Duration::ZERO,
             is_restored,
@@ -250,7 +255,7 @@ impl Cluster<'_> {
     }
 
     fn tick(&mut self, node: NodeId) -> Result<(), Problem> {
-        let (now, passed, time_of_day) = (self.now(), self.profile.tick, self.time_of_day(node));
+        let (now, passed, time_of_day) = (self.now(), self.profile.tick, self.cluster_time(node)?);
         let life = self.members[&node].host.life;
         // As in production, a report counts for two election timeouts.
         let report_lasts = passed * self.profile.election_ticks * 2;
@@ -269,8 +274,8 @@ impl Cluster<'_> {
         let is_leader = running.leads();
         let tick = Tick {
             node,
-            is_leader,
-            time_of_day,
+            is_leader: is_leader && time_of_day.is_some(),
+            time_of_day: time_of_day.unwrap_or_default(),
             passed,
             programs,
         };
@@ -290,9 +295,29 @@ impl Cluster<'_> {
             .try_for_each(|command| self.propose(node, command, None))
     }
 
-    /// Tells the members that it reaches which release this one runs, as its report of health does.
+    /// The cluster's time at a member that runs, if it knows it. Checks that it does not follow the wrong clock.
+    pub(super) fn cluster_time(&mut self, node: NodeId) -> Result<Option<Duration>, Problem> {
+        let (now, own, peers) = (self.now(), self.time_of_day(node), self.members.len() - 1);
+        let latest = FIRST_DAY + now + self.skipped + MOST_SKEW;
+        let running = self.running(node).expect("the caller has just seen it run");
+        let status = running.driver.status();
+        running.clock.observe(node, own, now);
+        // Left out: a member that has known a leader and has no report at all. It goes by its own clock.
+        if status.leader.is_some() && !running.heard.is_empty() {
+            running.clock.note_leader(now);
+        }
+        match running.clock.time(node, &status.configuration, now) {
+            // A slow clock may hold the time back while another is unknown.
+            Some(time) if time > latest || time < FIRST_DAY && running.heard.len() == peers => {
+                Kind::Quorate.found(format!("The time of member {} follows one wrong clock.", node.0))
+            }
+            time => Ok(time),
+        }
+    }
+
+    /// Tells the members that it reaches this one's release and clock, as its report of health does.
     fn report(&mut self, node: NodeId) {
-        let now = self.now();
+        let (now, time_of_day) = (self.now(), self.time_of_day(node));
         let Some(running) = self.running(node).filter(|running| running.next_report <= now) else {
             return;
         };
@@ -304,6 +329,7 @@ impl Cluster<'_> {
                 && !self.network.is_cut(node, *peer)
             {
                 running.heard.insert(node, (program, now));
+                running.clock.observe(node, time_of_day, now);
             }
         }
     }

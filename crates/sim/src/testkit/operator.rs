@@ -78,6 +78,14 @@ impl Cluster<'_> {
                 self.tell(&format!("{time:?} pass"));
                 self.skipped += time;
             }
+            Action::WrongClock(time) => {
+                let node = NodeId(1 + self.seed % self.setup.settings.members);
+                self.tell(&format!(
+                    "the clock of member {} is decades off for {lasts:?}",
+                    node.0
+                ));
+                self.member(node).wrong_clock = Some((time, self.now() + lasts));
+            }
             Action::Deploy(release, death) => self.deploy(node, release, death, lasts)?,
             Action::UpgradeAll if self.reference.version().is_none() => {}
             Action::UpgradeAll => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::NodeId;
 
+use super::cluster::FIRST_DAY;
 use super::program::Release;
 use crate::cut::Cut;
 use crate::rng::{Chance, Rng, Stream};
@@ -37,6 +38,8 @@ pub(super) enum Action {
     Snapshot,
     /// The time of day jumps ahead on all members, so that long timers fire.
     SkipTime(Duration),
+    /// One clock, the same in each such step of a run, shows this time since 1970 for a while.
+    WrongClock(Duration),
     /// The member ends, and starts as this release.
     Deploy(Release, Death),
     /// All members stop in good order, and start as the new release.
@@ -101,6 +104,9 @@ fn fault(kind: u64, members: &[NodeId], rng: &mut Rng) -> Action {
             Action::Partition(rng.pick(&[Cut::halves, Cut::isolate, Cut::one_way])(members, rng))
         }
         4 => Action::SkipTime(Duration::from_secs(*rng.pick(&[1, 10, 60, 3_600, 86_400]))),
+        5 if members.len() > 2 && rng.coin() => {
+            Action::WrongClock(*rng.pick(&[FIRST_DAY / 2, FIRST_DAY * 2]))
+        }
         _ => Action::Snapshot,
     }
 }
