@@ -2,6 +2,7 @@
 //!
 //! - Clocks are kept as the times that they showed at the origin of the monotonic clock. So a member that falls silent
 //!   still counts, and a clock that is set changes no other reading.
+//! - After a start, clocks that disagree wait a second for the missing ones, so that a slow one does not decide.
 //! - Reports arrive late. So the own clock is used as long as it is at most a second ahead of the majority's.
 //!
 //! Left out: reading clocks, and the way of the readings between members.
@@ -38,12 +39,14 @@ impl ClusterClock {
         let mut known: Vec<Duration> = voters.map(|(_, origin)| *origin).collect();
         known.sort_unstable_by(|a, b| b.cmp(a));
         let is_reached = |time: &&Duration| members.has_quorum(|node| self.origins.get(&node) >= Some(time));
+        let is_near = |node, time| self.origins.get(&node).is_some_and(|it| *it <= time + TOLERANCE);
         let own = self.origins.get(&own)?;
         let reached = match known.iter().find(is_reached) {
+            Some(reached) if members.has_quorum(|node| is_near(node, *reached)) => reached,
+            _ if now < self.joined? + PATIENCE => return None,
             Some(reached) => reached,
             // Members of 0.1 send no reports, and links may be cut. A majority of the known clocks decides then.
-            None if now >= self.joined? + PATIENCE => known.get(known.len() / 2).unwrap_or(own),
-            None => return None,
+            None => known.get(known.len() / 2).unwrap_or(own),
         };
         let agrees = own.checked_sub(*reached).is_some_and(|ahead| ahead <= TOLERANCE);
         Some(if agrees { own } else { reached }.saturating_add(now))
@@ -77,7 +80,8 @@ mod tests {
             assert_eq!(time(&[1, 2, 3], &clocks, 5), Some(55), "{clocks:?}");
         }
         assert_eq!(time(&[1, 2, 3, 4, 5], &[900, 900, 50, 50, 50], 0), Some(50));
-        assert_eq!(time(&[1, 2, 3], &[900, 50], 0), Some(50), "n3 is unheard");
+        assert_eq!(time(&[1, 2, 3], &[900, 50], 1), Some(51), "n3 is unheard");
+        assert_eq!(time(&[1, 2, 3], &[10, 50], 0), None, "n3 may yet decide");
         assert_eq!(time(&[1, 2, 3], &[50, 900, 900], 0), Some(900), "a majority does");
         assert_eq!(time(&[2], &[900, 50, 900], 0), Some(50), "learners do not count");
     }
