@@ -51,6 +51,8 @@ pub(crate) struct Supervisor<A> {
     knows_its_commands: bool,
     /// The time for which timers have waited since the log's time last moved.
     waited: Duration,
+    /// After a rewind, only shifts move the time until it has reached this. Other entries may be from before the rewind.
+    settles_at: u64,
     /// The time until the leader proposes an upgrade or the time again.
     patience: Duration,
     /// The state of the snapshot that was begun last, encoded and hashed.
@@ -107,6 +109,7 @@ impl<A: Application> Supervisor<A> {
             commands,
             state,
             waited: Duration::ZERO,
+            settles_at: 0,
             patience: Duration::ZERO,
             unchecked: None,
         }
@@ -160,7 +163,7 @@ impl<A: Application> Supervisor<A> {
 
     /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
     fn advance(&mut self, time: u64) -> Result<(), String> {
-        if time > self.effects.time {
+        if time > self.effects.time && self.effects.time >= self.settles_at {
             (self.effects.time, self.waited) = (time, Duration::ZERO);
         }
         let now = self.effects.time;
@@ -252,9 +255,12 @@ impl<A: Application> Supervisor<A> {
             Own::Shift(Shift { from, .. }) if self.effects.time < from => {}
             Own::Shift(Shift { from, to }) if to < from => {
                 self.effects.timers.rewind(self.effects.time - to);
-                (self.effects.time, self.waited) = (to, Duration::ZERO);
+                (self.effects.time, self.settles_at) = (to, to.saturating_add(micros(SETTLING)));
             }
             Own::Time(time) | Own::Shift(Shift { to: time, .. }) => {
+                if matches!(own, Own::Shift(_)) && time > self.effects.time {
+                    (self.effects.time, self.waited) = (time, Duration::ZERO);
+                }
                 self.patience = Duration::ZERO;
                 self.advance(time)?;
             }
@@ -280,12 +286,13 @@ impl<A: Application> Supervisor<A> {
     fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let (program, mut upgrade) = (self.program(), self.effects.notices.upgrade());
         let peers = || members.iter().copied().filter(|member| *member != tick.node);
-        let machine = |it: &Program| (it.version, it.commands, it.state);
-        let is_other = |member: &NodeId| {
-            tick.programs
-                .get(member)
-                .is_some_and(|it| machine(it) != machine(&program))
+        let differs = |it: &Program| {
+            Program {
+                can_rewind: true,
+                ..*it
+            } != program
         };
+        let is_other = |member: &NodeId| tick.programs.get(member).is_some_and(differs);
         let can_rewind = |member: &NodeId| tick.programs.get(member).is_some_and(|it| it.can_rewind);
         upgrade.without_rewind = peers().filter(|member| !can_rewind(member)).collect();
         upgrade.others = peers().filter(is_other).collect();
@@ -296,33 +303,30 @@ impl<A: Application> Supervisor<A> {
             .recorded
             .as_ref()
             .is_some_and(|recorded| recorded.program == program);
-        // The first one gives the time to members that a snapshot of 0.1 has left without it. No other may undo a rewind.
-        let logged = if self.recorded.is_none() {
-            self.effects.time
-        } else {
-            0
-        };
         (!is_recorded && upgrade.others.is_empty() && upgrade.unheard.is_empty()).then(|| {
             Own::Upgrade(Upgrade {
                 version: program.version,
                 commands: self.commands.encode(),
                 state: self.state.encode(),
-                time: logged.max(micros(tick.time_of_day)),
+                time: self.effects.time.max(micros(tick.time_of_day)),
             })
         })
     }
 
-    /// The entry that moves the time on, if a timer needs it.
+    /// The entry that moves the time on, if a timer needs it or no stamp can.
     fn due_time(&mut self, tick: &Tick<'_>) -> Option<Own> {
-        let due = self.effects.timers.next_due()?;
+        let (from, clock) = (self.effects.time, micros(tick.time_of_day));
+        let (due, entry): (_, &dyn Fn(_) -> _) = match from < self.settles_at {
+            true => (from + 1, &|to| Own::Shift(Shift { from, to })),
+            false => (self.effects.timers.next_due()?, &Own::Time),
+        };
         self.waited += tick.passed;
-        let (logged, clock) = (self.effects.time, micros(tick.time_of_day));
-        if logged <= clock.saturating_add(micros(FAR_AHEAD)) {
-            return (due <= clock).then_some(Own::Time(clock));
+        if from <= clock.saturating_add(micros(FAR_AHEAD)) {
+            return (due <= clock).then(|| entry(clock));
         }
         // A wrong clock has left the log's time in the future, where no stamp moves it. Timers still get their duration.
-        let (from, to) = (logged, logged.saturating_add(micros(self.waited)));
-        (due <= to || self.waited >= REPEAT_AFTER).then_some(Own::Shift(Shift { from, to }))
+        let measured = from.saturating_add(micros(self.waited));
+        (due <= measured || self.waited >= REPEAT_AFTER).then(|| entry(measured))
     }
 }
 
@@ -423,5 +427,7 @@ impl<A: Application> Supervise for Supervisor<A> {
 
 const NEWER_RELEASE: &str = "a newer release of Quorate has written it: upgrade this member";
 const REPEAT_AFTER: Duration = Duration::from_millis(250);
+/// Far longer than an entry is under way.
+const SETTLING: Duration = Duration::from_secs(60);
 /// More than clocks differ that are in order.
 const FAR_AHEAD: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ pub(super) enum Own {
     /// The hash that is right. A member that has found another stops.
     #[prost(message, tag = "5")]
     Verdict(Found),
-    /// The time moves on or back, unless it has gone back since this was proposed.
+    /// A rewind, or a step of the time soon after one. It is skipped if the time has gone back since it was proposed.
     #[prost(message, tag = "6")]
     Shift(Shift),
 }
@@ -77,13 +77,8 @@ struct Wire {
 
 impl Own {
     pub(super) fn into_entry(self) -> Bytes {
-        // The last known field of a oneof counts. So release 0.2.0 takes a shift forward for a time, and stops at one back.
-        let earlier = match self {
-            Self::Shift(Shift { from, to }) if to >= from => Some(Self::Time(to)),
-            _ => None,
-        };
-        let [earlier, body] = [earlier, Some(self)].map(|own| Wire { own }.encode_to_vec());
-        [&[MARK, FORMAT][..], &earlier, &body].concat().into()
+        let body = Wire { own: Some(self) }.encode_to_vec();
+        [&[MARK, FORMAT][..], &body].concat().into()
     }
 
     pub(super) fn of_entry(entry: &[u8]) -> Option<Self> {

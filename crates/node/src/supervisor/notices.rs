@@ -85,13 +85,12 @@ impl Notices {
     /// If a member may not be able to apply it.
     pub fn rewind(&self, time_of_day: Duration) -> Result<Bytes, TooNew> {
         let (from, to, upgrade) = (micros(self.log_time()), micros(time_of_day), self.upgrade());
-        let reason = match upgrade.without_rewind.as_slice() {
-            [] if upgrade.is_recorded => return Ok(Own::Shift(Shift { from, to }).into_entry()),
-            [] => "the members do not run the same program yet".to_owned(),
-            members => format!(
-                "{} must first run a release of Quorate after 0.2.0, and be heard",
-                list(members.to_vec())
-            ),
+        let reason = match list(upgrade.without_rewind.clone()) {
+            old if !old.is_empty() => {
+                format!("{old} must be heard, and run a release of Quorate after 0.2.0")
+            }
+            _ if !upgrade.is_recorded => "the members do not run the same program yet".to_owned(),
+            _ => return Ok(Own::Shift(Shift { from, to }).into_entry()),
         };
         let may_pass_soon = false;
         Err(TooNew {

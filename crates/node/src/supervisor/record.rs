@@ -35,6 +35,9 @@ pub(super) struct Record {
     /// The encoded shape of the state in effect. Empty if none is recorded.
     #[prost(bytes = "vec", tag = "8")]
     pub(super) state: Vec<u8>,
+    /// The time up to which only shifts move the time. Zero if there was no rewind.
+    #[prost(uint64, tag = "9")]
+    pub(super) settles_at: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -396,18 +396,26 @@ fn timers_keep_their_duration_while_the_time_is_ahead_and_when_it_goes_back() {
     assert!(notices.rewind(cluster.now).unwrap_err().reason.contains("n3"));
     cluster.running.insert(NodeId(3), third);
     cluster.tick();
-    // The leader's next entry is under way, and two members call at once.
-    let (from, back) = (micros(notices.log_time()), notices.rewind(cluster.now).unwrap());
-    let on = entries::Own::Shift(entries::Shift { from, to: from + 1 }).into_entry();
-    check_golden("supervisor-shifts-v1.txt", [&on, &back]);
-    for entry in [&back, &on, &back] {
-        cluster.commit(entry.clone());
-        cluster.pass(u64::from(entry == &back));
+    // Two members call at once. The leader's next entry and a command that is stamped ahead are under way.
+    let (ahead, back) = (notices.log_time(), notices.rewind(cluster.now).unwrap());
+    let command = Typed::<Sum<1>>::encode(Command::Add(0)).unwrap();
+    let late = notices.stamp::<Typed<Sum<1>>>(command, ahead).unwrap();
+    let (on, first) = (entries::Own::Time(micros(ahead) + 1), cluster.log.len());
+    for entry in [back.clone(), on.into_entry(), late, back] {
+        cluster.commit(entry);
+        cluster.restart::<1>(3);
+        (0..10).for_each(|_| cluster.tick());
     }
-    assert!(notices.log_time() < cluster.now - Duration::from_secs(1));
+    check_golden("supervisor-shifts-v1.txt", &cluster.log[first..][..2]);
+    assert!(notices.log_time() < cluster.now);
     assert_eq!(cluster.totals(), [0; 3]);
     cluster.pass(2);
     assert_eq!(cluster.totals(), [1; 3]);
+    cluster.pass(100);
+    assert!(
+        notices.log_time() < cluster.now - Duration::from_secs(30),
+        "the leader rests"
+    );
 }
 
 #[test]

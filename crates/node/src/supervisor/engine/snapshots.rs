@@ -122,6 +122,7 @@ impl<A: Application> Supervisor<A> {
                 .flat_map(|recorded| recorded.encoded_state.clone())
                 .collect(),
             time: self.effects.time,
+            settles_at: self.settles_at,
             timers: timers.collect(),
             forgotten_changes: changes.forgotten,
             changes: changes.kept.iter().cloned().collect(),
@@ -132,7 +133,7 @@ impl<A: Application> Supervisor<A> {
     fn take_record(&mut self, record: Record) -> Result<(), String> {
         (self.effects.version, self.effects.time) = (record.version, record.time);
         self.effects.notices.upgrade().version = (record.version != 0).then_some(record.version);
-        (self.recorded, self.waited) = (None, Duration::ZERO);
+        (self.recorded, self.waited, self.settles_at) = (None, Duration::ZERO, record.settles_at);
         if !record.commands.is_empty() {
             self.record(record.commands, record.state)?;
         }
