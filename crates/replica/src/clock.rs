@@ -1,35 +1,24 @@
 //! The clocks of this machine, read for [`LeaseClock`], and the cluster's time.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 pub use quorate_node::clock::{ClockReading, LeaseClock, Trust};
 
 /// The latest result of the node's [`ClusterClock`](quorate_node::supervisor::ClusterClock), for other threads. It runs
 /// on by the monotonic clock, so setting this machine's clock does not move it.
-pub(crate) struct ClusterTime {
-    started: Instant,
-    /// The time at the moment `started`, in nanoseconds since 1970. `u64::MAX` until enough clocks are known.
-    at_start: AtomicU64,
-}
+#[derive(Default)]
+pub(crate) struct ClusterTime(Mutex<Option<(Duration, Instant)>>);
 
 impl ClusterTime {
-    pub(crate) fn new() -> Self {
-        let (started, at_start) = (Instant::now(), AtomicU64::new(u64::MAX));
-        Self { started, at_start }
-    }
-
-    /// The time since 1970.
+    /// The time since 1970. `None` until enough clocks are known.
     pub(crate) fn now(&self) -> Option<Duration> {
-        let at_start = self.at_start.load(Ordering::Relaxed);
-        (at_start != u64::MAX).then(|| Duration::from_nanos(at_start) + self.started.elapsed())
+        self.0.lock().map(|(time, at)| time + at.elapsed())
     }
 
-    /// Records that it was `time` at the moment `at`.
-    pub(crate) fn set(&self, time: Duration, at: Instant) {
-        let at_start = time.saturating_sub(at.saturating_duration_since(self.started));
-        let nanos = u64::try_from(at_start.as_nanos()).unwrap_or(u64::MAX);
-        self.at_start.store(nanos, Ordering::Relaxed);
+    /// Records the time and the moment at which it was read, if it is known.
+    pub(crate) fn set(&self, reading: Option<(Duration, Instant)>) {
+        *self.0.lock() = reading;
     }
 }
 

@@ -37,7 +37,7 @@ impl Supervision {
             progress: watch::Sender::new((notices.version(), notices.last_change())),
             notices,
             programs: Mutex::default(),
-            time: ClusterTime::new(),
+            time: ClusterTime::default(),
             #[cfg(test)]
             clock_step: Mutex::default(),
         })
@@ -66,9 +66,8 @@ impl Supervision {
 
     /// The cluster's time, if the log's time is far ahead of it.
     fn time_behind_log(&self) -> Option<Duration> {
-        self.time
-            .now()
-            .filter(|time| *time + MOST_AHEAD < self.notices.log_time())
+        let time = self.time.now()?;
+        (time + MOST_AHEAD < self.notices.log_time()).then_some(time)
     }
 }
 
@@ -91,7 +90,7 @@ impl<M: Machine> Replica<M> {
 
     /// Takes [`Context::now`](crate::Context::now) back to the clocks of a majority, if this node's health reports that
     /// it is ahead of them. Returns false if not. Each timer keeps the time that it has left, and the times in your state
-    /// stay as they are. Call it only when all clocks are right.
+    /// stay as they are. Call it only when all clocks are right, and no member is to go back to release 0.2.0.
     ///
     /// # Errors
     /// [`ProposeError::TooNew`] while a member is not heard or runs release 0.2.0, and [`ProposeError::Unknown`] after
@@ -101,7 +100,7 @@ impl<M: Machine> Replica<M> {
         let Some(supervision) = supervision.filter(|it| it.time_behind_log().is_some()) else {
             return Ok(false);
         };
-        // Members that have not heard of a corrected clock yet still stamp their commands ahead.
+        // A leader that has not heard of a corrected clock yet would move the time ahead again.
         tokio::time::sleep(4 * TICK).await;
         let deadline = Instant::now() + self.shared.request_timeout;
         while let Some(time) = supervision.time_behind_log() {
@@ -202,10 +201,8 @@ mod tests {
                 step(0, month * u32::from(round >= 15));
                 let time = node.propose(()).await.unwrap();
                 for time in span().map(|span| span.last.time).into_iter().chain([time]) {
-                    assert!(
-                        (begun..SystemTime::now() + MOST_AHEAD).contains(&time),
-                        "{time:?}"
-                    );
+                    let right = begun..SystemTime::now() + MOST_AHEAD;
+                    assert!(right.contains(&time), "{time:?}");
                 }
                 pause().await;
             }

@@ -85,7 +85,7 @@ impl Archiving {
             hold: LogHold::default(),
             applied: Mutex::default(),
             shared: Mutex::default(),
-            time: ClusterTime::new(),
+            time: ClusterTime::default(),
             origin: Instant::now(),
         })))
     }
@@ -124,7 +124,7 @@ impl Archiving {
 
     /// Notes the cluster's time at a moment, a point and what the members report, and adds the lag to their verdict.
     pub(crate) fn tick(&self, verdict: &mut Verdict, time: Option<(Duration, Instant)>) {
-        time.inspect(|(time, at)| self.time.set(*time, *at));
+        self.time.set(time);
         let (present, now) = (self.present(), self.origin.elapsed());
         let mut shared = self.shared.lock();
         let reported = verdict.members.values().map(|member| member.archived_index).max();

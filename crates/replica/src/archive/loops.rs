@@ -156,10 +156,8 @@ impl Member for Leader<'_> {
             );
             for (id, revision, at) in begun.into_iter().filter(|(id, ..)| id.index >= index) {
                 // The age is read first, so that no state is dated too early.
-                let (age, now) = (
-                    at.elapsed(),
-                    self.archiving.time.now().ok_or(ArchiveError::Stopped)?,
-                );
+                let age = at.elapsed();
+                let now = self.archiving.time.now().ok_or(ArchiveError::Stopped)?;
                 let files = match snapshots.send(id) {
                     Err(StorageError::NoSnapshot { .. }) => continue,
                     opened => opened.map_err(|error| local(&error))?,

@@ -108,11 +108,10 @@ impl<W> Watcher<W> {
             let time = time.map(|time| (time, self.origin + clocks.monotonic));
             if let Some(supervision) = &self.sources.supervision {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
-                match time {
-                    Some((time, at)) => supervision.time.set(time, at),
-                    // The first commands wait for the time.
-                    None if clocks.monotonic < 4 * TICK => next = Instant::now() + TICK / 25,
-                    None => {}
+                supervision.time.set(time);
+                // The first commands wait for the time.
+                if time.is_none() && clocks.monotonic < 4 * TICK {
+                    next = Instant::now() + TICK / 25;
                 }
             }
             if let Some(archiving) = &self.sources.archiving {
