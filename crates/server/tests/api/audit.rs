@@ -3,14 +3,12 @@
 use std::fmt::{Debug, Write};
 use std::sync::{Mutex, OnceLock};
 
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_etcd_api::etcdserverpb::*;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use crate::harness::{Cluster, put, range};
-use crate::users::{User, cluster, guard};
+use crate::users::{User, cluster, guard, watch_create};
 
 /// Part of every value, password and token in this file. No log line may contain it.
 const SECRET: &str = "x7-secret-x7";
@@ -102,16 +100,6 @@ fn check_no_leak() {
     assert!(leaks.is_empty(), "{leaks:?}");
 }
 
-fn create(key: &str) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: key.to_owned().into(),
-            range_end: "z".into(),
-            ..Default::default()
-        })),
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
     log();
@@ -136,7 +124,7 @@ async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
     line(&["LeaseGrant", "lease ", "result=Ok", &format!("{:x}", granted.id)]).await;
     let _watch = client
         .watch
-        .watch(futures::stream::iter([create("audit-off-w")]))
+        .watch(futures::stream::iter([watch_create("audit-off-w", "z")]))
         .await
         .unwrap();
     line(&[

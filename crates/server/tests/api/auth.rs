@@ -7,7 +7,7 @@ use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3lockpb::LockRequest;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
 
-use crate::harness::{put, range};
+use crate::harness::{leased_put, op, put_op, range, txn_of};
 use crate::users::{User, check, cluster, guard, watch, watch_create};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,14 +78,12 @@ async fn transactions_are_no_way_around() {
     let mut root = guard(&cluster).await;
     root.put("secret").await.unwrap();
     let mut alice = User::named(&cluster, 0, "alice").await;
-    let op = |request| RequestOp {
-        request: Some(request),
-    };
-    let nest = |op: RequestOp| RequestOp {
-        request: Some(request_op::Request::RequestTxn(TxnRequest {
-            failure: vec![op],
+
+    let nest = |inner| {
+        op(request_op::Request::RequestTxn(TxnRequest {
+            failure: vec![inner],
             ..Default::default()
-        })),
+        }))
     };
     let read = op(request_op::Request::RequestRange(range("secret", "")));
     let compare = Compare {
@@ -93,20 +91,14 @@ async fn transactions_are_no_way_around() {
         ..Default::default()
     };
     let attempts = [
-        TxnRequest {
-            success: vec![read.clone()],
-            ..Default::default()
-        },
-        TxnRequest {
-            success: vec![nest(nest(read))],
-            ..Default::default()
-        },
+        txn_of(vec![read.clone()]),
+        txn_of(vec![nest(nest(read))]),
         TxnRequest {
             compare: vec![compare],
             ..Default::default()
         },
         TxnRequest {
-            failure: vec![nest(op(request_op::Request::RequestPut(put("secret", "x"))))],
+            failure: vec![nest(put_op("secret", "x"))],
             ..Default::default()
         },
     ];
@@ -114,10 +106,7 @@ async fn transactions_are_no_way_around() {
         let request = alice.with_token(attempt);
         check(alice.client.kv.txn(request).await, EtcdError::PermissionDenied);
     }
-    let mine = TxnRequest {
-        success: vec![op(request_op::Request::RequestPut(put("a/x", "x")))],
-        ..Default::default()
-    };
+    let mine = txn_of(vec![put_op("a/x", "x")]);
     let request = alice.with_token(mine);
     alice.client.kv.txn(request).await.unwrap();
 }
@@ -129,10 +118,7 @@ async fn leases_guard_the_keys_they_hold() {
     let mut alice = User::named(&cluster, 0, "alice").await;
     let grant = alice.with_token(LeaseGrantRequest { ttl: 600, id: 7 });
     alice.client.lease.lease_grant(grant).await.unwrap();
-    let attached = |key: &str| PutRequest {
-        lease: 7,
-        ..put(key, "value")
-    };
+    let attached = |key: &str| leased_put(key, "value", 7);
     let request = alice.with_token(attached("a/1"));
     alice.client.kv.put(request).await.unwrap();
     let time_to_live = |keys| LeaseTimeToLiveRequest { id: 7, keys };
@@ -175,10 +161,7 @@ async fn a_refused_keep_alive_refuses_no_other() {
     for (id, key) in [(7, "a/1"), (8, "secret")] {
         let request = root.with_token(LeaseGrantRequest { ttl: 600, id });
         root.client.lease.lease_grant(request).await.unwrap();
-        let request = root.with_token(PutRequest {
-            lease: id,
-            ..put(key, "value")
-        });
+        let request = root.with_token(leased_put(key, "value", id));
         root.client.kv.put(request).await.unwrap();
     }
     let mut alice = User::named(&cluster, 0, "alice").await;

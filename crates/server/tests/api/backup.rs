@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Client, Cluster, Scratch, put, range};
+use crate::harness::{Client, Cluster, Scratch, put, range, with_token};
 use crate::users::{User, guard};
 
 /// Reads all parts of a backup, with the same checks as etcd's client.
@@ -158,11 +158,7 @@ async fn three_members_from_one_file_are_the_same_cluster_and_another_one() {
     let lease = client.lease.lease_time_to_live(lease).await.unwrap().into_inner();
     assert_eq!((lease.granted_ttl, lease.keys), (1000, vec!["leased".into()]));
     assert!((0..=1000).contains(&lease.ttl), "{}", lease.ttl);
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 77 })
-        .await
-        .unwrap();
+    client.revoke(77).await;
     assert!(client.get("leased").await.is_none());
     assert_eq!(client.put("k001", "again").await, revision + 2);
 }
@@ -224,13 +220,7 @@ async fn a_member_of_the_old_cluster_stays_outside() {
     }
     assert!(!old.server(2).has_leader());
     let list = MemberListRequest { linearizable: false };
-    let listed = client
-        .cluster
-        .member_list(list)
-        .await
-        .unwrap()
-        .into_inner()
-        .members;
+    let listed = client.members(list).await;
     assert_eq!(listed.len(), 3);
     let stranger = old.server(2).identity().member_id;
     assert!(listed.iter().all(|member| member.id != stranger));
@@ -433,12 +423,6 @@ const GOLDEN: [(&str, &[u8], u32, u64); 3] = [
     ),
 ];
 
-fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("token", token.parse().unwrap());
-    request
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_every_release_are_summed_up_and_restored() {
     let mut cluster = Cluster::start(1).await;
@@ -503,12 +487,7 @@ async fn a_backup_of_a_full_member_gives_a_cluster_that_takes_writes() {
     let mut old = Cluster::start(1).await;
     let mut full = old.client(0);
     full.put("a", "1").await;
-    let alarm = AlarmRequest {
-        action: alarm_request::AlarmAction::Activate.into(),
-        member_id: 7,
-        alarm: AlarmType::Nospace.into(),
-    };
-    full.maintenance.alarm(alarm).await.unwrap();
+    full.raise_alarm(7, AlarmType::Nospace).await;
     let bytes = saved(full.maintenance, None).await;
     old.stop(0).await;
     let again = again(&old, &bytes, &[0], |_| {}).await;

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full};
 use prost::Message;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -17,7 +16,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
-use crate::harness::{Client, Cluster, PATIENCE, put, range};
+use crate::harness::{Client, Cluster, PATIENCE, create_watcher, op, put, range, txn_of, watch_from};
 use crate::http::{fetch, send};
 
 const KEYS: usize = 80;
@@ -137,26 +136,17 @@ async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form(
 
 /// Reads all keys, and deletes them in a nested transaction that returns them.
 async fn check_transaction(mut client: Client) {
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
     let delete = DeleteRangeRequest {
         key: "k".into(),
         range_end: "l".into(),
         prev_kv: true,
     };
-    let nested = TxnRequest {
-        success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
-        ..Default::default()
-    };
+    let nested = txn_of(vec![op(request_op::Request::RequestDeleteRange(delete))]);
     let success = [
         request_op::Request::RequestRange(range("k", "l")),
         request_op::Request::RequestTxn(nested),
     ];
-    let txn = TxnRequest {
-        success: success.map(operation).into(),
-        ..Default::default()
-    };
+    let txn = txn_of(success.map(op).into());
     let mut responses = client
         .kv
         .txn(txn)
@@ -271,15 +261,7 @@ async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
     for number in 0..30 {
         let channel = narrow_channel(&cluster).await;
         stalled.spawn(async move {
-            let create = WatchCreateRequest {
-                key: "k".into(),
-                range_end: "l".into(),
-                start_revision: 2 + 2 * number,
-                ..Default::default()
-            };
-            let request = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            };
+            let request = create_watcher(watch_from("k", "l", 2 + 2 * number));
             let _watch = Client::new(channel.clone())
                 .watch
                 .watch(futures::stream::iter([request]))
@@ -315,15 +297,7 @@ async fn more_large_requests_than_fit_wait_for_each_other() {
         request_op::Request::RequestPut(put("a", &value)),
         request_op::Request::RequestRange(range("b", "c")),
     ];
-    let success = requests
-        .map(|request| RequestOp {
-            request: Some(request),
-        })
-        .into();
-    let txn = TxnRequest {
-        success,
-        ..Default::default()
-    };
+    let txn = txn_of(requests.map(op).into());
     let txns = (0..10).map(|_| async { client.clone().kv.txn(txn.clone()).await.unwrap() });
     futures::future::join_all(txns).await;
     assert_eq!(client.clone().get("a").await.unwrap().version, 30);
@@ -333,13 +307,7 @@ async fn more_large_requests_than_fit_wait_for_each_other() {
 async fn watchers_beyond_the_memory_are_refused_and_another_client_still_gets_one() {
     let cluster = small_member().await;
     let watch = async |mut client: Client, key: String| {
-        let create = WatchCreateRequest {
-            key: key.into(),
-            ..Default::default()
-        };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let request = create_watcher(crate::harness::watch(&key, ""));
         let mut responses = client
             .watch
             .watch(futures::stream::iter([request]))

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::permission::Type;
-use quorate_etcd_api::etcdserverpb::PutRequest;
 use quorate_server::DashboardMode;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, put};
+use crate::harness::{Cluster, leased_put};
 use crate::http::{fetch, get, send};
 use crate::users::{User, cluster, guard};
 
@@ -50,14 +49,7 @@ async fn with_secret() -> Cluster {
     let cluster = cluster(1).await;
     let mut client = cluster.client(0);
     client.grant(600, 7).await;
-    client
-        .kv
-        .put(PutRequest {
-            lease: 7,
-            ..put("b/secret", "x")
-        })
-        .await
-        .unwrap();
+    client.kv.put(leased_put("b/secret", "x", 7)).await.unwrap();
     cluster
 }
 

@@ -1,16 +1,13 @@
 //! The election service: leaders, the values that they proclaim, and observers.
 
-use std::time::{Duration, Instant};
-
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3electionpb::election_client::ElectionClient;
 use quorate_etcd_api::v3electionpb::*;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, keys, put, range, text};
+use crate::harness::{Client, Cluster, PATIENCE, check_error, put, range, text};
 
 fn elections(cluster: &Cluster, member: usize) -> ElectionClient<Channel> {
     ElectionClient::new(cluster.client(member).channel)
@@ -59,11 +56,7 @@ async fn resign(cluster: &Cluster, leader: &LeaderKey) {
 
 /// Waits until this number of candidates take part.
 async fn candidates(client: &mut Client, expected: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
-    while keys(&client.range(range("e/", "e0")).await) != expected {
-        assert!(Instant::now() < deadline, "never {expected:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    client.wait_for_keys(range("e/", "e0"), expected).await;
 }
 
 /// The next observed key and value. Checks that the revision in the header is not older.
@@ -136,11 +129,7 @@ async fn candidates_lead_in_turn() {
     assert_eq!(second.key, "e/2");
     assert!(!third.is_finished());
     // The end of a lease has the effect of a resignation.
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 2 })
-        .await
-        .unwrap();
+    client.revoke(2).await;
     assert_eq!(third.await.unwrap().unwrap().leader.unwrap().key, "e/3");
     check_text(proclaim(&cluster, &second, "late").await, "election: not leader");
 }
@@ -230,11 +219,7 @@ async fn a_candidate_whose_lease_has_ended_is_told() {
     let first = win(&cluster, 1, "one").await;
     let lost = campaign(&cluster, 0, 2, "two");
     candidates(&mut client, &["e/1", "e/2"]).await;
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 2 })
-        .await
-        .unwrap();
+    client.revoke(2).await;
     resign(&cluster, &first).await;
     check_text(lost.await.unwrap(), "election: not leader");
 }

@@ -15,7 +15,7 @@ use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, Url};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 /// The servers of one cluster, with their data directories.
 pub(crate) struct Cluster {
@@ -294,6 +294,37 @@ impl Client {
         let request = LeaseGrantRequest { ttl, id };
         self.lease.lease_grant(request).await.unwrap().into_inner()
     }
+
+    pub(crate) async fn revoke(&mut self, id: i64) {
+        self.lease.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+    }
+
+    pub(crate) async fn members(&mut self, request: MemberListRequest) -> Vec<Member> {
+        let response = self.cluster.member_list(request).await.unwrap();
+        response.into_inner().members
+    }
+
+    pub(crate) async fn raise_alarm(&mut self, member_id: u64, alarm: AlarmType) {
+        let request = AlarmRequest {
+            action: alarm_request::AlarmAction::Activate.into(),
+            member_id,
+            alarm: alarm.into(),
+        };
+        self.maintenance.alarm(request).await.unwrap();
+    }
+
+    /// Waits until a range has exactly these keys, in key order.
+    pub(crate) async fn wait_for_keys(&mut self, request: RangeRequest, expected: &[&str]) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let found = keys(&self.range(request.clone()).await);
+            if found == expected {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{found:?} instead of {expected:?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
 }
 
 pub(crate) fn put(key: &str, value: &str) -> PutRequest {
@@ -310,6 +341,58 @@ pub(crate) fn range(key: &str, range_end: &str) -> RangeRequest {
         range_end: range_end.to_owned().into(),
         ..Default::default()
     }
+}
+
+pub(crate) fn leased_put(key: &str, value: &str, lease: i64) -> PutRequest {
+    PutRequest {
+        lease,
+        ..put(key, value)
+    }
+}
+
+/// A transaction without conditions.
+pub(crate) fn txn_of(success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest {
+        success,
+        ..Default::default()
+    }
+}
+
+pub(crate) fn op(request: request_op::Request) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+pub(crate) fn put_op(key: &str, value: &str) -> RequestOp {
+    op(request_op::Request::RequestPut(put(key, value)))
+}
+
+pub(crate) fn watch(key: &str, range_end: &str) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn watch_from(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        start_revision,
+        ..watch(key, range_end)
+    }
+}
+
+pub(crate) fn create_watcher(watcher: WatchCreateRequest) -> WatchRequest {
+    WatchRequest {
+        request_union: Some(watch_request::RequestUnion::CreateRequest(watcher)),
+    }
+}
+
+pub(crate) fn with_token<T>(message: T, token: &str) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
 }
 
 pub(crate) fn keys(response: &RangeResponse) -> Vec<String> {

@@ -1,6 +1,5 @@
 //! The HTTP pages on the client port.
 
-use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::LearnerPromotion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -141,12 +140,7 @@ async fn an_alarm_makes_a_member_unhealthy_unless_it_is_excluded() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
-        let request = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id: 1,
-            alarm: alarm.into(),
-        };
-        client.maintenance.alarm(request).await.unwrap();
+        client.raise_alarm(1, alarm).await;
     }
     for (query, alarm, cause) in [
         (

@@ -4,7 +4,7 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, keys, put, range, text};
+use crate::harness::{Cluster, check_error, keys, leased_put, put, range, text};
 
 #[tokio::test]
 async fn a_put_is_read_back_with_its_revisions() {
@@ -54,10 +54,7 @@ async fn a_put_can_keep_the_value_or_the_lease() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     let lease = client.grant(100, 7).await.id;
-    let request = PutRequest {
-        lease,
-        ..put("a", "1")
-    };
+    let request = leased_put("a", "1", lease);
     client.kv.put(request).await.unwrap();
 
     let keep_lease = PutRequest {
@@ -216,10 +213,7 @@ async fn bad_requests_get_etcds_errors() {
         ..put("missing", "")
     };
     check_error(client.kv.put(nothing_to_keep).await, EtcdError::KeyNotFound);
-    let unknown_lease = PutRequest {
-        lease: 404,
-        ..put("a", "x")
-    };
+    let unknown_lease = leased_put("a", "x", 404);
     check_error(client.kv.put(unknown_lease).await, EtcdError::LeaseNotFound);
     let unknown_sort = RangeRequest {
         sort_order: 9,

@@ -43,14 +43,8 @@ async fn what_is_said_of_the_cluster_counts_at_the_first_start_only() {
     })
     .await;
     let request = MemberListRequest { linearizable: true };
-    let listed = cluster
-        .client(0)
-        .cluster
-        .member_list(request)
-        .await
-        .unwrap()
-        .into_inner();
-    let mut names: Vec<&str> = listed.members.iter().map(|member| member.name.as_str()).collect();
+    let listed = cluster.client(0).members(request).await;
+    let mut names: Vec<&str> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["m1", "m2", "renamed"]);
 }

@@ -6,13 +6,10 @@ use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, put, range, text};
+use crate::harness::{Client, Cluster, PATIENCE, check_error, leased_put, range, text};
 
 async fn put_leased(client: &mut Client, key: &str, lease: i64) {
-    let request = PutRequest {
-        lease,
-        ..put(key, "leased")
-    };
+    let request = leased_put(key, "leased", lease);
     client.kv.put(request).await.unwrap();
 }
 
@@ -110,14 +107,7 @@ async fn an_expired_lease_takes_its_keys_along() {
     // On a slow machine a lease can expire before it has its key.
     let lease = loop {
         let lease = client.grant(4, 0).await;
-        match client
-            .kv
-            .put(PutRequest {
-                lease: lease.id,
-                ..put("a", "leased")
-            })
-            .await
-        {
+        match client.kv.put(leased_put("a", "leased", lease.id)).await {
             Ok(_) => break lease,
             refused => check_error(refused, EtcdError::LeaseNotFound),
         }
@@ -209,10 +199,7 @@ async fn many_leases_that_expire_together_end_with_a_revision_each() {
     let grant = async |id: i64| {
         let mut client = client.clone();
         client.grant(5, id).await;
-        let request = PutRequest {
-            lease: id,
-            ..put(&format!("key {id}"), "")
-        };
+        let request = leased_put(&format!("key {id}"), "", id);
         // On a very slow machine the lease has expired already.
         i64::from(client.kv.put(request).await.is_ok())
     };

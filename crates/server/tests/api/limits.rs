@@ -4,7 +4,6 @@ use std::net::TcpListener;
 
 use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::AutoCompaction;
 use quorate_server::{Server, StartError};
@@ -12,7 +11,8 @@ use tokio::io::AsyncReadExt;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, check_error, put, range};
+use crate::harness::{Cluster, check_error, put, put_op, range, txn_of};
+use crate::users::watch_create;
 
 #[tokio::test]
 async fn a_request_above_the_limit_is_too_large_and_one_below_is_not() {
@@ -159,15 +159,6 @@ async fn ask_on(mut stream: tokio::net::TcpStream, head: &str) -> String {
     text
 }
 
-fn watch_key(key: &str) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        })),
-    }
-}
-
 #[tokio::test]
 async fn watchers_are_bounded_by_stream_and_in_all() {
     let cluster = Cluster::start_with(1, |config| {
@@ -177,7 +168,7 @@ async fn watchers_are_bounded_by_stream_and_in_all() {
     .await;
     let mut client = cluster.client(0);
     let mut open = async |count: usize| {
-        let requests: Vec<_> = (0..count).map(|n| watch_key(&format!("{n}"))).collect();
+        let requests: Vec<_> = (0..count).map(|n| watch_create(&format!("{n}"), "")).collect();
         let requests = futures::stream::iter(requests).chain(futures::stream::pending());
         let mut answers = client.watch.watch(requests).await.unwrap().into_inner();
         let mut reasons = Vec::new();
@@ -205,11 +196,7 @@ async fn leases_are_bounded() {
     let status = client.lease.lease_grant(third).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(status.message().contains("--max-leases"), "{status}");
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 1 })
-        .await
-        .unwrap();
+    client.revoke(1).await;
     client.grant(60, 3).await;
 }
 
@@ -226,13 +213,8 @@ async fn bounds_on_requests_and_transactions_are_those_configured() {
         client.kv.put(put("a", &"x".repeat(9 << 20))).await,
         EtcdError::RequestTooLarge,
     );
-    let op = || RequestOp {
-        request: Some(request_op::Request::RequestPut(put("b", "1"))),
-    };
-    let txn = TxnRequest {
-        success: vec![op(), op()],
-        ..Default::default()
-    };
+
+    let txn = txn_of(vec![put_op("b", "1"), put_op("b", "1")]);
     check_error(client.kv.txn(txn).await, EtcdError::TooManyOps);
 }
 

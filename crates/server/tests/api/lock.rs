@@ -1,6 +1,6 @@
 //! The lock service: holders of locks, clients that wait, and clients that disconnect.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::*;
@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, keys, range, text};
+use crate::harness::{Client, Cluster, check_error, keys, range, text};
 
 fn locks(cluster: &Cluster, member: usize) -> LockClient<Channel> {
     LockClient::new(cluster.client(member).channel)
@@ -39,15 +39,7 @@ async fn unlock(cluster: &Cluster, key: &str) {
 
 /// Waits until the queue has these keys, in key order.
 async fn queue(client: &mut Client, expected: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let found = keys(&client.range(range("l/", "l0")).await);
-        if found == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{found:?} instead of {expected:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    client.wait_for_keys(range("l/", "l0"), expected).await;
 }
 
 #[tokio::test]
@@ -212,11 +204,7 @@ async fn a_waiter_whose_lease_has_ended_is_told() {
     let first = wait(&cluster, 0, 1).await.unwrap().unwrap();
     let waiter = wait(&cluster, 0, 2);
     queue(&mut client, &["l/1", "l/2"]).await;
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 2 })
-        .await
-        .unwrap();
+    client.revoke(2).await;
     unlock(&cluster, &first).await;
     let status = waiter.await.unwrap().unwrap_err();
     assert_eq!(

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use quorate_etcd_api::etcdserverpb::*;
 
 use crate::exposition::Exposition;
-use crate::harness::{Client, Cluster, PATIENCE, put, range};
+use crate::harness::{Client, Cluster, PATIENCE, put, put_op, range, txn_of};
 use crate::http::{fetch, get};
+use crate::users::watch_create;
 
 /// The expected growth of a series.
 type Grown<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
@@ -18,17 +19,10 @@ async fn work(client: &mut Client) {
     client.put("b", "three").await;
     client.get("a").await;
     client.delete("b", "").await;
-    let two = TxnRequest {
-        success: ["c", "d"].map(|key| request_op(put(key, "x"))).into(),
-        ..Default::default()
-    };
+    let two = txn_of(["c", "d"].map(|key| put_op(key, "x")).into());
     client.kv.txn(two).await.unwrap();
     client.grant(100, 7).await;
-    client
-        .lease
-        .lease_revoke(LeaseRevokeRequest { id: 7 })
-        .await
-        .unwrap();
+    client.revoke(7).await;
     let missing = client.lease.lease_revoke(LeaseRevokeRequest { id: 8 }).await;
     assert_eq!(missing.unwrap_err().code(), tonic::Code::NotFound);
     client.compact(5).await;
@@ -36,19 +30,8 @@ async fn work(client: &mut Client) {
     watch_one_event(client).await;
 }
 
-fn request_op(put: PutRequest) -> RequestOp {
-    let request = Some(request_op::Request::RequestPut(put));
-    RequestOp { request }
-}
-
 async fn watch_one_event(client: &mut Client) {
-    let create = WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
-    let request = WatchRequest {
-        request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request = watch_create("a", "");
     let requests = futures::StreamExt::chain(futures::stream::iter([request]), futures::stream::pending());
     let mut responses = client.watch.watch(requests).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
@@ -340,12 +323,7 @@ async fn the_docs_list_what_there_is() {
         .member_promote(MemberPromoteRequest { id: 1 })
         .await;
     assert!(unknown.is_err());
-    let alarm = AlarmRequest {
-        action: alarm_request::AlarmAction::Activate.into(),
-        member_id: 1,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    client.maintenance.alarm(alarm).await.unwrap();
+    client.raise_alarm(1, AlarmType::Corrupt).await;
     get(&cluster, leader, "/readyz").await;
     let mut printed = Listed::new();
     for (name, family) in Exposition::of(&cluster, leader).await.families {

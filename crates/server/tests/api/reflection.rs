@@ -2,15 +2,15 @@
 
 use prost::Message;
 use prost_types::FileDescriptorProto;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tonic_reflection::pb::v1alpha;
 
 use crate::harness::Cluster;
 
-async fn ask(cluster: &Cluster, request: MessageRequest) -> MessageResponse {
+async fn try_ask(cluster: &Cluster, request: MessageRequest) -> Result<MessageResponse, tonic::Status> {
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(request),
@@ -22,8 +22,11 @@ async fn ask(cluster: &Cluster, request: MessageRequest) -> MessageResponse {
         .await
         .unwrap()
         .into_inner();
-    let ServerReflectionResponse { message_response, .. } = responses.message().await.unwrap().unwrap();
-    message_response.unwrap()
+    Ok(responses.message().await?.unwrap().message_response.unwrap())
+}
+
+async fn ask(cluster: &Cluster, request: MessageRequest) -> MessageResponse {
+    try_ask(cluster, request).await.unwrap()
 }
 
 const SERVICES: [&str; 10] = [
@@ -67,18 +70,7 @@ async fn a_symbol_has_its_file() {
 }
 
 async fn ask_for_status(cluster: &Cluster, request: MessageRequest) -> tonic::Code {
-    let request = ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(request),
-    };
-    let mut client = ServerReflectionClient::new(cluster.client(0).channel);
-    let requests = futures::stream::iter([request]);
-    let mut responses = client
-        .server_reflection_info(requests)
-        .await
-        .unwrap()
-        .into_inner();
-    responses.message().await.unwrap_err().code()
+    try_ask(cluster, request).await.unwrap_err().code()
 }
 
 #[tokio::test]

@@ -159,13 +159,7 @@ async fn check_leases(mut client: Client, told: Told) {
 
 async fn check_members(mut client: Client, size: usize) {
     let request = MemberListRequest { linearizable: false };
-    let members = client
-        .cluster
-        .member_list(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .members;
+    let members = client.members(request).await;
     assert_eq!(members.len(), size);
     for member in members {
         assert!(

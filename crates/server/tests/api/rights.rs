@@ -8,7 +8,7 @@ use quorate_etcd_api::v3lockpb::*;
 
 use self::Needs::{Login, Nothing, Read, Root, Write};
 use crate::demands::call;
-use crate::harness::{put, range};
+use crate::harness::{leased_put, op, put, range, txn_of};
 use crate::users::{User, cluster, guard};
 
 /// The right that a request needs.
@@ -46,13 +46,7 @@ fn requests() -> Vec<Row> {
 }
 
 fn keys() -> Vec<Row> {
-    let txn = |ops: Vec<request_op::Request>| TxnRequest {
-        success: ops
-            .into_iter()
-            .map(|op| RequestOp { request: Some(op) })
-            .collect(),
-        ..Default::default()
-    };
+    let txn = |ops: Vec<request_op::Request>| txn_of(ops.into_iter().map(op).collect());
     let get = || request_op::Request::RequestRange(range(SECRET, ""));
     let set = || request_op::Request::RequestPut(put(SECRET, "1"));
     let compare = TxnRequest {
@@ -256,10 +250,7 @@ async fn each_request_needs_what_etcd_asks_for() {
             let grant = root.with_token(LeaseGrantRequest { ttl: 600, id });
             let _exists = root.client.lease.lease_grant(grant).await;
         }
-        let attached = PutRequest {
-            lease: LEASE,
-            ..put(SECRET, "1")
-        };
+        let attached = leased_put(SECRET, "1", LEASE);
         let attach = root.with_token(attached);
         root.client.kv.put(attach).await.unwrap();
         let bob = User::named(&cluster, 0, "bob").await;
@@ -298,10 +289,7 @@ async fn leases_are_listed_to_whom_may_read_their_keys() {
             .unwrap()
             .into_inner()
             .id;
-        let attached = PutRequest {
-            lease,
-            ..put(key, "1")
-        };
+        let attached = leased_put(key, "1", lease);
         let attach = root.with_token(attached);
         root.client.kv.put(attach).await.unwrap();
         for (user, expected) in [(&mut root, true), (&mut alice, is_listed)] {

@@ -21,6 +21,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{Scratch, *};
+use crate::users::{cheap, watch_create};
 
 /// A certificate authority for clients and one for peers, with the directory of their certificates.
 struct World {
@@ -148,13 +149,7 @@ async fn members_and_clients_by_tls_with_authorities_of_their_own() {
     }
     let mut client = Client::new(channel(&cluster, 0, world.connector(Some(&Leaf::named("alice")))));
     let request = quorate_etcd_api::etcdserverpb::MemberListRequest { linearizable: true };
-    let members = client
-        .cluster
-        .member_list(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .members;
+    let members = client.members(request).await;
     for member in &members {
         let urls = member.peer_ur_ls.iter().chain(&member.client_ur_ls);
         assert!(urls.clone().count() == 2, "{member:?}");
@@ -365,10 +360,6 @@ async fn permit(auth: &mut AuthClient<Channel>, key: &str, end: &str) {
     auth.role_grant_permission(request).await.unwrap();
 }
 
-fn cheap(config: &mut ServerConfig) {
-    config.auth.bcrypt_cost = quorate_server::BcryptCost::new(4).unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_name_in_a_certificate_is_the_user_of_who_shows_no_token() {
     let world = World::new();
@@ -417,19 +408,15 @@ async fn a_token_goes_before_a_certificate() {
         password: "secret".to_owned(),
     };
     let token = auth.authenticate(login).await.unwrap().into_inner().token;
-    let with_token = |key, token: &str| {
-        let mut request = tonic::Request::new(put(key, "1"));
-        request.metadata_mut().insert("token", token.parse().unwrap());
-        request
-    };
+    let put_with = |key, token: &str| with_token(put(key, "1"), token);
     let mut client = Client::new(root);
     client.put("x", "1").await;
     check_error(
-        client.kv.put(with_token("x", &token)).await,
+        client.kv.put(put_with("x", &token)).await,
         EtcdError::PermissionDenied,
     );
-    client.kv.put(with_token("b", &token)).await.unwrap();
-    let stale = client.kv.put(with_token("b", "no-token")).await;
+    client.kv.put(put_with("b", &token)).await.unwrap();
+    let stale = client.kv.put(put_with("b", "no-token")).await;
     check_error(stale, EtcdError::InvalidAuthToken);
 }
 
@@ -548,12 +535,7 @@ async fn a_connection_ends_when_its_certificate_is_revoked() {
     .await;
     let watch = async |leaf: Leaf| {
         let mut client = Client::new(channel(&cluster, 0, world.connector(Some(&leaf))));
-        let create = WatchRequest {
-            request_union: Some(watch_request::RequestUnion::CreateRequest(WatchCreateRequest {
-                key: "key".into(),
-                ..Default::default()
-            })),
-        };
+        let create = watch_create("key", "");
         let requests = futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
         let mut answers = client.watch.watch(requests).await.unwrap().into_inner();
         assert!(answers.message().await.unwrap().unwrap().created);

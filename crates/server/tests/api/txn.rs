@@ -6,17 +6,7 @@ use quorate_etcd_api::etcdserverpb::request_op::Request as Op;
 use quorate_etcd_api::etcdserverpb::response_op::Response as Answer;
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, put, range, text};
-
-fn op(request: Op) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
-
-fn put_op(key: &str, value: &str) -> RequestOp {
-    op(Op::RequestPut(put(key, value)))
-}
+use crate::harness::{Cluster, check_error, leased_put, op, put_op, range, text, txn_of};
 
 fn compare(key: &str, target: CompareTarget, result: CompareResult, union: TargetUnion) -> Compare {
     Compare {
@@ -139,10 +129,7 @@ async fn transactions_nest() {
         success: vec![put_op("b", "inner")],
         ..Default::default()
     };
-    let txn = TxnRequest {
-        success: vec![put_op("a", "outer"), op(Op::RequestTxn(inner))],
-        ..Default::default()
-    };
+    let txn = txn_of(vec![put_op("a", "outer"), op(Op::RequestTxn(inner))]);
     let response = client.kv.txn(txn).await.unwrap().into_inner();
     let Some(Answer::ResponseTxn(inner)) = &response.responses[1].response else {
         panic!("the second answer is no transaction: {response:?}");
@@ -156,14 +143,11 @@ async fn transactions_nest() {
 async fn bad_transactions_get_etcds_errors_and_change_nothing() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
-    let txn = |success: Vec<RequestOp>| TxnRequest {
-        success,
-        ..Default::default()
-    };
+
     let many = (0..129).map(|n| put_op(&format!("k{n}"), "")).collect();
-    check_error(client.kv.txn(txn(many)).await, EtcdError::TooManyOps);
+    check_error(client.kv.txn(txn_of(many)).await, EtcdError::TooManyOps);
     let twice = vec![put_op("a", "1"), put_op("a", "2")];
-    check_error(client.kv.txn(txn(twice)).await, EtcdError::DuplicateKey);
+    check_error(client.kv.txn(txn_of(twice)).await, EtcdError::DuplicateKey);
     let overlap = vec![
         put_op("b", "1"),
         op(Op::RequestDeleteRange(DeleteRangeRequest {
@@ -172,30 +156,27 @@ async fn bad_transactions_get_etcds_errors_and_change_nothing() {
             prev_kv: false,
         })),
     ];
-    check_error(client.kv.txn(txn(overlap)).await, EtcdError::DuplicateKey);
+    check_error(client.kv.txn(txn_of(overlap)).await, EtcdError::DuplicateKey);
     check_error(
-        client.kv.txn(txn(vec![put_op("", "1")])).await,
+        client.kv.txn(txn_of(vec![put_op("", "1")])).await,
         EtcdError::EmptyKey,
     );
     check_error(
-        client.kv.txn(txn(vec![RequestOp::default()])).await,
+        client.kv.txn(txn_of(vec![RequestOp::default()])).await,
         EtcdError::KeyNotFound,
     );
-    let leased = PutRequest {
-        lease: 404,
-        ..put("z", "1")
-    };
+    let leased = leased_put("z", "1", 404);
     let half_bad = vec![put_op("a", "1"), op(Op::RequestPut(leased))];
-    check_error(client.kv.txn(txn(half_bad)).await, EtcdError::LeaseNotFound);
+    check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::LeaseNotFound);
     let future = RangeRequest {
         revision: 99,
         ..range("a", "")
     };
     let half_bad = vec![put_op("a", "1"), op(Op::RequestRange(future))];
-    check_error(client.kv.txn(txn(half_bad)).await, EtcdError::FutureRev);
+    check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::FutureRev);
     assert_eq!(client.range(range("\0", "\0")).await.count, 0);
     let fitting = (0..128).map(|n| put_op(&format!("k{n}"), "")).collect();
-    client.kv.txn(txn(fitting)).await.unwrap();
+    client.kv.txn(txn_of(fitting)).await.unwrap();
 }
 
 #[tokio::test]

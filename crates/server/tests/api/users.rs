@@ -3,13 +3,12 @@
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::{Permission, permission::Type};
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::{BcryptCost, ServerConfig};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::harness::{Client, Cluster, check_error, put, range};
+use crate::harness::{Client, Cluster, check_error, create_watcher, put, range, with_token};
 
 /// Settings under which passwords are hashed quickly.
 pub(crate) fn cheap(config: &mut ServerConfig) {
@@ -60,11 +59,10 @@ impl User {
     }
 
     pub(crate) fn with_token<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.parse().unwrap());
+        match &self.token {
+            Some(token) => with_token(message, token),
+            None => Request::new(message),
         }
-        request
     }
 
     pub(crate) async fn put(&mut self, key: &str) -> Result<(), Status> {
@@ -162,13 +160,7 @@ pub(crate) fn check<T>(result: Result<T, Status>, error: EtcdError) {
 }
 
 pub(crate) fn watch_create(key: &str, end: &str) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: key.to_owned().into(),
-            range_end: end.to_owned().into(),
-            ..Default::default()
-        })),
-    }
+    create_watcher(crate::harness::watch(key, end))
 }
 
 /// Opens a stream with these watchers. It stays open until the returned sender is dropped.

@@ -9,7 +9,7 @@ use quorate_etcd_api::mvccpb::event::EventType;
 use tonic::Streaming;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::harness::{Client, Cluster, PATIENCE, text};
+use crate::harness::{Client, Cluster, PATIENCE, put_op, text, txn_of, watch, watch_from};
 use crate::http::get;
 
 /// A watch stream.
@@ -73,21 +73,6 @@ impl Stream {
             }));
         }
         events
-    }
-}
-
-fn watch(key: &str, range_end: &str) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        ..Default::default()
-    }
-}
-
-fn watch_from(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        start_revision,
-        ..watch(key, range_end)
     }
 }
 
@@ -206,13 +191,8 @@ async fn a_transaction_arrives_whole() {
     let mut client = cluster.client(0);
     let mut stream = Stream::open(&mut client).await;
     stream.create(watch("", "\0")).await;
-    let put = |key: &str| RequestOp {
-        request: Some(request_op::Request::RequestPut(crate::harness::put(key, "1"))),
-    };
-    let txn = TxnRequest {
-        success: vec![put("b"), put("a")],
-        ..Default::default()
-    };
+
+    let txn = txn_of(vec![put_op("b", "1"), put_op("a", "1")]);
     client.kv.txn(txn).await.unwrap();
     let response = stream.next().await;
     let order: Vec<String> = response
