@@ -5,11 +5,11 @@
 //! `QUORATE_BAD_BITS_WRITER` names another program, such as an earlier release, to write the directory.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::client::{Client, Consistency};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
-use crate::harness::{block_on, eventually, run};
+use crate::harness::{eventually, run};
 use crate::way_back::{between, newest, shell};
 use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
@@ -18,7 +18,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::PoisonError;
 
 /// A stopped member, and a sound copy of its directory.
 struct Subject {
@@ -206,8 +205,7 @@ fn change(file: &Path, bytes: Range<usize>, change: impl Fn(u8) -> u8) -> anyhow
 
 #[test]
 fn a_flipped_bit_costs_its_record_at_most() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let each = std::env::var("QUORATE_BAD_BITS")
             .ok()
             .map(|each| each.parse())
@@ -337,8 +335,7 @@ fn worse_damage_costs_the_records_that_it_has_hit() {
             true,
         ),
     ];
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut subject = Subject::new().await?;
         for (case, harm, may_lack, needs_help) in harms {
             let (lacking, needed_help) = subject.after(harm).await.context(case)?;

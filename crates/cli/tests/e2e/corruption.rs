@@ -1,16 +1,16 @@
 //! Members whose data differ, though every checksum is right: one value is edited as a broken machine might.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, Place};
-use crate::harness::{block_on, eventually};
+use crate::harness::eventually;
 use crate::storage::segments;
 use anyhow::{Context, ensure};
 use quorate_wal::{Options, OsDisk, Record, Wal};
 use std::future::ready;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 const RIGHT: &[u8] = b"the right value";
 const WRONG: &[u8] = b"the wrong value";
@@ -67,8 +67,7 @@ async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
 
 #[test]
 fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut divergent = diverge(&["--corrupt-check-time", "1s"]).await?;
         let (wrong, member) = (divergent.wrong, divergent.member);
         let cluster = &mut divergent.cluster;
@@ -98,8 +97,7 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
 
 #[test]
 fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let (mut cluster, leader) = with_value(&["--feature-gates=InitialCorruptCheck=true"]).await?;
         let wrong = cluster.others(leader)[0];
         cluster.caught_up(wrong).await?;

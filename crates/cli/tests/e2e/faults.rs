@@ -23,10 +23,15 @@ pub(crate) const STEADY: [&str; 4] = ["--heartbeat-interval", "50", "--election-
 /// One test at a time: three of them would starve each other's elections on a small machine.
 pub(crate) static TURN: Mutex<()> = Mutex::new(());
 
+/// Runs a test when its [`TURN`] has come.
+pub(crate) fn in_turn(test: impl Future<Output = anyhow::Result<()>>) {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    block_on(test);
+}
+
 #[test]
 fn acknowledged_writes_survive_kill_9_of_every_node() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         let workload = Workload::start(&cluster.clients(), 2).await?;
@@ -47,8 +52,7 @@ fn acknowledged_writes_survive_kill_9_of_every_node() {
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn no_call_at_a_living_member_fails_when_the_leader_is_killed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         let living = SurvivorClients::start(&cluster).await?;
@@ -69,8 +73,7 @@ fn no_call_at_a_living_member_fails_when_the_leader_is_killed() {
 
 #[test]
 fn nodes_restarted_one_after_the_other_lose_nothing() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
         let workload = Workload::start(&cluster.clients(), 2).await?;
@@ -86,8 +89,7 @@ fn nodes_restarted_one_after_the_other_lose_nothing() {
 
 #[test]
 fn all_killed_at_once_find_their_data() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         let workload = Workload::start(&cluster.clients(), 2).await?;
@@ -108,8 +110,7 @@ fn all_killed_at_once_find_their_data() {
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let flags = [TIMING.as_slice(), &["--snapshot-count", "50"]].concat();
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
         let leader = cluster.leader().await?;

@@ -1,13 +1,12 @@
 //! Health while members are frozen: what `ctl endpoint health` and the log say.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::cluster::{Cluster, Place};
-use crate::harness::{block_on, eventually};
+use crate::harness::eventually;
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::Command;
-use std::sync::PoisonError;
 
 fn signal(cluster: &Cluster, node: usize, signal: Signal) -> anyhow::Result<()> {
     let process = Pid::from_raw(cluster.process_id(node)?.try_into()?);
@@ -37,8 +36,7 @@ async fn until_told(
 
 #[test]
 fn frozen_members_are_named_by_the_one_that_is_reached() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
         let others = cluster.others(leader);

@@ -1,12 +1,11 @@
 //! Our own commands where authentication is on.
 
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::cluster::{Cluster, Place};
-use crate::harness::{block_on, run};
+use crate::harness::run;
 use crate::{binary, patient_command};
 use anyhow::{Context, ensure};
 use std::process::Command;
-use std::sync::PoisonError;
 
 /// A command of the program, for the first node.
 fn quorate(cluster: &Cluster, words: &[&str]) -> Command {
@@ -19,8 +18,7 @@ fn quorate(cluster: &Cluster, words: &[&str]) -> Command {
 
 #[test]
 fn members_loads_and_backups_say_who_asks() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         for words in [

@@ -44,6 +44,19 @@ fn patient_command() -> Command {
     command
 }
 
+/// A command of the program, with a time limit.
+fn quorate(words: &[&str]) -> Command {
+    let mut command = Command::new("timeout");
+    command.arg("60").arg(binary()).args(words).env_remove("RUST_LOG");
+    command
+}
+
+/// Runs `quorate ctl WORDS` at one node.
+fn ctl(cluster: &harness::cluster::Cluster, node: usize, words: &[&str]) -> anyhow::Result<String> {
+    let endpoint = format!("--endpoints={}", cluster.endpoint(node));
+    harness::run(patient_command().arg("ctl").args(words).arg(endpoint))
+}
+
 /// Says that a test cannot run on this machine. The test runner would hide what `eprintln!` prints.
 fn skip(reason: &str) {
     std::io::Write::write_all(&mut std::io::stderr(), format!("skipped: {reason}\n").as_bytes()).unwrap();

@@ -1,17 +1,16 @@
 //! Members of three real processes that come and go, by the program's own commands.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::verify::{agreement, check_record};
 use crate::harness::workload::Workload;
-use crate::harness::{block_on, eventually, run};
+use crate::harness::{eventually, run};
 use crate::way_back::between;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::future::ready;
 use std::process::{Child, Command, Stdio};
-use std::sync::PoisonError;
 
 /// `quorate member WORDS`, at all of the nodes' endpoints.
 fn member(cluster: &Cluster, nodes: &[usize], words: &[&str]) -> Command {
@@ -70,8 +69,7 @@ impl Drop for Running {
 
 #[test]
 fn a_dead_node_is_replaced_under_load_with_one_command() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let flags = [TIMING.as_slice(), &["--snapshot-count", "100"]].concat();
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
         cluster.leader().await?;
@@ -135,8 +133,7 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
 
 #[test]
 fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         let new = cluster.add_node()?;
@@ -162,8 +159,7 @@ fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
 
 #[test]
 fn a_removed_node_ends_and_says_why() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
         cluster.client(leader).put_until_answered("a", "1").await?;
@@ -193,8 +189,7 @@ fn a_removed_node_ends_and_says_why() {
 
 #[test]
 fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
         cluster.client(leader).put_until_answered("a", "1").await?;
@@ -230,8 +225,7 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
 
 #[test]
 fn a_witness_keeps_two_going_and_says_what_it_is() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let flags = [TIMING.as_slice(), &["--initial-witnesses", "n3"]].concat();
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
         let leader = cluster.leader().await?;

@@ -2,15 +2,14 @@
 //! silently.
 
 use crate::binary;
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
-use crate::harness::{block_on, eventually};
+use crate::harness::eventually;
 use anyhow::{Context, ensure};
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
@@ -83,8 +82,7 @@ async fn last_words(cluster: &mut Cluster, node: usize) -> anyhow::Result<String
 
 #[test]
 fn a_member_whose_directory_is_an_older_copy_says_so_and_ends() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         cluster.terminate(0)?;
@@ -115,8 +113,7 @@ fn a_member_whose_directory_is_an_older_copy_says_so_and_ends() {
 
 #[test]
 fn the_last_member_that_has_acknowledged_writes_keeps_them() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         cluster.terminate(1)?;
@@ -144,8 +141,7 @@ fn the_last_member_that_has_acknowledged_writes_keeps_them() {
 
 #[test]
 fn a_log_that_lost_its_end_is_not_opened() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         put(&cluster, 0, "kept", 20).await?;
@@ -164,8 +160,7 @@ fn a_log_that_lost_its_end_is_not_opened() {
 
 #[test]
 fn directories_that_are_put_back_together_are_a_cluster_again() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         put(&cluster, 0, "kept", 5).await?;

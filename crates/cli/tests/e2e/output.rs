@@ -1,17 +1,10 @@
 //! Processes whose output is a closed pipe or a file.
 
-use crate::binary;
+use crate::{binary, quorate};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
-
-/// A command of the program, with a time limit.
-fn quorate(words: &[&str]) -> Command {
-    let mut command = Command::new("timeout");
-    command.arg("60").arg(binary()).args(words).env_remove("RUST_LOG");
-    command
-}
 
 /// The writing end of a pipe whose reader has gone.
 fn closed_pipe() -> Stdio {

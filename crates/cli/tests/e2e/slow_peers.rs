@@ -1,19 +1,19 @@
 //! Slow links and hanging disks between members, and records that no other member has.
 
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::client::{Consistency, put_op};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, block_on, eventually, run};
+use crate::harness::{PATIENCE, eventually};
 use crate::storage::segments;
-use crate::{binary, patient_command};
+use crate::{binary, ctl};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::{Compare, PutRequest};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -62,11 +62,6 @@ impl SlowLink {
     }
 }
 
-fn ctl(cluster: &Cluster, node: usize, words: &[&str]) -> anyhow::Result<String> {
-    let endpoint = format!("--endpoints={}", cluster.endpoint(node));
-    run(patient_command().arg("ctl").args(words).arg(endpoint))
-}
-
 /// Puts a large value at a follower and at the leader. Fails if there was an election meanwhile.
 async fn put_large_values(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
@@ -88,8 +83,7 @@ async fn put_large_values(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn values_that_take_longer_than_an_election_timeout_cause_no_election() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
         let link = SlowLink(Arc::new(Mutex::new(Instant::now())));
         cluster.leader().await?;
@@ -133,8 +127,7 @@ async fn hang_disk(cluster: &Cluster, node: usize) -> anyhow::Result<Option<Proc
 
 #[test]
 fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         let leader = cluster.leader().await?;
         let granted = eventually("a lease", async || {
@@ -225,8 +218,7 @@ fn stop_and_damage(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
 
 #[test]
 fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapshot() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = with_marked_value(3).await?;
         stop_and_damage(&mut cluster, 2)?;
         let client = cluster.client(0);
@@ -269,8 +261,7 @@ fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapsho
 
 #[test]
 fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = with_marked_value(1).await?;
         stop_and_damage(&mut cluster, 0)?;
         cluster.restart_with(0, &["--snapshot-catchup-entries", "1"])?;

@@ -1,20 +1,13 @@
 //! `quorate snapshot` against real nodes: saved, killed, restored, started.
 
-use crate::binary;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually, run};
+use crate::{binary, quorate};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::mvccpb::KeyValue;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-
-fn quorate(words: &[&str]) -> Command {
-    let mut command = Command::new("timeout");
-    command.arg("60").arg(binary()).args(words).env_remove("RUST_LOG");
-    command
-}
 
 fn save(cluster: &Cluster, node: usize, file: &Path) -> anyhow::Result<Value> {
     let endpoint = cluster.endpoint(node).to_string();

@@ -1,25 +1,23 @@
 //! Real processes whose values are in files: more data than memory, damaged files, and members that were away.
 
-use crate::faults::{TIMING, TURN};
+use crate::faults::{TIMING, in_turn};
 use crate::harness::client::Consistency;
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::noise::Noise;
-use crate::harness::{PATIENCE, block_on, eventually, run};
-use crate::{binary, patient_command};
+use crate::harness::{PATIENCE, eventually};
+use crate::{binary, ctl};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use std::path::PathBuf;
-use std::sync::PoisonError;
 
 const KEYS: u64 = 200;
 const VALUE_BYTES: usize = 10_000;
 
 /// Runs a test on three members that have twice as much data as memory.
 fn with_data(test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let flags = [
             &TIMING[..],
             &["--snapshot-count", "50", "--memory-limit", "1000000"],
@@ -56,17 +54,10 @@ async fn holds(cluster: &Cluster, node: usize, version: u64) -> anyhow::Result<(
     Ok(())
 }
 
-fn ctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
-    run(patient_command()
-        .arg("ctl")
-        .args(words)
-        .arg(format!("--endpoints={}", cluster.endpoint(0))))
-}
-
 async fn compact(cluster: &Cluster) -> anyhow::Result<()> {
     let client = cluster.client(0);
     let revision = eventually("a put", || client.put("last", "")).await?;
-    ctl(cluster, &["compact", &revision.to_string()]).map(drop)
+    ctl(cluster, 0, &["compact", &revision.to_string()]).map(drop)
 }
 
 /// The segment files of a node.
@@ -134,7 +125,7 @@ fn the_disk_is_given_back_without_any_further_write() {
             Ok(())
         })
         .await?;
-        ctl(cluster, &["del", "--prefix", "key"])?;
+        ctl(cluster, 0, &["del", "--prefix", "key"])?;
         compact(cluster).await?;
         eventually("smaller files", async || {
             ensure!(bytes() < 500_000, "{} bytes are left", bytes());
@@ -182,11 +173,11 @@ fn a_deletion_that_does_not_fit_into_memory_is_refused_and_its_parts_are_not() {
         for key in (0..400).map(|number| format!("more{number}")) {
             eventually("a put", || client.put(&key, "")).await?;
         }
-        let refusal = ctl(cluster, &["del", "", "--from-key"])
+        let refusal = ctl(cluster, 0, &["del", "", "--from-key"])
             .err()
             .context("it was taken")?;
         ensure!(refusal.to_string().contains("would delete 600 keys"), "{refusal}");
-        ensure!(ctl(cluster, &["del", "--prefix", "more"])? == "400\n");
+        ensure!(ctl(cluster, 0, &["del", "--prefix", "more"])? == "400\n");
         Ok(())
     });
 }

@@ -2,7 +2,7 @@
 //! stand there.
 
 use crate::binary;
-use crate::faults::{STEADY, TIMING, TURN};
+use crate::faults::{STEADY, TIMING, in_turn};
 use crate::harness::cluster::{Cluster, Place};
 use crate::harness::{block_on, eventually, run};
 use anyhow::{Context, ensure};
@@ -12,7 +12,6 @@ use std::future::ready;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::PoisonError;
 
 /// The effect of some damage on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,8 +233,7 @@ async fn is_whole(cluster: &mut Cluster, all: &[KeyValue]) -> anyhow::Result<()>
 
 #[test]
 fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let flags = [
             STEADY.as_slice(),
             &["--snapshot-count", "100", "--snapshot-catchup-entries", "10"],
@@ -289,8 +287,7 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
 /// All machines but one are gone, and that one gives no backup while it runs.
 #[test]
 fn the_last_directory_is_enough_for_a_new_cluster() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         // Without this one, no write is acknowledged before it is on the disk of the last.
@@ -355,8 +352,7 @@ fn the_last_directory_is_enough_for_a_new_cluster() {
 /// Two members that lost their directories begin an empty cluster before the third is there.
 #[test]
 fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    block_on(async {
+    in_turn(async {
         let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
         cluster.leader().await?;
         cluster.client(0).put_until_answered("a", "1").await?;
