@@ -226,19 +226,13 @@ fn a_user_who_is_gone_may_nothing() {
 #[test]
 fn only_root_may_manage() {
     let mut keyspace = guarded();
-    let alarm = Alarm {
-        member: MemberId(1),
-        kind: AlarmKind::NoSpace,
-    };
+    let alarm = no_space(1);
     let commands = [
         Command::Auth(user_add("mallory")),
         Command::Auth(user_grant("alice", "root")),
         Command::Auth(AuthCommand::Disable),
         compact(1),
-        Command::Alarm {
-            action: AlarmAction::Activate,
-            alarm,
-        },
+        activate(alarm),
     ];
     for command in commands {
         assert_eq!(
@@ -338,11 +332,7 @@ fn nested_operations_need_their_rights() {
     let with_prev = |put: Put| Op::Put(Put { prev_kv: true, ..put });
     let compare = |key| {
         Op::Txn(Txn {
-            compares: vec![Compare {
-                keys: single(key),
-                relation: Relation::Equal,
-                operand: Operand::Value("".into()),
-            }],
+            compares: vec![compare(single(key), Relation::Equal, Operand::Value("".into()))],
             ..Txn::default()
         })
     };
@@ -365,10 +355,7 @@ fn nested_operations_need_their_rights() {
         compare("w"),
         Op::Put(put("w").with_lease(LeaseId(2))),
     ];
-    let success = |op| Txn {
-        success: vec![op],
-        ..Txn::default()
-    };
+    let success = |op| then(vec![op]);
     let failure = |op| Txn {
         failure: vec![op],
         ..Txn::default()

@@ -437,10 +437,7 @@ fn events_in(output: &WatchOutput) -> usize {
 
 fn wide_txn(count: usize) -> Command {
     let puts = (0..count).map(|i| Op::Put(Put::new(format!("{i:02}"), "x")));
-    Command::Txn(Txn {
-        success: puts.collect(),
-        ..Txn::default()
-    })
+    Command::Txn(then(puts.collect()))
 }
 
 #[test]

@@ -16,16 +16,7 @@ fn no_space_refuses_what_grows_and_nothing_else() {
     grant(&mut keyspace, 7);
     ok(&mut keyspace, alarm(AlarmAction::Activate, AlarmKind::NoSpace));
     assert_eq!(err(&mut keyspace, put_command("a", "1")), Error::NoSpace);
-    assert_eq!(
-        err(
-            &mut keyspace,
-            Command::LeaseGrant {
-                id: LeaseId(8),
-                ttl_secs: 1
-            }
-        ),
-        Error::NoSpace
-    );
+    assert_eq!(err(&mut keyspace, grant_command(8, 1)), Error::NoSpace);
     let nested = Txn {
         failure: vec![Op::Txn(then(vec![put_op("a")]))],
         ..Txn::default()
@@ -83,10 +74,7 @@ fn a_shortage_is_known_as_long_as_its_alarm() {
 #[test]
 fn alarms_are_listed_by_member() {
     let mut keyspace = Keyspace::new();
-    let raised = Alarm {
-        member: MemberId(1),
-        kind: AlarmKind::NoSpace,
-    };
+    let raised = no_space(1);
     let answer = ok(&mut keyspace, alarm(AlarmAction::Activate, AlarmKind::NoSpace));
     assert_eq!(answer, Response::Alarm(vec![raised]));
     assert_eq!(keyspace.alarms().collect::<Vec<_>>(), [raised]);

@@ -5,12 +5,7 @@ fn compacted_revisions_are_gone_but_the_compacted_one_is_not() {
     let mut keyspace = prefix_of_three();
     ok(&mut keyspace, compact(4));
     for swept in [false, true] {
-        assert_eq!(
-            get_at(&keyspace, "b", 3),
-            Err(Error::Compacted {
-                compacted: Revision(4)
-            })
-        );
+        assert_eq!(get_at(&keyspace, "b", 3), Err(compacted_at(4)));
         assert_eq!(
             get_at(&keyspace, "b", 4).unwrap().unwrap().mod_revision,
             Revision(3)
@@ -29,18 +24,8 @@ fn the_future_and_the_past_cannot_be_compacted() {
         Error::FutureRevision { current: Revision(5) }
     );
     ok(&mut keyspace, compact(3));
-    assert_eq!(
-        err(&mut keyspace, compact(3)),
-        Error::Compacted {
-            compacted: Revision(3)
-        }
-    );
-    assert_eq!(
-        err(&mut keyspace, compact(2)),
-        Error::Compacted {
-            compacted: Revision(3)
-        }
-    );
+    assert_eq!(err(&mut keyspace, compact(3)), compacted_at(3));
+    assert_eq!(err(&mut keyspace, compact(2)), compacted_at(3));
 }
 
 #[test]
@@ -53,12 +38,7 @@ fn a_fresh_keyspace_may_be_compacted_at_zero_once() {
         }
     );
     ok(&mut keyspace, compact(0));
-    assert_eq!(
-        err(&mut keyspace, compact(0)),
-        Error::Compacted {
-            compacted: Revision(0)
-        }
-    );
+    assert_eq!(err(&mut keyspace, compact(0)), compacted_at(0));
 }
 
 #[test]
@@ -106,12 +86,7 @@ fn the_hash_of_an_old_revision_ignores_what_came_later() {
         Err(Error::FutureRevision { current: Revision(6) })
     );
     ok(&mut keyspace, compact(6));
-    assert_eq!(
-        keyspace.hash_kv(Some(Revision(5))),
-        Err(Error::Compacted {
-            compacted: Revision(6)
-        })
-    );
+    assert_eq!(keyspace.hash_kv(Some(Revision(5))), Err(compacted_at(6)));
 }
 
 /// Changes that leave overwritten and deleted versions behind, compacted at every possible revision.
@@ -179,18 +154,9 @@ fn a_hash_of_a_keyspace_that_was_replaced_is_given_up() {
 /// The hash of the state covers everything that a later command may depend on.
 #[test]
 fn the_hash_of_the_state_is_of_all_that_commands_have_made() {
-    let lease = |ttl_secs| Command::LeaseGrant {
-        id: LeaseId(7),
-        ttl_secs,
-    };
-    let alarm = Alarm {
-        member: MemberId(1),
-        kind: AlarmKind::NoSpace,
-    };
-    let alarm = Command::Alarm {
-        action: AlarmAction::Activate,
-        alarm,
-    };
+    let lease = |ttl_secs| grant_command(7, ttl_secs);
+    let alarm = no_space(1);
+    let alarm = activate(alarm);
     let role = RoleName::parse("reader").unwrap();
     let commands = [
         put_command("a", "other"),

@@ -36,20 +36,11 @@ fn a_put_with_an_unknown_lease_spends_no_revision() {
 fn an_id_is_granted_once_and_zero_never() {
     let mut keyspace = Keyspace::new();
     grant(&mut keyspace, 7);
-    let again = Command::LeaseGrant {
-        id: LeaseId(7),
-        ttl_secs: 1,
-    };
+    let again = grant_command(7, 1);
     assert_eq!(err(&mut keyspace, again), Error::LeaseExists(LeaseId(7)));
-    let zero = Command::LeaseGrant {
-        id: LeaseId(0),
-        ttl_secs: 1,
-    };
+    let zero = grant_command(0, 1);
     assert_eq!(err(&mut keyspace, zero), Error::LeaseNotFound(LeaseId(0)));
-    let long = Command::LeaseGrant {
-        id: LeaseId(8),
-        ttl_secs: MAX_TTL_SECS + 1,
-    };
+    let long = grant_command(8, MAX_TTL_SECS + 1);
     assert_eq!(err(&mut keyspace, long), Error::LeaseTtlTooLarge);
 }
 

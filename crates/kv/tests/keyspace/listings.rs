@@ -91,10 +91,7 @@ fn the_listings_of_a_transaction_see_the_operations_before_them() {
     let success = vec![all(), Op::Put(Put::new("c", "new")), delete, all()];
     let proposal = Proposal {
         caller: Caller::Anonymous,
-        command: Command::Txn(Txn {
-            success,
-            ..Txn::default()
-        }),
+        command: Command::Txn(then(success)),
     };
     let listings = keyspace.apply_deferring(proposal).1.unwrap().into_listings();
     let read = |(operation, listing)| {

@@ -36,27 +36,12 @@ fn limited(limit: usize) -> Range {
     }
 }
 
-fn then(success: Vec<Op>) -> Txn {
-    Txn {
-        success,
-        ..Txn::default()
-    }
-}
-
 fn put_op(key: &str) -> Op {
     Op::Put(Put::new(key.to_owned(), "v"))
 }
 
 fn delete_op(keys: KeyRange) -> Op {
     Op::DeleteRange(DeleteRange { keys, prev_kv: false })
-}
-
-fn compare(keys: KeyRange, relation: Relation, operand: Operand) -> Compare {
-    Compare {
-        keys,
-        relation,
-        operand,
-    }
 }
 
 fn holds(keyspace: &mut Keyspace, condition: Compare) -> bool {

@@ -161,11 +161,7 @@ fn a_write_that_depends_on_a_damaged_value_is_not_guessed() {
         value: Assign::Keep,
         ..Put::new("a", "")
     });
-    let compares = vec![Compare {
-        keys: single("a"),
-        relation: Relation::Equal,
-        operand: Operand::Value("1".into()),
-    }];
+    let compares = vec![compare(single("a"), Relation::Equal, Operand::Value("1".into()))];
     for command in [
         keep,
         Command::Txn(Txn {
@@ -190,10 +186,6 @@ fn a_response_is_read_later_as_each_operation_saw_the_keys() {
     }
     files.flush();
     let all = || Op::Range(Range::new(KeyRange::all()));
-    let txn = |success| Txn {
-        success,
-        ..Txn::default()
-    };
     let replace = Op::Put(Put {
         prev_kv: true,
         ..Put::new("a", "new")
@@ -202,10 +194,10 @@ fn a_response_is_read_later_as_each_operation_saw_the_keys() {
         keys: single("b"),
         prev_kv: true,
     });
-    let command = Command::Txn(txn(vec![
+    let command = Command::Txn(then(vec![
         all(),
         Op::Put(Put::new("d", "")),
-        Op::Txn(txn(vec![replace, all()])),
+        Op::Txn(then(vec![replace, all()])),
         delete,
         all(),
     ]));
@@ -235,11 +227,7 @@ fn a_write_needs_no_disk_for_values_that_were_read_ahead_or_differ_in_length() {
     files.flush();
     let keep_c_if = |key, relation, value: &'static str| {
         Command::Txn(Txn {
-            compares: vec![Compare {
-                keys: single(key),
-                relation,
-                operand: Operand::Value(value.into()),
-            }],
+            compares: vec![compare(single(key), relation, Operand::Value(value.into()))],
             success: vec![Op::Put(Put {
                 value: Assign::Keep,
                 ..Put::new("c", "")

@@ -16,17 +16,8 @@ fn everything() -> Keyspace {
     );
     delete(&mut keyspace, "a");
     ok(&mut keyspace, compact(4));
-    let alarm = Alarm {
-        member: MemberId(3),
-        kind: AlarmKind::NoSpace,
-    };
-    ok(
-        &mut keyspace,
-        Command::Alarm {
-            action: AlarmAction::Activate,
-            alarm,
-        },
-    );
+    let alarm = no_space(3);
+    ok(&mut keyspace, activate(alarm));
     let member = Member {
         id: MemberId(3),
         name: "three".into(),

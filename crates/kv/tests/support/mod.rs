@@ -71,13 +71,49 @@ pub fn txn(keyspace: &mut Keyspace, txn: Txn) -> TxnResponse {
 }
 
 pub fn grant(keyspace: &mut Keyspace, id: i64) {
-    ok(
-        keyspace,
-        Command::LeaseGrant {
-            id: LeaseId(id),
-            ttl_secs: 10,
-        },
-    );
+    ok(keyspace, grant_command(id, 10));
+}
+
+pub fn grant_command(id: i64, ttl_secs: i64) -> Command {
+    Command::LeaseGrant {
+        id: LeaseId(id),
+        ttl_secs,
+    }
+}
+
+pub fn no_space(member: u64) -> Alarm {
+    Alarm {
+        member: MemberId(member),
+        kind: AlarmKind::NoSpace,
+    }
+}
+
+pub fn activate(alarm: Alarm) -> Command {
+    Command::Alarm {
+        action: AlarmAction::Activate,
+        alarm,
+    }
+}
+
+pub fn compacted_at(revision: i64) -> Error {
+    Error::Compacted {
+        compacted: Revision(revision),
+    }
+}
+
+pub fn then(success: Vec<Op>) -> Txn {
+    Txn {
+        success,
+        ..Txn::default()
+    }
+}
+
+pub fn compare(keys: KeyRange, relation: Relation, operand: Operand) -> Compare {
+    Compare {
+        keys,
+        relation,
+        operand,
+    }
 }
 
 pub fn revoke(id: i64) -> Command {
