@@ -6,24 +6,18 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, LOG, PATIENCE, eventually, logged};
+use crate::common::{Cluster, LOG, PATIENCE, eventually, hello, logged};
 use bytes::BytesMut;
 use quorate::NodeId;
 use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES, SnapshotOffer};
-use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
+use quorate::codec::{Frame, Hello, Inquiry, StreamKind};
 use quorate_raft::{Configuration, EntryId, Envelope, GroupId, Index, Message, SnapshotMeta, Term};
 
-/// The handshake of node 2 with node 1.
-fn hello() -> Hello {
+/// The handshake of node 2 with node 1, from the data directory that it has.
+fn hello_of_member(cluster: &Cluster) -> Hello {
     Hello {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
-        cluster: ClusterId(1),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation: Incarnation(2),
-        stream: StreamKind::Messages,
-        start: None,
+        incarnation: cluster.node(2).incarnation(),
+        ..hello()
     }
 }
 
@@ -67,6 +61,12 @@ fn hear(stream: &mut TcpStream) -> Option<Frame> {
             Ok(length) => bytes.extend_from_slice(&buffer[..length]),
         }
     }
+}
+
+#[track_caller]
+fn be_welcomed(stream: &mut TcpStream, hello: Hello) {
+    say(stream, &Frame::Hello(hello));
+    assert!(matches!(hear(stream), Some(Frame::Welcome(_))));
 }
 
 fn refusal_of(cluster: &Cluster, hello: Hello) -> String {
@@ -161,10 +161,7 @@ async fn a_peer_that_lost_its_directory_is_refused_by_peers_that_restarted() {
     // Alone with the forgetful one, node 1 must not find a quorum.
     cluster.start_node(2);
     cluster.start_node(1);
-    let forgetful = Hello {
-        incarnation: cluster.node(2).incarnation(),
-        ..hello()
-    };
+    let forgetful = hello_of_member(&cluster);
     let refusal = refusal_of(&cluster, forgetful);
     assert!(refusal.contains(&known.to_string()), "{refusal}");
 
@@ -229,10 +226,7 @@ async fn bytes_that_are_no_frames_close_their_connection_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_breaks_the_protocol_is_cut_off_and_nothing_else() {
     let cluster = cluster().await;
-    let as_peer = || Hello {
-        incarnation: cluster.node(2).incarnation(),
-        ..hello()
-    };
+    let as_peer = hello_of_member(&cluster);
     let for_another = Envelope {
         group: GroupId(1),
         from: NodeId(3),
@@ -255,19 +249,17 @@ async fn a_peer_that_breaks_the_protocol_is_cut_off_and_nothing_else() {
         Frame::Message(without_data),
         Frame::Message(for_another),
         Frame::SnapshotDone,
-        Frame::Hello(as_peer()),
+        Frame::Hello(as_peer),
     ];
     for breach in breaches {
         let mut stream = connect(&cluster);
-        say(&mut stream, &Frame::Hello(as_peer()));
-        assert!(matches!(hear(&mut stream), Some(Frame::Welcome(_))));
+        be_welcomed(&mut stream, as_peer);
         say(&mut stream, &breach);
         assert_eq!(hear(&mut stream), None, "{}", breach.name());
     }
     let mut bulk = connect(&cluster);
     let stream = StreamKind::Bulk;
-    say(&mut bulk, &Frame::Hello(Hello { stream, ..as_peer() }));
-    assert!(matches!(hear(&mut bulk), Some(Frame::Welcome(_))));
+    be_welcomed(&mut bulk, Hello { stream, ..as_peer });
     say(&mut bulk, &Frame::SnapshotResume { next: 7 });
     assert_eq!(hear(&mut bulk), None);
 
@@ -291,15 +283,7 @@ async fn strangers_take_no_room_from_the_log_lines_about_members() {
     }
     let mut member = connect(&cluster);
     let address = member.local_addr().unwrap().to_string();
-    let incarnation = cluster.node(2).incarnation();
-    say(
-        &mut member,
-        &Frame::Hello(Hello {
-            incarnation,
-            ..hello()
-        }),
-    );
-    assert!(matches!(hear(&mut member), Some(Frame::Welcome(_))));
+    be_welcomed(&mut member, hello_of_member(&cluster));
     say(&mut member, &Frame::SnapshotDone);
     logged(&["a connection was closed", &address]).await;
 }
@@ -308,10 +292,8 @@ async fn strangers_take_no_room_from_the_log_lines_about_members() {
 async fn a_chunk_that_no_snapshot_may_hold_is_not_stored() {
     let cluster = cluster().await;
     let hello = Hello {
-        incarnation: cluster.node(2).incarnation(),
         stream: StreamKind::Bulk,
-        start: None,
-        ..hello()
+        ..hello_of_member(&cluster)
     };
     let announcement = Envelope {
         group: GroupId(1),
@@ -329,8 +311,7 @@ async fn a_chunk_that_no_snapshot_may_hold_is_not_stored() {
         life: 7,
     };
     let mut bulk = connect(&cluster);
-    say(&mut bulk, &Frame::Hello(hello));
-    assert!(matches!(hear(&mut bulk), Some(Frame::Welcome(_))));
+    be_welcomed(&mut bulk, hello);
     say(&mut bulk, &Frame::SnapshotOffer(offer));
     assert_eq!(hear(&mut bulk), Some(Frame::SnapshotResume { next: 0 }));
     let data = vec![7; 17 << 20].into();
@@ -374,8 +355,7 @@ async fn a_leader_that_sees_another_in_its_term_stops() {
 
     let mut stream = TcpStream::connect(cluster.address(leader)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    say(&mut stream, &Frame::Hello(hello));
-    assert!(matches!(hear(&mut stream), Some(Frame::Welcome(_))));
+    be_welcomed(&mut stream, hello);
     say(&mut stream, &Frame::Message(claim));
     let stopped = cluster.node(leader).closed().await.to_string();
     assert!(
@@ -405,8 +385,7 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
 
     let mut stream = TcpStream::connect(cluster.address(follower)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    say(&mut stream, &Frame::Hello(hello));
-    assert!(matches!(hear(&mut stream), Some(Frame::Welcome(_))));
+    be_welcomed(&mut stream, hello);
     say(&mut stream, &Frame::Message(counted_on));
     let stopped = cluster.node(follower).closed().await.to_string();
     assert!(stopped.contains("has lost entries: its log ends at"), "{stopped}");
@@ -477,18 +456,10 @@ async fn an_address_has_so_many_connections_in_all() {
     });
     cluster.write(1, 1).await;
     cluster.all_have_met().await;
-    let incarnation = cluster.node(2).incarnation();
     let mut welcomed = Vec::new();
     for _ in 0..5 {
         let mut stream = connect_from(&cluster, STRANGER);
-        say(
-            &mut stream,
-            &Frame::Hello(Hello {
-                incarnation,
-                ..hello()
-            }),
-        );
-        assert!(matches!(hear(&mut stream), Some(Frame::Welcome(_))));
+        be_welcomed(&mut stream, hello_of_member(&cluster));
         welcomed.push(stream);
     }
     assert!(is_closed_at_once(connect_from(&cluster, STRANGER)));
@@ -503,13 +474,7 @@ async fn an_address_has_so_many_connections_in_all() {
     welcomed.pop();
     eventually("there is room for another one", || async {
         let mut stream = connect_from(&cluster, STRANGER);
-        say(
-            &mut stream,
-            &Frame::Hello(Hello {
-                incarnation,
-                ..hello()
-            }),
-        );
+        say(&mut stream, &Frame::Hello(hello_of_member(&cluster)));
         matches!(hear(&mut stream), Some(Frame::Welcome(_))).then_some(())
     })
     .await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, PATIENCE, eventually};
+use crate::common::{Cluster, Journal, PATIENCE, eventually, small_snapshots};
 use quorate::{
     ChangeStage, Config, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError, ReadError,
     ReconfigureError, Rejection, inquire,
@@ -27,13 +27,6 @@ fn join(cluster: &mut Cluster, node: u64) {
     };
     let started = config.start::<Journal>().unwrap();
     cluster.nodes.insert(node, started);
-}
-
-/// Snapshots after few entries, and a log that keeps almost nothing before them.
-fn small_snapshots(mut config: Config) -> Config {
-    config.snapshots.every_entries = 20;
-    config.limits.retained_entries = 2;
-    config
 }
 
 async fn voters(cluster: &Cluster, node: u64) -> Vec<u64> {

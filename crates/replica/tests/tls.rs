@@ -12,9 +12,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use common::{Cluster, LOG, PATIENCE, eventually, logged};
-use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
-use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
+use common::{Cluster, LOG, PATIENCE, eventually, hello, logged};
+use quorate::codec::frame::{self, MAX_BODY_BYTES};
+use quorate::codec::{Frame, Inquiry};
 use quorate::health::Cause;
 use quorate::{
     AllowedPeers, Config, InquiryError, KeyPairFiles, NodeId, PeerTls, StartError, TlsPolicy, TlsProtocol,
@@ -115,20 +115,6 @@ fn ask(stream: &mut (impl Read + Write), frame: &Frame) -> io::Result<Option<Fra
     }
 }
 
-/// The handshake of node 2 with node 1, from another data directory.
-fn hello() -> Frame {
-    Frame::Hello(Hello {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
-        cluster: ClusterId(1),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation: Incarnation(2),
-        stream: StreamKind::Messages,
-        start: None,
-    })
-}
-
 fn refusal(answer: io::Result<Option<Frame>>) -> String {
     match answer {
         Ok(Some(Frame::Refusal(refusal))) => refusal.reason,
@@ -169,18 +155,21 @@ async fn a_certificate_speaks_for_the_member_at_its_host_only() {
     // It is by the right authority, for another host.
     let other = refusal(ask(
         &mut dial(&cluster, &Leaf::for_hosts(["127.0.0.9"])),
-        &hello(),
+        &Frame::Hello(hello()),
     ));
     assert!(
         other.contains("not for 127.0.0.1, where node 0000000000000002 is reached"),
         "{other}"
     );
-    let nobody = refusal(ask(&mut dial(&cluster, &Leaf::named("127.0.0.1")), &hello()));
+    let nobody = refusal(ask(
+        &mut dial(&cluster, &Leaf::named("127.0.0.1")),
+        &Frame::Hello(hello()),
+    ));
     assert!(nobody.contains("not for 127.0.0.1"), "{nobody}");
     // The host is right, so the refusal is for a reason that is checked later.
     let right = refusal(ask(
         &mut dial(&cluster, &Leaf::for_hosts(["127.0.0.1"])),
-        &hello(),
+        &Frame::Hello(hello()),
     ));
     assert!(right.contains("data directory"), "{right}");
 }
@@ -218,7 +207,7 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
         let cluster = Cluster::start_with(3, settings);
         cluster.write(1, 1).await;
         cluster.all_hold(&[1]).await;
-        for frame in [&hello(), &inquiry] {
+        for frame in [&Frame::Hello(hello()), &inquiry] {
             let refused = refusal(ask(&mut dial(&cluster, &client), frame));
             assert!(refused.contains(why), "{refused}");
         }
@@ -227,7 +216,7 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
     // Otherwise node 1 would take the first directory that it is shown for that of node 2.
     cluster.all_have_met().await;
     let elsewhere = Leaf::for_hosts(["127.0.0.8"]).and_named("peer");
-    let allowed = refusal(ask(&mut dial(&cluster, &elsewhere), &hello()));
+    let allowed = refusal(ask(&mut dial(&cluster, &elsewhere), &Frame::Hello(hello())));
     assert!(!allowed.contains("certificate"), "{allowed}");
 }
 

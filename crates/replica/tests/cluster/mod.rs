@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, eventually, small_snapshots};
 use quorate::{Config, Event, NodeId, Observer, ProposeError, Rejection, RoleKind, StartError, Stopped};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,13 +107,6 @@ async fn followers_hear_that_the_process_of_their_leader_is_gone() {
     cluster.end_node(leader).await;
     cluster.write(leader % 3 + 1, 2).await;
     assert!(GONE.lock().unwrap().contains(&NodeId(leader)));
-}
-
-/// Snapshots after few entries, and a log that keeps almost nothing before them.
-fn small_snapshots(mut config: Config) -> Config {
-    config.snapshots.every_entries = 20;
-    config.limits.retained_entries = 2;
-    config
 }
 
 #[tokio::test(flavor = "multi_thread")]

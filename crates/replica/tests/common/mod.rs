@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate::codec::frame::{self, ClusterId};
+use quorate::codec::{Hello, Incarnation, StreamKind};
 use quorate::{Config, NodeId, ProposeError, Replica, StateMachine, Typed};
 use serde::{Deserialize, Serialize};
 
@@ -221,6 +223,27 @@ impl Cluster {
             })
             .await;
         }
+    }
+}
+
+/// Snapshots after few entries, and a log that keeps almost nothing before them.
+pub(crate) fn small_snapshots(mut config: Config) -> Config {
+    config.snapshots.every_entries = 20;
+    config.limits.retained_entries = 2;
+    config
+}
+
+/// The handshake of node 2 with node 1, from another data directory.
+pub(crate) fn hello() -> Hello {
+    Hello {
+        version: frame::VERSION,
+        oldest_version: frame::OLDEST_VERSION,
+        cluster: ClusterId(1),
+        from: NodeId(2),
+        to: NodeId(1),
+        incarnation: Incarnation(2),
+        stream: StreamKind::Messages,
+        start: None,
     }
 }
 
