@@ -9,24 +9,15 @@ use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate_node::storage::{Identity, Options, Snapshots, Storage};
-use quorate_raft::{Configuration, Entry, EntryId, GroupId, Index, NodeId, Payload, SnapshotMeta, Term};
+use quorate_raft::{Configuration, EntryId, GroupId, Index, NodeId, Payload, SnapshotMeta};
 use quorate_wal::MemDisk;
 
-fn id(index: u64, term: u64) -> EntryId {
-    EntryId::new(Index(index), Term(term))
-}
+use crate::storage::{command, id, save_snapshot};
 
 fn meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta {
         id: id(index, term),
         configuration: Arc::new(Configuration::new([NodeId(1)], []).unwrap()),
-    }
-}
-
-fn command(index: u64, term: u64) -> Entry {
-    Entry {
-        id: id(index, term),
-        payload: Payload::Command(Bytes::from(format!("command {index}"))),
     }
 }
 
@@ -47,14 +38,6 @@ fn snapshots() -> Snapshots {
         .unwrap()
         .0
         .snapshots()
-}
-
-fn save_snapshot(snapshots: &Snapshots, meta: &SnapshotMeta, chunks: &[&str]) {
-    let mut writer = snapshots.create(meta).unwrap();
-    for chunk in chunks {
-        writer.write_chunk(chunk.as_bytes()).unwrap();
-    }
-    writer.finish().unwrap();
 }
 
 /// Remembers what was applied, and counts the batches.

@@ -20,14 +20,12 @@ use quorate_node::segments::{Gap, Position};
 use quorate_raft::message::*;
 use quorate_raft::*;
 
+use crate::storage::id;
+
 fn encoded(frame: &Frame) -> BytesMut {
     let mut bytes = BytesMut::new();
     frame::encode(frame, &mut bytes);
     bytes
-}
-
-fn id(index: u64, term: u64) -> EntryId {
-    EntryId::new(Index(index), Term(term))
 }
 
 fn configuration() -> Arc<Configuration> {

@@ -18,7 +18,7 @@ use quorate_wal::{Disk, MemDisk, OpenMode};
 
 const GROUP: GroupId = GroupId(1);
 
-fn id(index: u64, term: u64) -> EntryId {
+pub(crate) fn id(index: u64, term: u64) -> EntryId {
     EntryId::new(Index(index), Term(term))
 }
 
@@ -58,7 +58,7 @@ fn refused(disk: &MemDisk) -> StorageError {
     Storage::open(Arc::new(disk.clone()), options(7)).unwrap_err()
 }
 
-fn command(index: u64, term: u64) -> Entry {
+pub(crate) fn command(index: u64, term: u64) -> Entry {
     Entry {
         id: id(index, term),
         payload: Payload::Command(Bytes::from(format!("command {index}"))),
@@ -91,7 +91,7 @@ fn with_entries(disk: &MemDisk, last: u64) -> Storage {
     storage
 }
 
-fn save_snapshot(snapshots: &Snapshots, meta: &SnapshotMeta, chunks: &[&str]) {
+pub(crate) fn save_snapshot(snapshots: &Snapshots, meta: &SnapshotMeta, chunks: &[&str]) {
     let mut writer = snapshots.create(meta).unwrap();
     for chunk in chunks {
         writer.write_chunk(chunk.as_bytes()).unwrap();
