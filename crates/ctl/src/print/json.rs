@@ -1,6 +1,7 @@
 //! JSON as Go's encoder writes etcd's structs: in the order of their fields, most of them left out when
 //! they are zero.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::Permission;
 use quorate_etcd_api::etcdserverpb::{Member, ResponseHeader};
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -115,22 +116,7 @@ pub(crate) fn text(value: &str) -> String {
 
 /// Bytes in base64, between quotation marks.
 pub(crate) fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut json = String::with_capacity(bytes.len() / 3 * 4 + 6);
-    json.push('"');
-    for group in bytes.chunks(3) {
-        let at = |place: usize| u32::from(group.get(place).copied().unwrap_or_default());
-        let bits = at(0) << 16 | at(1) << 8 | at(2);
-        for digit in 0..4 {
-            let value = (bits >> (18 - 6 * digit)) & 63;
-            json.push(match digit <= group.len() {
-                true => char::from(DIGITS[value as usize]),
-                false => '=',
-            });
-        }
-    }
-    json.push('"');
-    json
+    format!("\"{}\"", BASE64_STANDARD.encode(bytes))
 }
 
 /// A key with its value.
