@@ -34,6 +34,8 @@ use crate::usage::Usage;
 
 /// A member: its replica and the state that services share.
 pub(crate) struct Node {
+    /// True if it has joined a cluster with an empty directory at this start.
+    pub(crate) has_joined: bool,
     config: ServerConfig,
     identity: Identity,
     peer_tls: Option<PeerTls>,
@@ -60,6 +62,7 @@ pub(crate) struct Node {
 
 /// The parts from which a [`Node`] is built.
 pub(crate) struct Parts {
+    pub(crate) has_joined: bool,
     pub(crate) config: ServerConfig,
     pub(crate) identity: Identity,
     pub(crate) peer_tls: Option<PeerTls>,
@@ -90,6 +93,7 @@ impl Node {
             ),
             attempts: LoginLimiter::new(parts.config.auth.max_failed_logins),
             names_are_users: security::names_are_users(&parts.config),
+            has_joined: parts.has_joined,
             tokens: parts.tokens,
             ready: parts.ready,
             config: parts.config,

@@ -216,6 +216,8 @@ impl Server {
             Some(given) => given,
             None => enter(&config, told, security.peers.as_ref()).await?,
         };
+        let has_joined = entrance.start == quorate::Start::Join
+            && matches!(quorate::storage::owner(&config.data_dir), Ok(None));
         let mut registry = Registry::default();
         let methods = Methods::new(&mut registry, config.warn_after.unary);
         let shared = Arc::new(shared(&config));
@@ -235,6 +237,7 @@ impl Server {
         let ((leaderless, is_leaderless), (ready, is_ready)) = (watch::channel(false), watch::channel(false));
         let node = Arc::new(Node::new(Parts {
             usage: Usage::open(Arc::clone(&methods.traffic), directory),
+            has_joined,
             config,
             identity: entrance.identity,
             peer_tls,

@@ -3,6 +3,8 @@
 //! - A member that runs short of space raises etcd's alarm NOSPACE for itself, through the log. While any
 //!   member has raised it, all members refuse requests that may grow the keyspace. Reads, deletions,
 //!   compaction and leases still work.
+//! - A learner raises no alarm, and a voter that has had no room since it joined raises one only if the others are no
+//!   majority without it. So repairing one member stops no writes. Health reports its shortage.
 //! - The quota counts keys, values and history before they are packed. The memory only has to hold their index.
 //! - The alarm is raised while the disk still has room for another snapshot. Only a snapshot lets the log
 //!   delete old entries, so the member could not go on without that room.
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate::health::Effect;
 use quorate::storage::{Allowance, DiskRoom};
 use quorate::tuning::{LOG_FILE_BYTES, SEGMENTS_UNDER_WAY};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource, Revision};
@@ -145,6 +148,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
             kind: AlarmKind::NoSpace,
         },
         is_ours: true,
+        is_new: node.has_joined,
         node: Arc::clone(&node),
     };
     loop {
@@ -176,6 +180,8 @@ struct Watch {
     /// True if this member raised the active alarm itself, perhaps before a restart. An alarm that an
     /// operator raised is left alone.
     is_ours: bool,
+    /// True from its joining until it has had room for the whole state as a voter.
+    is_new: bool,
 }
 
 impl Watch {
@@ -187,7 +193,14 @@ impl Watch {
         let is_current = self.node.is_current();
         let alarms = answer!(self.node.read_local(Query::Alarms).await?, Alarms);
         let is_raised = alarms.contains(&self.own);
-        match self.shortage(is_raised).await {
+        let is_voter = self
+            .node
+            .raft()
+            .configuration
+            .is_voter(self.node.replica().node());
+        let shortage = self.shortage(is_raised).await;
+        self.is_new = !is_voter || self.is_new && (shortage.is_some() || !is_current);
+        match shortage.filter(|_| is_voter && !(self.is_new && self.others_are_majority())) {
             Some(shortage) if !is_raised => {
                 self.propose(Command::ReportShortage {
                     member: self.own.member,
@@ -211,6 +224,17 @@ impl Watch {
             Some(_) | None => {}
         }
         Ok(())
+    }
+
+    /// True if a majority of the voters stores entries without this member.
+    fn others_are_majority(&self) -> bool {
+        let (raft, health) = (self.node.raft(), self.node.replica().health());
+        let troubles = health
+            .findings
+            .iter()
+            .filter(|it| it.effect == Effect::NotStoring);
+        let out = Vec::from_iter(troubles.filter_map(|it| it.member).chain([raft.id]));
+        raft.configuration.has_quorum(|node| !out.contains(&node))
     }
 
     /// Compacts one revision further if the deletions at the compacted one take memory that the index needs.

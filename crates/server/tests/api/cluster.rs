@@ -63,7 +63,7 @@ async fn whoever_answers_lists_itself_by_its_name() {
     server.shutdown().await;
 }
 
-fn add(urls: &[&str]) -> MemberAddRequest {
+pub(crate) fn add(urls: &[&str]) -> MemberAddRequest {
     MemberAddRequest {
         peer_ur_ls: urls.iter().map(ToString::to_string).collect(),
         is_learner: false,

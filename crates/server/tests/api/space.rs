@@ -156,6 +156,25 @@ async fn what_the_memory_has_no_room_for_is_refused() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority() {
+    let mut cluster = Cluster::start(3).await;
+    let (mut client, mut config) = (cluster.client(0), cluster.room("m4"));
+    for number in 0..52 {
+        client.put(&format!("{number:x<20000}"), "").await;
+    }
+    config.limits.memory_bytes = Some(1 << 20);
+    let add = crate::cluster::add(&[&config.initial_advertise_peer_urls[0].to_string()]);
+    client.cluster.member_add(add).await.unwrap();
+    cluster.join(config).await;
+    // It looks once a second.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    client.put("b", "1").await;
+    cluster.stop(1).await;
+    let is_raised = async { while alarms(&mut client).await.is_empty() {} };
+    tokio::time::timeout(PATIENCE, is_raised).await.unwrap();
+}
+
 /// The alarm is in the part of the log that the member does not have yet when it begins to look for space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_left_behind_lifts_its_alarm() {
