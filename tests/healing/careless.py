@@ -4,9 +4,12 @@ import shutil
 import signal
 import subprocess
 from functools import partial
+from pathlib import Path
 
-from processes import CLIENT_PORT, PEER_PORT, Failure, Node, encode
-from steps import WATCH_SECONDS, Trial, return_volume
+from processes import CLIENT_PORT, PEER_PORT, Failure, Node, Skipped, encode
+from steps import WATCH_SECONDS, Trial, recover_from, return_volume, take_volume
+
+FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
 
 
 def wait_for_log(trial: Trial, node: Node, words: str) -> None:
@@ -64,12 +67,13 @@ def copies_elsewhere(trial: Trial) -> None:
     nodes, ids = trial.begin()
     copies = [trial.cluster.add(node.name) for node in nodes]
     for node, copy in zip(nodes, copies, strict=True):
-        node.kill()
+        node.send(signal.SIGSTOP)
         shutil.copytree(node.data, copy.data, dirs_exist_ok=True)
-        trial.cluster.start(node)
-        trial.healed(ids, [])
+        node.send(signal.SIGCONT)
         copy.write_file("\n".join(f"{each.name}={each.host}:{PEER_PORT}" for each in copies))
-    # The second start of a copy has a higher number than that of its original.
+    # One copy lacks a start of its original. The starts of the others are ahead of their originals' from the first on.
+    restart_all(trial, nodes[:1])
+    trial.healed(ids, [])
     for _ in range(2):
         restart_all(trial, copies)
         for copy in copies:
@@ -101,7 +105,7 @@ def all_move(trial: Trial) -> None:
 
 def two_put_back(trial: Trial) -> None:
     """Two machines return to earlier disks and go on. The third keeps the writes that they lack, also after a restart."""
-    nodes, _ = trial.begin()
+    nodes, ids = trial.begin()
     trial.writer.close()
     cluster, leader = trial.cluster, trial.cluster.leader()
     keeper, other = (node for node in nodes if node is not leader)
@@ -121,7 +125,7 @@ def two_put_back(trial: Trial) -> None:
     keeper.send(signal.SIGSTOP)
     for node in earlier:
         return_volume(node)
-        node.flags = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
+        node.flags = FREQUENT_SNAPSHOTS
     trial.start(earlier)
     put(leader, "second history", 1)
     keeper.send(signal.SIGCONT)
@@ -129,8 +133,10 @@ def two_put_back(trial: Trial) -> None:
     keeper.kill()
     put(leader, "second history", 300)
     cluster.start(keeper)
-    cluster.pause(WATCH_SECONDS)
+    cluster.pause(2 * WATCH_SECONDS)
     wait_for_log(trial, keeper, "that a leader has lacked")
+    if "cause=behind" in keeper.log():
+        raise Failure("health says that a member which refuses its leader catches up by itself")
     keeper.kill()
     backup = keeper.folder / "backup.db"
     command = [str(cluster.binary), "snapshot", "save", str(backup), "--data-dir", str(keeper.data)]
@@ -139,10 +145,12 @@ def two_put_back(trial: Trial) -> None:
         raise Failure("the last copy of 40 acknowledged writes was overwritten")
     # The operator chooses the second history.
     keeper.destroy()
+    if not cluster.is_managed:
+        cluster.call(leader, "cluster/member/remove", {"ID": ids[keeper.name]})
+        cluster.call(leader, "cluster/member/add", {"peerURLs": [f"http://{keeper.host}:{PEER_PORT}"]})
     cluster.start(keeper)
     cluster.settle()
-    trial.writer.stopped.clear()
-    trial.writer.follow(leader)
+    trial.writer.resume(leader)
 
 
 def renamed(trial: Trial) -> None:
@@ -153,3 +161,160 @@ def renamed(trial: Trial) -> None:
     trial.cluster.write_file(nodes)
     trial.cluster.start(nodes[0])
     trial.healed(ids, [])
+
+
+def on_anothers_copy(trial: Trial) -> None:
+    """Each member in turn is started on a copy of the next one's directory, and then on its own again."""
+    nodes, ids = trial.begin()
+    for victim, source in zip(nodes, nodes[1:] + nodes[:1], strict=True):
+        own = victim.folder / "own"
+        victim.kill()
+        victim.data.rename(own)
+        source.send(signal.SIGSTOP)
+        shutil.copytree(source.data, victim.data)
+        source.send(signal.SIGCONT)
+        trial.cluster.start(victim)
+        # A member logs one cause only once a minute.
+        if victim is nodes[0]:
+            wait_for_log(trial, source, f"lists {victim.name}, which runs on a copy of the data of {source.name}")
+        trial.cluster.pause(3)
+        trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/beside {victim.name}", b"copy"))
+        victim.kill()
+        shutil.rmtree(victim.data)
+        own.rename(victim.data)
+        trial.cluster.start(victim)
+        trial.healed(ids, [])
+
+
+def unmanaged_copies(trial: Trial) -> None:
+    """As copies-elsewhere, without a file of members."""
+    trial.cluster.is_managed = False
+    copies_elsewhere(trial)
+
+
+def unmanaged_put_back(trial: Trial) -> None:
+    """As two-put-back, without a file of members."""
+    trial.cluster.is_managed = False
+    two_put_back(trial)
+
+
+def half_full(trial: Trial) -> None:
+    """A member is damaged on a disk that has no room for a second copy. It heals, and no write is refused."""
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    may_mount = [*unshare, "mount", "-t", "tmpfs", "quorate", str(trial.cluster.folder)]
+    if not shutil.which("unshare") or subprocess.run(may_mount, check=False, capture_output=True).returncode:
+        raise Skipped("a small disk needs unshare of util-linux, and the right to use it")
+    trial.megabytes = max(trial.megabytes, 60)
+    (victim, *_), ids = trial.begin(flags=FREQUENT_SNAPSHOTS)
+    take_volume(victim)
+    taken = victim.folder / "taken"
+    (taken / "PROGRESS").write_text("damaged")
+    # Beside the old data there is room for a new log and its reserve, which take 72 MiB, and for half of the values.
+    size = sum(path.stat().st_size for path in taken.rglob("*")) + (72 << 20) + trial.megabytes * 500_000
+    # Only the process sees this disk, which ends with it.
+    mount = f'mount -t tmpfs -o size={size},mode=700 quorate "$1" && cp -a --sparse=never "$0/." "$1" && shift'
+    victim.wrapper = [*unshare, "sh", "-c", f'{mount} && exec "$@"', str(taken), str(victim.data)]
+    trial.cluster.start(victim)
+    process = victim.process
+    assert process
+
+    def has_healed() -> bool:
+        if any("alarm NOSPACE" in node.log() for node in trial.cluster.nodes):
+            raise Failure("the repair of one member has stopped the writes of all")
+        return victim.is_ready() and not Path(f"/proc/{process.pid}/root{victim.data}/set-aside").exists()
+
+    trial.cluster.wait("the member to vote, and its old data to be deleted", has_healed)
+    trial.healed(ids, [victim])
+    trial.cluster.pause(WATCH_SECONDS)
+    has_healed()
+
+
+def last_good_value(trial: Trial) -> None:
+    """Of two members with data, one has a rotten value, and the other needs a new id. Its old data repairs both."""
+    nodes, ids = trial.begin(witness="c", flags=FREQUENT_SNAPSHOTS)
+    source, victim = (node for node in nodes if not node.is_witness)
+    value = trial.chance.randbytes(100_000)
+    trial.cluster.wait("a write", partial(trial.writer.put, source, "large/rotten", value))
+    # After some snapshots, the value is no longer replayed from the log.
+    for number in range(400):
+        trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/later {number}", b"later"))
+
+    def find_value(node: Node) -> list[tuple[Path, int]]:
+        files = (path for path in (node.data / "segments").rglob("*") if path.is_file())
+        return [(path, at) for path in files if (at := path.read_bytes().find(value[5000:5032])) >= 0]
+
+    trial.cluster.wait("the value to be in a segment", lambda: find_value(source) and find_value(victim))
+    victim.kill()
+    (victim.data / "PROGRESS").write_text("damaged")
+    # The source needs all that the witness has, to be elected again. The restart empties its memory.
+    trial.writer.progress(10)
+    trial.writer.close()
+    source.kill()
+    for path, offset in find_value(source):
+        with path.open("r+b") as file:
+            file.seek(offset)
+            file.write(b"rotten" * 100)
+    trial.start([source, victim])
+    trial.writer.resume(source)
+    trial.healed(ids, [victim])
+    trial.cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
+
+
+def old_majority(trial: Trial) -> None:
+    """After a recovery, the lost members return with their data and the line. They acknowledge no write."""
+    (survivor, *lost), _ = trial.begin()
+    for node in lost:
+        node.kill()
+    recover_from(trial, survivor)
+    trial.writer.progress()
+    old_cluster, old_revision = next(iter(trial.writer.revisions.items()))
+    if is_survivor_down := trial.chance.random() < 0.5:
+        survivor.kill()
+    trial.start(lost)
+    # This is longer than an election.
+    trial.cluster.pause(2 * WATCH_SECONDS)
+    if trial.writer.revisions[old_cluster] != old_revision:
+        raise Failure("the old cluster has acknowledged writes that the new one lacks")
+    if is_survivor_down:
+        wait_for_log(trial, lost[0], "may have begun a new cluster")
+        trial.cluster.start(survivor)
+    trial.cluster.settle()
+
+
+def survivor_put_back(trial: Trial) -> None:
+    """The survivor of a recovery returns to its earlier disk, with the line: first alone, then beside the others."""
+    (survivor, *others), _ = trial.begin()
+    cluster = trial.cluster
+    for node in others:
+        node.destroy()
+    wait_for_log(trial, survivor, "This member's line is")
+    survivor.send(signal.SIGSTOP)
+    shutil.copytree(survivor.data, survivor.folder / "earlier")
+    survivor.send(signal.SIGCONT)
+    trial.start(others)
+    recover_from(trial, survivor)
+    ids = cluster.settle()
+    trial.writer.progress()
+    trial.writer.close()
+    old_cluster, new_cluster = trial.writer.revisions
+
+    def put_back() -> None:
+        survivor.destroy()
+        shutil.copytree(survivor.folder / "earlier", survivor.data, dirs_exist_ok=True)
+        cluster.start(survivor)
+
+    def next_cluster() -> str | None:
+        found: str = survivor.status()["header"]["cluster_id"]
+        return None if found == old_cluster else found
+
+    for node in others:
+        node.kill()
+    put_back()
+    # Nobody can tell it of the first recovery.
+    if cluster.wait("a second recovery", next_cluster) == new_cluster:
+        raise Failure("two clusters have one id")
+    trial.start(others)
+    cluster.wait("health to name the two clusters", lambda: any("cause=other_cluster" in it.log() for it in others))
+    put_back()
+    trial.healed(ids, [survivor])
+    trial.writer.resume(survivor)

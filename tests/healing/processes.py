@@ -1,4 +1,4 @@
-"""Runs the processes of one managed cluster in a folder, and calls them through the JSON gateway."""
+"""Runs the processes of one cluster in a folder, and calls them through the JSON gateway."""
 
 import base64
 import errno
@@ -33,6 +33,10 @@ class Failure(Exception):
     """The cluster has broken a promise."""
 
 
+class Skipped(Exception):
+    """This machine cannot run the trial."""
+
+
 class Unanswered(Exception):
     """A call has failed. That is allowed while members are down."""
 
@@ -60,6 +64,9 @@ class Node:
     host: str
     folder: Path
     flags: list[str] = field(default_factory=list)
+    is_witness: bool = False
+    # The words before the command that starts it.
+    wrapper: list[str] = field(default_factory=list)
     process: subprocess.Popen[bytes] | None = None
     # Where the output of the latest process begins in the log.
     log_start: int = 0
@@ -142,6 +149,8 @@ class Cluster:
         self.listed: list[Node] = []
         self.listed_port = PEER_PORT
         self.text = ""
+        # If false, the nodes get their lists as flags.
+        self.is_managed = True
         # What other threads have seen go wrong. The next wait reports it.
         self.violations: list[str] = []
 
@@ -161,15 +170,23 @@ class Cluster:
 
     def write_file(self, nodes: Iterable[Node], last_line: str = "") -> None:
         self.listed = list(nodes)
-        lines = [f"{node.name}={node.host}:{self.listed_port}" for node in self.listed]
+        lines = [f"{node.name}={node.host}:{self.listed_port}{' witness' * node.is_witness}" for node in self.listed]
         self.text = "\n".join([*lines, last_line, ""])
         for node in self.nodes:
             node.write_file(self.text)
 
     def start(self, node: Node) -> None:
+        file = node.folder / "members"
+        members = ["--members-file", str(file)]
+        if not self.is_managed:
+            members = [
+                *("--initial-cluster", ",".join(file.read_text().replace("=", "=http://").split())),
+                *("--initial-advertise-peer-urls", f"http://{node.host}:{PEER_PORT}"),
+            ]
         command = [
+            *node.wrapper,
             *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
-            *("--members-file", str(node.folder / "members")),
+            *members,
             *("--listen-peer-urls", f"http://{node.host}:{PEER_PORT}"),
             *("--listen-client-urls", f"http://{node.host}:{CLIENT_PORT}"),
             *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),

@@ -4,12 +4,15 @@ import os
 import socket
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 
 from processes import PEER_PORT, RELAY_PORT, Cluster, Node
+
+CHUNK_BYTES = 1 << 16
 
 
 class Relays:
@@ -19,6 +22,8 @@ class Relays:
         self.cluster = cluster
         self.changed = threading.Condition()
         self.cut_off: Node | None = None
+        # This node receives only a few kilobytes a second on each connection.
+        self.slow: Node | None = None
         self.listeners: list[socket.socket] = []
 
     def serve(self, node: Node) -> None:
@@ -50,12 +55,18 @@ class Relays:
                 with self.changed:
                     self.changed.wait_for(lambda: self.cut_off is not node)
 
+        def pace() -> int:
+            if self.slow is not target:
+                return CHUNK_BYTES
+            time.sleep(0.05)
+            return 200
+
         with suppress(OSError), incoming:
             hold()
             with socket.create_connection((target.host, PEER_PORT)) as outgoing:
-                back = threading.Thread(target=copy, args=(outgoing, incoming, hold), daemon=True)
+                back = threading.Thread(target=copy, args=(outgoing, incoming, hold, lambda: CHUNK_BYTES), daemon=True)
                 back.start()
-                copy(incoming, outgoing, hold)
+                copy(incoming, outgoing, hold, pace)
                 back.join()
 
     def caller(self, incoming: socket.socket) -> Node | None:
@@ -66,10 +77,10 @@ class Relays:
         return next((node for node in self.cluster.nodes if f"socket:[{inode}]" in open_files(node)), None)
 
 
-def copy(source: socket.socket, sink: socket.socket, hold: Callable[[], None]) -> None:
+def copy(source: socket.socket, sink: socket.socket, hold: Callable[[], None], pace: Callable[[], int]) -> None:
     with suppress(OSError):
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(1 << 16):
+        while data := source.recv(pace()):
             hold()
             sink.sendall(data)
     with suppress(OSError):

@@ -1,6 +1,5 @@
 """The kinds of trials. Each begins a cluster, does harm to it, and waits until it is whole again."""
 
-import re
 import shutil
 import signal
 import time
@@ -8,9 +7,16 @@ from collections.abc import Callable
 
 import careless
 from processes import RELAY_PORT, Failure, Node
-from steps import WATCH_SECONDS, Trial, damage_log, mark_log, return_volume, take_volume
-
-RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
+from steps import (
+    RECOVER_LINE,
+    WATCH_SECONDS,
+    Trial,
+    damage_log,
+    mark_log,
+    recover_from,
+    return_volume,
+    take_volume,
+)
 
 
 def volumes(trial: Trial) -> None:
@@ -161,6 +167,30 @@ def crashes(trial: Trial) -> None:
     trial.healed(ids, [victim])
 
 
+def witness_crashes(trial: Trial) -> None:
+    """A witness is killed while it joins, when its log has an earlier change of the members and not yet its own."""
+    trial.cluster.listed_port = RELAY_PORT
+    megabytes, trial.megabytes = max(trial.megabytes, 15), 0
+    _, ids = trial.begin(witness="c")
+    _, earlier, witness = trial.cluster.listed
+    earlier.destroy()
+    trial.cluster.start(earlier)
+    ids = trial.healed(ids, [earlier])
+    trial.writer.fill(megabytes, trial.chance)
+    witness.destroy()
+    trial.relays.slow = witness
+    trial.cluster.start(witness)
+    trial.cluster.wait("the witness to know members", lambda: "uses the configuration" in witness.log(), every=0.01)
+    trial.cluster.pause(0.1)
+    witness.kill()
+    trial.relays.slow = None
+    trial.cluster.start(witness)
+    ids = trial.healed(ids, [witness])
+    witness.kill()
+    trial.cluster.start(witness)
+    trial.healed(ids, [])
+
+
 def same_name(trial: Trial) -> None:
     """A second process has a member's name. It gets the place only when the file lists its address."""
     (original, *others), ids = trial.begin()
@@ -236,15 +266,7 @@ def recover(trial: Trial) -> None:
         return int(status["raftTerm"]), int(status["raftIndex"])
 
     survivor = max(survivors, key=last_entry)
-    trial.writer.allow_recovery(survivor)
-
-    def follow_advice() -> bool:
-        # An earlier line in the log can be out of date.
-        for line in RECOVER_LINE.findall(survivor.log())[-1:]:
-            trial.cluster.write_file(nodes, line)
-        return len(trial.writer.revisions) > 1
-
-    trial.cluster.wait("a new cluster", follow_advice)
+    recover_from(trial, survivor)
     ids = trial.cluster.settle()
     trial.cluster.wait("a write", lambda: trial.writer.put(survivor, "small/after the recovery", b"new"))
     old, new = trial.writer.revisions.values()
@@ -260,8 +282,10 @@ SCENARIOS: dict[str, Callable[[Trial], None]] = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (
         *(volumes, rolling, two_lost, two_of_five_lost, three_lost, start_order, old_copy),
-        *(damaged_log, crashes, same_name, partition, resize, recover),
+        *(damaged_log, crashes, witness_crashes, same_name, partition, resize, recover),
         *(careless.wrong_port, careless.cut_off_file, careless.empty_and_alone, careless.copies_elsewhere),
-        *(careless.all_move, careless.two_put_back, careless.renamed),
+        *(careless.all_move, careless.two_put_back, careless.renamed, careless.half_full, careless.last_good_value),
+        *(careless.old_majority, careless.survivor_put_back, careless.unmanaged_copies, careless.unmanaged_put_back),
+        careless.on_anothers_copy,
     )
 }

@@ -1,7 +1,9 @@
 """The steps and checks of which the trials are made."""
 
 import random
+import re
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,6 +15,7 @@ from writer import Writer
 
 # How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 2.5
+RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 
 
 @dataclass
@@ -42,9 +45,11 @@ class Trial:
     def pause(self, longest: float) -> None:
         self.cluster.pause(self.chance.uniform(0, longest))
 
-    def begin(self, names: str = "abc") -> tuple[list[Node], dict[str, str]]:
+    def begin(self, names: str = "abc", witness: str = "", flags: Iterable[str] = ()) -> tuple[list[Node], dict[str, str]]:
         """Starts a cluster with data. Returns its nodes in random order, and their ids."""
         nodes = self.add(names)
+        for node in nodes:
+            node.is_witness, node.flags = node.name == witness, list(flags)
         self.cluster.write_file(nodes)
         self.start(nodes)
         self.cluster.settle()
@@ -93,8 +98,22 @@ class Trial:
         self.writer.progress()
         self.writer.close()
         for node in self.cluster.listed:
-            self.writer.verify(node, "small/")
-            self.writer.verify(node, "large/")
+            if not node.is_witness:
+                self.writer.verify(node, "small/")
+                self.writer.verify(node, "large/")
+
+
+def recover_from(trial: Trial, survivor: Node) -> None:
+    """Gives all nodes the line that the survivor logs, and waits for the new cluster."""
+    trial.writer.allow_recovery(survivor)
+
+    def follow_advice() -> bool:
+        # An earlier line in the log can be out of date.
+        for line in RECOVER_LINE.findall(survivor.log())[-1:]:
+            trial.cluster.write_file(trial.cluster.listed, line)
+        return len(trial.writer.revisions) > 1
+
+    trial.cluster.wait("a new cluster", follow_advice)
 
 
 def take_volume(node: Node) -> None:

@@ -22,7 +22,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from processes import Cluster, Failure, interrupted
+from processes import Cluster, Failure, Skipped, interrupted
 from relays import Relays
 from scenarios import SCENARIOS
 from steps import Trial
@@ -37,6 +37,7 @@ class Outcome:
     has_passed: bool
     writes: int
     healing_times: list[float]
+    is_skipped: bool = False
 
 
 def main() -> int:
@@ -60,12 +61,13 @@ def main() -> int:
     print(f"{sum(outcome.writes for outcome in passed)} acknowledged writes were checked")
     if interrupted.is_set():
         print(f"the run was interrupted, and {len(futures) - len(outcomes)} trials have no result")
-    print(f"{len(passed)} passed, {len(outcomes) - len(passed)} failed")
-    return int(len(passed) < len(futures))
+    skipped = sum(outcome.is_skipped for outcome in outcomes)
+    print(f"{len(passed)} passed, {len(outcomes) - len(passed) - skipped} failed, {skipped} skipped")
+    return int(len(passed) + skipped < len(futures))
 
 
 def parse_options() -> argparse.Namespace:
-    kinds = "\n".join(f"  {name:18}{scenario.__doc__}" for name, scenario in SCENARIOS.items())
+    kinds = "\n".join(f"  {name:20}{scenario.__doc__}" for name, scenario in SCENARIOS.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"kinds of trials:\n{kinds}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -102,6 +104,8 @@ def run(name: str, seed: int, options: argparse.Namespace) -> Outcome | None:
         try:
             SCENARIOS[name](trial)
             trial.finish()
+        except Skipped as why:
+            return Outcome(f"SKIPPED {name}: {why}", False, 0, [], is_skipped=True)
         except Exception as error:  # noqa: BLE001 (the other trials go on)
             # This ends the calls for which the writer still waits.
             cluster.close()

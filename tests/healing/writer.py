@@ -45,6 +45,11 @@ class Writer:
         for thread in self.threads:
             thread.join()
 
+    def resume(self, node: Node) -> None:
+        """Writes through one node again after `close`."""
+        self.stopped.clear()
+        self.follow(node)
+
     def write_through(self, node: Node, thread: int) -> None:
         try:
             for number in itertools.count():

@@ -8,11 +8,15 @@ use quorate_archive::{
     ArchiveError, Head, HeadState, Point, Shipment, Shipper, Snapshot, Source, Timeline, Upkeep, Workspace,
     Writer,
 };
+use quorate_node::Machine;
 use quorate_node::apply::{Applier, ApplyTask, Respond};
+use quorate_node::member::{self, Settings};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::storage::{Beginning, Identity, Options, Storage, bootstrap_at};
-use quorate_node::{Machine, SnapshotPolicy};
-use quorate_raft::{Entry, EntryId, GroupId, HardState, Index, NodeId, Payload, Write, WriteSeq};
+use quorate_raft::{
+    Config, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, NodeId, Payload, Session, Write,
+    WriteSeq,
+};
 use quorate_wal::{Disk, MemDisk};
 
 use crate::bucket::Client;
@@ -57,6 +61,7 @@ pub(crate) struct Node {
     pub(crate) disk: MemDisk,
     storage: Storage,
     applier: Applier<Subject, Nobody>,
+    saver: Saver,
     pub(crate) timeline: Timeline,
     /// The index up to which its log is committed.
     pub(crate) stored: Index,
@@ -97,12 +102,15 @@ impl Node {
     }
 
     fn open(disk: MemDisk, cluster: &Cluster, number: u64, mut kind: Kind, log: (Index, Index)) -> Self {
-        let (storage, opened) = Storage::open(Arc::new(disk.clone()), options(cluster, number)).unwrap();
-        let (start, policy) = (&opened.stored.snapshot, SnapshotPolicy::default());
+        let (shared, options): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), options(cluster, number));
+        let settings = Settings::new(options.directory.clone(), core(number));
+        let opened = Storage::open(Arc::clone(&shared), options).unwrap();
+        let parts = member::Member::start(&shared, opened, kind.machine(), settings).unwrap();
         Self {
-            applier: Applier::new(kind.machine(), storage.snapshots(), start, policy).unwrap(),
             disk,
-            storage,
+            storage: parts.storage,
+            applier: parts.applier,
+            saver: parts.saver,
             timeline: Timeline::default(),
             compacted: log.0,
             stored: log.1,
@@ -152,10 +160,9 @@ impl Node {
 
     pub(crate) fn save(&mut self, cluster: &Cluster, clock: Duration) {
         self.store(cluster, self.applied());
-        let mut saver = Saver::new(self.storage.snapshots(), None);
         let mut next = self.applier.begin_snapshot_again().map(SaveStep::Begin);
         while let Some(step) = next.take() {
-            for output in saver.step(step, Duration::ZERO, self.applied()).unwrap() {
+            for output in self.saver.step(step, Duration::ZERO, self.applied()).unwrap() {
                 if let SaverOutput::Reply(reply) = output {
                     next = self.applier.on_saver(reply, 100);
                 } else if let SaverOutput::Saved { meta, .. } = output {
@@ -190,6 +197,21 @@ fn options(cluster: &Cluster, number: u64) -> Options {
             segment_bytes: 16 << 10,
             ..quorate_wal::Options::new(number.into())
         },
+    }
+}
+
+/// The core checks the data at each start. It never runs, because the world decides what is committed.
+fn core(number: u64) -> Config {
+    Config {
+        id: NodeId(number),
+        group: GroupId(1),
+        kind: MemberKind::Full,
+        session: Session(number),
+        seed: number,
+        election_ticks: 10,
+        heartbeat_ticks: 2,
+        leases: None,
+        limits: Limits::default(),
     }
 }
 

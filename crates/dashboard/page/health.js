@@ -18,7 +18,7 @@ export function present(status, reports) {
   const [headline, detail] = state === "failing" ? aboutFailure(status, members) : aboutWrites(status, members);
   const stops = findings.some(({ cause }) => cause === "no_majority");
   // All members have the same keys, so most of them run short together.
-  const low = findings.filter(({ cause }) => cause === "space_low");
+  const low = findings.filter(isAboutKeys);
   const repeated = status.alarms.some(({ kind }) => kind === "NOSPACE") ? low : low.slice(1);
   const advised = findings
     .filter((finding) => finding.cause !== "alarm" && !repeated.includes(finding))
@@ -107,11 +107,12 @@ function aboutWrites(status, members) {
 function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   const member = status.members.find((member) => member.id === id);
   const finding = { text: `${member ? text : text[0].toUpperCase() + text.slice(1)}.`, advice };
-  if (cause === "space_low")
+  if (isAboutKeys({ cause, text }))
     return { ...finding, advice: freeing(status), commands: [compaction(status)], isAboutSpace: true };
   if (cause === "no_majority")
     return { ...finding, advice: `${advice} If most are lost, follow “A lost majority” in docs/operating.md.` };
   if (cause !== "down" || !member) return finding;
+  if (status.managed) return finding;
   if (!member.voter && member.urls.length === 0)
     return {
       ...finding,
@@ -136,8 +137,9 @@ function aboutAlarm([{ kind, member, source }, ...same], view) {
     const first = isMostlyLive(view) ? "quorate ctl du" : compaction(view);
     return { text, advice, commands: [first, "quorate ctl alarm disarm"], isAboutSpace: true };
   }
-  const damaged = view.members.filter(({ id }) => id === member);
-  const advice = "Compare the members. Stop the one that differs, move its data directory away, and replace it:";
+  const damaged = view.members.filter(({ id }) => id === member && !view.managed);
+  const end = view.managed ? "start it again." : "replace it:";
+  const advice = `Compare the members. Stop the one that differs, move its data directory away, and ${end}`;
   return {
     text,
     advice,
@@ -156,6 +158,9 @@ function freeing({ historyBytes = 0, bytes }) {
     ? `${history}, which a compaction frees. ${NO_UNDO}`
     : `Only ${history}: delete keys and then compact, or give the members more space. ${NO_UNDO}`;
 }
+
+/** A compaction does not help a member whose old data is in the way. */
+const isAboutKeys = ({ cause, text }) => cause === "space_low" && !text.includes("set-aside");
 
 const isMostlyLive = ({ historyBytes = 0, bytes }) => historyBytes < bytes / 4;
 const compaction = (view) => `quorate ctl compaction ${view.revision}`;

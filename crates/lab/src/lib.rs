@@ -88,5 +88,5 @@ from_errors!(
     quorate_node::machine::SnapshotError,
     quorate_node::transfer::TransferError,
     quorate_node::storage::StorageError,
-    quorate_raft::ConfigError
+    quorate_node::member::StartFailure
 );

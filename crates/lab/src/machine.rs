@@ -73,6 +73,10 @@ impl Machine for Store {
         Ok(command)
     }
 
+    fn is_unique(command: &[u8]) -> bool {
+        Proposal::has_nonce(command)
+    }
+
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Reply, ApplyError> {
         let proposal = Proposal::decode(command).map_err(|error| ApplyError(error.to_string()))?;
         let applied = self.keyspace.apply(proposal);

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_kv::Proposal;
+use quorate_node::admission::{Admission, Need, Objection};
 use quorate_node::apply::Applier;
-use quorate_node::codec::{Frame, Incarnation, frame::ClusterId};
+use quorate_node::codec::{Frame, Incarnation, StreamKind, Welcome, frame::ClusterId};
 use quorate_node::driver::InputOf;
+use quorate_node::member::{Member, Settings};
 use quorate_node::saver::{Saver, SaverOutput};
-use quorate_node::storage::{Identity, KnownPeers, Opened, Options, Storage};
+use quorate_node::storage::{Identity, Opened, Options, Storage};
 use quorate_node::transfer::{Received, Receiver, Stream};
-use quorate_node::{Driver, DriverInput, SnapshotPolicy};
+use quorate_node::{Driver, DriverInput};
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, Node, NodeId,
     Session, Write,
@@ -58,8 +59,7 @@ pub(crate) struct Process {
     pub(crate) applier: Applier<Store, Caller>,
     saver: Saver,
     receiver: Receiver,
-    pub(crate) peers: KnownPeers,
-    pub(crate) incarnation: Incarnation,
+    admission: Admission,
     pub(crate) next_tick: Millis,
     pub(crate) syncing_since: Option<Millis>,
     /// The index of the newest snapshot.
@@ -94,7 +94,7 @@ impl Server {
 
     pub(crate) fn start(&mut self, now: Millis, limits: Limits) -> Result<(), Error> {
         let (storage, opened) = self.open(self.disk.clone())?;
-        let config = Config {
+        let core = Config {
             id: self.id,
             group: GROUP,
             kind: MemberKind::Full,
@@ -105,24 +105,19 @@ impl Server {
             leases: None,
             limits,
         };
-        let snapshot = opened.stored.snapshot.clone();
-        let node = Node::restarted(config, opened.stored, opened.committed)?;
+        let settings = Settings::new(self.id.to_string(), core);
+        let (snapshot, disk) = (opened.stored.snapshot.id, Arc::new(self.disk.clone()) as _);
+        let member = Member::start(&disk, (storage, opened), Store::new(), settings)?;
         self.process = Some(Box::new(Process {
-            driver: Driver::new(node.with_unique_commands(Proposal::has_nonce), Queues::default()),
-            applier: Applier::new(
-                Store::new(),
-                storage.snapshots(),
-                &snapshot,
-                SnapshotPolicy::default(),
-            )?,
-            saver: Saver::new(storage.snapshots(), None),
-            receiver: Receiver::new(self.id, storage.snapshots()),
-            storage,
-            peers: KnownPeers::open(Arc::new(self.disk.clone()), &self.id.to_string())?,
-            incarnation: opened.identity.incarnation,
+            driver: Driver::new(member.node, Queues::default()),
+            applier: member.applier,
+            saver: member.saver,
+            receiver: member.receiver,
+            storage: member.storage,
+            admission: member.admission,
             next_tick: now + 1 + self.rng.below(TICK),
             syncing_since: None,
-            snapshot: snapshot.id.index,
+            snapshot: snapshot.index,
             is_busy: true,
             ballot: None,
             has_asked: false,
@@ -250,6 +245,27 @@ impl Process {
     pub(crate) fn give(&mut self, input: InputOf<Queues>) {
         self.driver.handle(input);
         self.is_busy = true;
+    }
+
+    /// The account of itself that it gives to a peer.
+    pub(crate) fn welcome(&self, peer: NodeId) -> Welcome {
+        let hello = self.admission.hello(peer, StreamKind::Messages);
+        Welcome {
+            version: hello.version,
+            incarnation: hello.incarnation,
+            start: hello.start,
+        }
+    }
+
+    /// False if the peer has another disk than before, or an older one.
+    pub(crate) fn admits(&mut self, peer: NodeId, welcome: &Welcome) -> Result<bool, Error> {
+        match self.admission.on_welcome(peer, welcome) {
+            Err(Objection::Need(Need::Record(seen))) => {
+                self.admission.known.first_seen(peer, seen)?;
+                self.admits(peer, welcome)
+            }
+            verdict => Ok(verdict.is_ok()),
+        }
     }
 
     /// Appends the writes that wait and begins their sync, unless one is under way.

@@ -18,13 +18,14 @@ use bytes::Bytes;
 use quorate_node::apply::{Applier, ApplyTask, Reading, Respond};
 use quorate_node::codec::{Incarnation, frame::ClusterId};
 use quorate_node::driver::InputOf;
+use quorate_node::member::{self, Settings};
 use quorate_node::storage::{Identity, Options, Storage};
-use quorate_node::{Driver, DriverInput, Failure, Machine, Ports, SnapshotPolicy, StateMachine, Typed};
+use quorate_node::{Driver, DriverInput, Failure, Machine, Ports, StateMachine, Typed};
 use quorate_raft::{
-    Config, Configuration, Consistency, EntryId, Envelope, Event, GroupId, Limits, MemberKind, Node, NodeId,
+    Config, Configuration, Consistency, EntryId, Envelope, Event, GroupId, Limits, MemberKind, NodeId,
     ReadLog, SendSnapshot, Session, Write,
 };
-use quorate_wal::MemDisk;
+use quorate_wal::{Disk, MemDisk};
 
 const ID: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(1);
@@ -126,20 +127,14 @@ impl Member {
             leases: None,
             limits: Limits::default(),
         };
-        let (storage, opened) = Storage::open(Arc::new(disk.clone()), options)?;
-        let snapshot = &opened.stored.snapshot;
-        let applier = Applier::new(
-            Typed::default(),
-            storage.snapshots(),
-            snapshot,
-            SnapshotPolicy::default(),
-        )?;
-        let node = Node::restarted(config, opened.stored, opened.committed)?;
-        let driver = Driver::new(node, Work::default());
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let settings = Settings::new(options.directory.clone(), config);
+        let opened = Storage::open(Arc::clone(&disk), options)?;
+        let parts = member::Member::start(&disk, opened, Typed::default(), settings)?;
         let mut member = Self {
-            driver,
-            storage,
-            applier,
+            driver: Driver::new(parts.node, Work::default()),
+            storage: parts.storage,
+            applier: parts.applier,
         };
         for _ in 0..2 * ELECTION_TICKS {
             member.handle(DriverInput::Tick)?;

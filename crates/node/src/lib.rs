@@ -22,8 +22,8 @@
 //!
 //! The caller owns time, the network and the order of the work:
 //!
-//! 1. Open a [`Storage`](storage::Storage) on any [`Disk`](quorate_wal::Disk). It returns the state from which the
-//!    core starts, and the snapshots from which an [`Applier`](apply::Applier) restores the machine.
+//! 1. Open a [`Storage`](storage::Storage) on any [`Disk`](quorate_wal::Disk). [`Member::start`](member::Member::start)
+//!    makes the other parts from what it has found.
 //! 2. Give the [`Driver`] its inputs with [`Driver::handle`], and then call [`Driver::flush`]. It passes the work to
 //!    your [`Ports`], which must not block.
 //! 3. Carry out each kind of work in the order in which it came; different kinds may overtake each other. Report what
@@ -39,6 +39,7 @@
 //! # Reading order
 //!
 //! - [`machine`]: the traits that a state machine implements. [`large`] has the one for values on disk.
+//! - [`member`]: puts the parts below together, for every owner.
 //! - [`driver`]: the loop around the core, and the [`Ports`]; `pending_requests` holds the callers that wait.
 //! - [`apply`]: the state machine's side. [`sessions`] is a machine around another one, which applies a repeated
 //!   command once.
@@ -50,7 +51,7 @@
 //! - [`codec`]: the frames between members, and the records in files.
 //! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
 //! - [`managed`]: the decisions of a cluster that manages its own members.
-//! - [`roster`]: the peers that a node dials and admits.
+//! - [`roster`]: the peers that a node dials and admits. [`admission`]: the checks of their handshakes.
 //! - [`link`]: decides which messages overtake entries on their way to a peer.
 //! - [`clock`]: compares the readings of several clocks, for leases.
 //!
@@ -59,6 +60,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod admission;
 pub mod apply;
 pub mod clock;
 pub mod codec;
@@ -70,6 +72,7 @@ pub mod link;
 pub mod machine;
 pub mod maintenance;
 pub mod managed;
+pub mod member;
 pub mod roster;
 pub mod saver;
 pub mod sessions;

@@ -207,6 +207,19 @@ fn contact(node: NodeId, configuration: &Configuration, settings: Option<&Contac
     Some(Contact { name, address })
 }
 
+/// True if another member has the address of `node`: one of them is about to take the other's place.
+#[must_use]
+pub fn shares_address(members: &Configuration, node: NodeId) -> bool {
+    let address = |node| {
+        MemberContext::of(&members.info(node))
+            .addresses
+            .into_iter()
+            .next()
+    };
+    let is_there = |other: NodeId| other != node && address(other) == address(node);
+    address(node).is_some() && members.members().into_iter().any(is_there)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -127,6 +127,9 @@ pub struct Config {
     /// The program that runs the node. Only Quorate's server sets it.
     #[doc(hidden)]
     pub host: Host,
+    /// True if a list manages the members, so that a lost one comes back by itself.
+    #[doc(hidden)]
+    pub is_managed: bool,
 }
 
 /// The role of a node whose data directory is empty. A node that has data goes on from there.
@@ -222,6 +225,7 @@ impl Config {
             segment_bytes: crate::tuning::LOG_FILE_BYTES,
             observer: None,
             host: Host::Library,
+            is_managed: false,
         }
     }
 

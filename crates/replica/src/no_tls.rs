@@ -99,6 +99,10 @@ impl NoTls {
         match *self {}
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn found_in(_: &io::Error) -> Option<Self> {
         None
     }

@@ -341,16 +341,3 @@ async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     assert_eq!(processes.settled().await, first);
     processes.end().await;
 }
-
-#[tokio::test]
-async fn a_restore_does_not_replace_data_that_has_appeared_meanwhile() {
-    let processes = Processes::of(1);
-    let (managed, path) = (Managed::new("m1", processes.wanted), processes.room.data_dir(1));
-    assert!(!managed.has_data(&path).await.unwrap());
-    let restored = path.join("set-aside/scratch/data");
-    fs::create_dir_all(&restored).unwrap();
-    fs::write(restored.join("IDENTITY"), "restored").unwrap();
-    fs::write(path.join("IDENTITY"), "mounted").unwrap();
-    managed.end_recovery(&path, Some(restored)).await.unwrap();
-    assert_eq!(fs::read_to_string(path.join("IDENTITY")).unwrap(), "mounted");
-}

@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate::archive::Goal;
-use quorate::managed::{Entrance, Managed, Recovering, Restoring};
+use quorate::managed::{Job, Launcher, Managed, Origin, Place};
 use quorate::{Start, Stopped};
 use quorate_backup::{Entries, HashCheck, Losses, OfflineState};
 use tokio::task::JoinSet;
@@ -109,87 +109,16 @@ impl ManagedServer {
     #[inline(never)]
     fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
-            loop {
-                match self.try_start().await {
-                    Ok(Some(server)) => return Ok(server),
-                    Ok(None) => {}
-                    Err(StartError::Replica(error)) if self.managed.heals(&error, &self.config.data_dir) => {}
-                    Err(error) => return Err(error.with_remedy(&self.config()).await),
-                }
+            self.config().check()?;
+            let mut launch = Launch {
+                server: self,
+                probes: JoinSet::new(),
+            };
+            match self.managed.run(&self.config.data_dir, &mut launch).await {
+                Ok(server) => Ok(server),
+                Err(error) => Err(error.with_remedy(&self.config()).await),
             }
         })
-    }
-
-    /// Makes one attempt. Returns `None` if the next one has something new to try.
-    async fn try_start(&self) -> Result<Option<Server>, StartError> {
-        let (managed, config) = (&self.managed, self.config());
-        let told = config.check()?;
-        let identity = match managed.has_data(&config.data_dir).await? {
-            true => of_directory(&config, told)?,
-            false => {
-                // The probes are answered during a recovery too, which may take long.
-                let pages = bind_all(
-                    &config.listen_metrics_urls,
-                    "--listen-metrics-urls",
-                    config.reuse_port,
-                )?;
-                let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
-                let mut probes: JoinSet<_> = plain
-                    .map(|binding| answer_probes(binding, managed.clone()))
-                    .collect();
-                let entered = self.enter(&config).await;
-                probes.shutdown().await;
-                entered?
-            }
-        };
-        let Some(identity) = identity else { return Ok(None) };
-        let start = ManagedStart { managed, identity };
-        Server::open_and_serve(self.config(), self.options.clone(), Some(start))
-            .await
-            .map(Some)
-    }
-
-    /// Waits for a place. Returns `None` if the directory is to be tried again.
-    async fn enter(&self, config: &ServerConfig) -> Result<Option<StartIdentity>, StartError> {
-        let reuse = config.reuse_port;
-        // A port that is taken is reported now, and not after the cluster has changed its members for this one.
-        drop(bind_all(
-            &config.listen_client_urls,
-            "--listen-client-urls",
-            reuse,
-        )?);
-        let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
-        let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
-        waiting.tls = Security::open(config)?.peers;
-        waiting.archive = self.options.backup.clone();
-        waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
-        if self.config.initial_cluster_state == ClusterState::Existing {
-            waiting.start = Start::Join;
-        }
-        match self.managed.apply(&waiting).await? {
-            Entrance::Retry => Ok(None),
-            Entrance::Place(place, start) => Ok(Some(placed(&place, start, config))),
-            Entrance::Recover(recovering) => self.recover(recovering).await.map(|()| None),
-            Entrance::Restore(restoring) => self.restore(restoring).await.map(|()| None),
-        }
-    }
-
-    /// Restores the latest state of the continuous backup as a cluster of one member.
-    async fn restore(&self, restoring: Restoring) -> Result<(), StartError> {
-        let Some(archive) = self.options.backup.clone() else {
-            return Ok(());
-        };
-        let member = self.new_cluster_in(&restoring.into)?;
-        let restore = ArchiveRestore::new(archive, Goal::default(), Bump::BeyondClients, member);
-        let progress = restoring.progress(&self.managed);
-        let work = move || restore.run(&mut |it| progress(it.done, it.total), &AtomicBool::new(false));
-        let done = tokio::task::spawn_blocking(work).await;
-        let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        let outcome = done.map(drop).map_err(|error| error.to_string());
-        Ok(self
-            .managed
-            .end_restore(&self.config.data_dir, restoring, outcome)
-            .await?)
     }
 
     /// The settings of a new cluster of this member. The token is random, so that no two restores give the same ids.
@@ -202,32 +131,96 @@ impl ManagedServer {
             ..self.config()
         })
     }
+}
 
-    /// Restores the old data as a cluster of one member. Clients may have seen later revisions, so the revision jumps.
-    async fn recover(&self, recovering: Recovering) -> Result<(), StartError> {
-        let restore = Restore {
-            file: recovering.backup.clone(),
-            check: HashCheck::Required,
-            bump_revision: REVISION_BUMP,
-            mark_compacted: true,
-            member: self.new_cluster_in(&recovering.into)?,
+/// One call of [`ManagedServer::start`].
+struct Launch<'a> {
+    server: &'a ManagedServer,
+    /// They are answered during a recovery too, which may take long.
+    probes: JoinSet<()>,
+}
+
+impl Launcher for Launch<'_> {
+    type Node = Server;
+    type Error = StartError;
+
+    async fn prepare(&mut self) -> Result<quorate::Config, StartError> {
+        self.probes.shutdown().await;
+        let (server, config) = (self.server, self.server.config());
+        let reuse = config.reuse_port;
+        let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
+        let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
+        self.probes = plain
+            .map(|binding| answer_probes(binding, server.managed.clone()))
+            .collect();
+        // A port that is taken is reported now, and not after the cluster has changed its members for this one.
+        drop(bind_all(
+            &config.listen_client_urls,
+            "--listen-client-urls",
+            reuse,
+        )?);
+        let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
+        let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
+        (waiting.tls, waiting.archive) = (Security::open(&config)?.peers, server.options.backup.clone());
+        waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
+        if server.config.initial_cluster_state == ClusterState::Existing {
+            waiting.start = Start::Join;
+        }
+        Ok(waiting)
+    }
+
+    async fn launch(&mut self, place: Option<(Place, Start)>) -> Result<Option<Server>, StartError> {
+        self.probes.shutdown().await;
+        let (managed, config) = (&self.server.managed, self.server.config());
+        let identity = match place {
+            Some((place, start)) => Some(placed(&place, start, &config)),
+            None => of_directory(&config, config.check()?)?,
         };
-        let from = recovering.from.clone();
-        let work = move || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-            let state = OfflineState::read(&from, Entries::All, Losses::Refused)?;
-            state.write(BufWriter::new(File::create(&restore.file)?))?;
-            drop(state);
-            Ok(restore
-                .check()?
-                .after(recovering.predecessor)
-                .write(&AtomicBool::new(false))
-                .map(drop)?)
+        let Some(identity) = identity else { return Ok(None) };
+        let start = ManagedStart { managed, identity };
+        Server::open_and_serve(config, self.server.options.clone(), Some(start))
+            .await
+            .map(Some)
+    }
+
+    /// Clients may have seen later revisions, so the revision jumps.
+    fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
+        let (member, never) = (self.server.new_cluster_in(into)?, AtomicBool::new(false));
+        Ok(match origin {
+            Origin::Backup(archive, progress) => Box::new(move || {
+                let restore = ArchiveRestore::new(*archive, Goal::default(), Bump::BeyondClients, member);
+                Ok(restore
+                    .run(&mut |it| progress(it.done, it.total), &never)
+                    .map(drop)?)
+            }),
+            Origin::OldData {
+                from,
+                file,
+                predecessor,
+            } => Box::new(move || {
+                OfflineState::read(&from, Entries::All, Losses::Refused)?
+                    .write(BufWriter::new(File::create(&file)?))?;
+                let restore = Restore {
+                    file,
+                    check: HashCheck::Required,
+                    bump_revision: REVISION_BUMP,
+                    mark_compacted: true,
+                    member,
+                };
+                Ok(restore.check()?.after(predecessor).write(&never).map(drop)?)
+            }),
+        })
+    }
+
+    fn cause(error: &StartError) -> Option<&quorate::StartError> {
+        let StartError::Replica(cause) = error else {
+            return None;
         };
-        let done = tokio::task::spawn_blocking(work).await;
-        let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        let restored = done.is_ok().then_some(recovering.into);
-        self.managed.end_recovery(&self.config.data_dir, restored).await?;
-        done.map_err(|error| StartError::Recovery(error.to_string()))
+        Some(cause)
+    }
+
+    fn recovery_failed(problem: String) -> StartError {
+        StartError::Recovery(problem)
     }
 }
 

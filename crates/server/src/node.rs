@@ -34,6 +34,8 @@ use crate::usage::Usage;
 
 /// A member: its replica and the state that services share.
 pub(crate) struct Node {
+    /// True if a list manages the members.
+    pub(crate) is_managed: bool,
     /// True if it has joined a cluster with an empty directory at this start.
     pub(crate) has_joined: bool,
     config: ServerConfig,
@@ -62,6 +64,7 @@ pub(crate) struct Node {
 
 /// The parts from which a [`Node`] is built.
 pub(crate) struct Parts {
+    pub(crate) is_managed: bool,
     pub(crate) has_joined: bool,
     pub(crate) config: ServerConfig,
     pub(crate) identity: Identity,
@@ -93,6 +96,7 @@ impl Node {
             ),
             attempts: LoginLimiter::new(parts.config.auth.max_failed_logins),
             names_are_users: security::names_are_users(&parts.config),
+            is_managed: parts.is_managed,
             has_joined: parts.has_joined,
             tokens: parts.tokens,
             ready: parts.ready,

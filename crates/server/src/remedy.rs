@@ -19,6 +19,7 @@ use quorate_backup::{Entries, Losses, OfflineState, Remains};
 use quorate_kv::Member;
 
 use crate::config::ServerConfig;
+use crate::node::Node;
 use crate::server::StartError;
 use crate::url::Url;
 
@@ -75,8 +76,11 @@ impl StartError {
     }
 }
 
+/// The way to replace a member of a cluster that manages its members.
+pub(crate) const START_EMPTY: &str = "move its data away, and start it with an empty directory";
+
 /// The reason why a member has stopped, with repair instructions if a command needs a value that is lost.
-pub(crate) async fn last_words(stopped: Stopped, config: &ServerConfig) -> Stopped {
+pub(crate) async fn last_words(stopped: Stopped, node: &Node) -> Stopped {
     // The replica hands on only the text of a machine's error.
     let lost_value = quorate_kv::Error::StorageFailed(Default::default()).to_string();
     let Stopped::Failed(why) = &stopped else {
@@ -85,7 +89,11 @@ pub(crate) async fn last_words(stopped: Stopped, config: &ServerConfig) -> Stopp
     let Some((problem, _advice)) = why.rsplit_once("; ").filter(|_| why.contains(&lost_value)) else {
         return stopped;
     };
-    let config = config.clone();
+    if node.is_managed && node.raft().configuration.members().len() > 1 {
+        let advice = "Start it again while the others run. If it then stops again and they have a leader";
+        return Stopped::Failed(format!("{problem}. {advice}, {START_EMPTY}").into());
+    }
+    let config = node.config().clone();
     match tokio::task::spawn_blocking(move || RepairSteps::of(&config)).await {
         Ok(steps) => Stopped::Failed(format!("{problem}. {steps}").into()),
         Err(_cancelled) => stopped,

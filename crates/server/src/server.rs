@@ -216,27 +216,24 @@ impl Server {
             Some(given) => given,
             None => enter(&config, told, security.peers.as_ref()).await?,
         };
-        let has_joined = entrance.start == quorate::Start::Join
-            && matches!(quorate::storage::owner(&config.data_dir), Ok(None));
-        let mut registry = Registry::default();
-        let methods = Methods::new(&mut registry, config.warn_after.unary);
-        let shared = Arc::new(shared(&config));
-        registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
-        let metrics = Arc::new(Metrics::new(registry));
+        let has_joined = joins(&config, &entrance);
+        let (methods, shared, metrics) = with_metrics(&config);
         let peer_tls = security.peers.clone();
         let mut settings = replica_config(&config, &entrance, peers.listen()?, &metrics, &shared.announced);
         (settings.tls, settings.archive) = (security.peers, options.backup);
+        settings.is_managed = managed.is_some();
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
-        managed.inspect(|managed| managed.start_keeper(&replica, &config.data_dir, peer_tls.clone()));
-        let directory = replica
-            .directory()
-            .expect("the replica was started in a directory");
+        if let Some(managed) = managed {
+            managed.start_keeper(&replica, peer_tls.clone());
+        }
+        let directory = replica.directory().expect("it was started in a directory");
         crate::etcd_guard::place(&directory);
         let (stop, stopping) = watch::channel(false);
         let ((leaderless, is_leaderless), (ready, is_ready)) = (watch::channel(false), watch::channel(false));
         let node = Arc::new(Node::new(Parts {
             usage: Usage::open(Arc::clone(&methods.traffic), directory),
+            is_managed: managed.is_some(),
             has_joined,
             config,
             identity: entrance.identity,
@@ -322,7 +319,7 @@ impl Server {
     /// risking acknowledged data, or it was removed from the cluster.
     pub async fn failed(&self) -> Stopped {
         tokio::select! {
-            stopped = self.node.replica().closed() => crate::remedy::last_words(stopped, self.node.config()).await,
+            stopped = self.node.replica().closed() => crate::remedy::last_words(stopped, &self.node).await,
             () = tasks::removed(&self.node) => Stopped::Removed(REMOVED.into()),
             reason = corruption::unfit(&self.node) => Stopped::Failed(reason.into()),
         }
@@ -514,6 +511,20 @@ async fn start_replica(
     let start = move || Replica::start(replica_config, machine);
     let started = tokio::task::spawn_blocking(start).await;
     Ok(started.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?)
+}
+
+/// The parts that register metrics, and those metrics.
+fn with_metrics(config: &ServerConfig) -> (Methods, Arc<Shared>, Arc<Metrics>) {
+    let mut registry = Registry::default();
+    let methods = Methods::new(&mut registry, config.warn_after.unary);
+    let shared = Arc::new(shared(config));
+    registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
+    (methods, shared, Arc::new(Metrics::new(registry)))
+}
+
+/// True if the member is about to join a cluster with an empty directory.
+fn joins(config: &ServerConfig, entrance: &StartIdentity) -> bool {
+    entrance.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
 }
 
 fn replica_config(

@@ -94,7 +94,8 @@ impl Profile {
             profile.favor_storage(rng);
         }
         match scenario {
-            Scenario::Ordinary | Scenario::Healing => {}
+            Scenario::Ordinary => {}
+            Scenario::Healing => crate::world::manage(&mut profile, seed, options),
             Scenario::Limping => profile.limp(rng),
             Scenario::Filling => profile.keep_long_logs(),
         }

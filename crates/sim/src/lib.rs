@@ -27,7 +27,7 @@
 //!   instead.
 //! - In two [`Scenario`]s nothing dies for good, but time, bandwidth or space are short. There the members must keep
 //!   the promises of [`ServiceRule`].
-//! - [`Scenario::Healing`] has a smaller world of its own, in which the processes manage their members.
+//! - In [`Scenario::Healing`] the processes manage their members, and a careless person edits their lists.
 //!
 //! [`model`] needs no seed: it explores every state of a small cluster.
 //!
@@ -46,7 +46,6 @@ mod draw;
 mod executions;
 mod expected_log;
 mod fault;
-mod healing;
 pub mod history;
 mod incident;
 mod invariant;

@@ -9,7 +9,7 @@ use quorate_node::driver::Failure;
 use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
 
-use crate::healing::HealingMark;
+use crate::world::HealingMark;
 
 /// An event that must happen in some runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use quorate_node::apply::{ApplyTask, Reading, Respond};
 use quorate_node::driver::{Driver, Failure, InputOf, Ports};
 use quorate_node::sessions;
-use quorate_raft::{EntryId, Envelope, Event, Index, ReadLog, SendSnapshot, Write};
+use quorate_raft::{Configuration, EntryId, Envelope, Event, Index, ReadLog, SendSnapshot, Write};
 
 use crate::clients::{RequestId, SessionReply};
 use crate::history::{Key, Value};
@@ -50,6 +51,8 @@ pub(crate) struct DriverOutputs {
     pub(crate) tasks: Vec<Task>,
     pub(crate) log_reads: Vec<ReadLog>,
     pub(crate) snapshots: Vec<SendSnapshot>,
+    /// The members in effect, if they have changed.
+    pub(crate) members: Option<Arc<Configuration>>,
     pub(crate) outbox: Outbox,
 }
 
@@ -113,6 +116,10 @@ impl Ports for DriverOutputs {
 
     fn compact(&mut self, upto: EntryId) {
         self.jobs.push(LogJob::Compact(upto));
+    }
+
+    fn configure(&mut self, members: Arc<Configuration>) {
+        self.members = Some(members);
     }
 
     fn observe(&mut self, event: &Event) {

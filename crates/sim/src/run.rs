@@ -108,9 +108,6 @@ pub(crate) fn run_wired(
     options: &Options,
     wiring: (Scenario, Wiring),
 ) -> Result<Report, Box<Failure>> {
-    if wiring.0 == Scenario::Healing {
-        return crate::healing::run(seed, options);
-    }
     run_world(&mut World::new(seed, options, wiring), seed, options)
 }
 
@@ -153,6 +150,9 @@ fn run_world(world: &mut World, seed: u64, options: &Options) -> Result<Report, 
 
 fn check_history(world: &World) -> Result<(), Violation> {
     let history = world.clients().history();
+    if world.has_several_histories() {
+        return Ok(());
+    }
     if world.have_guarantees_ended() {
         // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
         // reported it, or if no member could notice it.

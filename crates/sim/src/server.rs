@@ -10,23 +10,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::admission::Admission;
 use quorate_node::apply::{Applier, SnapshotPolicy};
 use quorate_node::clock::ClockReading;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::machine::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
+use quorate_node::member::{Member, Settings};
 use quorate_node::saver::Saver;
 use quorate_node::storage::{
-    Allowance, Backlog, Housekeeper, Identity, LogReader, Opened, Options, PeerStarts, ProgressFile,
-    SEGMENTS_DIR, SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
+    Allowance, Backlog, Damage, Identity, LogReader, Opened, Options, ProgressFile, SEGMENTS_DIR,
+    SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
 };
 use quorate_node::transfer::Receiver;
 use quorate_node::tuning::PACE;
 use quorate_raft::invariants::{self, View};
 use quorate_raft::{
-    Config, Configuration, Event, GroupId, Index, Leases, MemberKind, Node, NodeId, RoleKind, Session,
-    Status, Stored, WriteSeq,
+    Config, Configuration, Event, GroupId, Index, Leases, MemberKind, NodeId, RoleKind, Session, Status,
+    Stored, WriteSeq,
 };
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, DiskOp, MemDisk};
@@ -50,7 +52,12 @@ pub(crate) struct Life(pub(crate) u64);
 
 /// A node's machine, with or without a running process.
 pub(crate) struct Server {
+    /// The machine's place in the world, by which faults, links and clients find it.
     pub(crate) id: NodeId,
+    /// The owner of its directory. Its node has the machine's id, unless the members are managed.
+    pub(crate) owner: (ClusterId, NodeId),
+    /// True if a `Lifecycle` starts its nodes.
+    pub(crate) is_managed: bool,
     pub(crate) life: Life,
     pub(crate) disk: MemDisk,
     pub(crate) disk_rng: Rng,
@@ -78,12 +85,12 @@ pub(crate) struct Server {
     /// The way in which the process ends after that call.
     pub(crate) death_by_disk: Death,
     pub(crate) presence: DirectoryState,
-    /// The kind of member: one that keeps data, or a witness. It never changes.
+    /// The kind of member: one that keeps data, or a witness. It never changes for one node.
     pub(crate) kind: MemberKind,
     /// An older copy of its disk, if one was made.
     pub(crate) copy: Option<MemDisk>,
     /// The members that its directory begins with.
-    first: Configuration,
+    pub(crate) first: Configuration,
     /// The role in which the process campaigns, if it does.
     campaign: Option<RoleKind>,
 }
@@ -126,6 +133,8 @@ pub(crate) enum NotStarted {
     DiskFailed(String),
     /// The process refuses the contents of its disk.
     Refused(String),
+    /// A managed process asks for a new id.
+    Damaged(Damage),
 }
 
 /// A running process.
@@ -151,8 +160,7 @@ pub(crate) struct Process {
     pub(crate) inbox: Vec<Input>,
     view: View,
     disruption: DisruptionCheck,
-    /// The starts of other nodes that it remembers.
-    pub(crate) starts: PeerStarts,
+    pub(crate) admission: Admission,
     /// The record of its start, and of a leader that it has refused.
     pub(crate) progress: ProgressFile,
     /// The index up to which its disk knew entries to be committed. It serves nothing before they are applied.
@@ -207,6 +215,8 @@ impl Server {
         let mut rng = Rng::new(seed, Stream::Process(id.0));
         Self {
             id,
+            owner: (ClusterId(1), id),
+            is_managed: false,
             life: Life::default(),
             disk: MemDisk::new(),
             disk_rng: Rng::new(seed, Stream::Disk(id.0)),
@@ -245,7 +255,6 @@ impl Server {
         storage: Storage,
         opened: &Opened,
     ) -> Result<(), NotStarted> {
-        let stored = &opened.stored;
         let policy = SnapshotPolicy {
             every_entries: profile.snapshot_every,
             every_bytes: match self.capacity {
@@ -256,38 +265,42 @@ impl Server {
                 _ => profile.segment_bytes,
             },
         };
-        let restore = match self.kind {
-            MemberKind::Full => Applier::new,
-            MemberKind::Witness => Applier::new_witness,
-        };
         let mut allowance = Allowance::of(profile.segment_bytes);
         // As in production, the log retains the bytes of one of its files. Beside a keyspace that would be a second
         // or two, so there it does only on small disks.
         if machine.keyspace.is_none() || self.capacity < u64::MAX {
             allowance.retained_bytes = profile.segment_bytes;
         }
-        let applier = restore(machine, storage.snapshots(), &stored.snapshot, policy)
-            .map_err(|error| self.not_started(error))?;
-        if let (Some(member), Some(records)) = (&applier.machine().keyspace, storage.snapshots().records()) {
-            member.peers.own(&records);
+        let settings = Settings {
+            directory: format!("the disk of {}", self.id),
+            core: self.config(profile),
+            is_managed: self.is_managed,
+            learns_patience: self.learns_patience,
+            snapshots: policy,
+            allowance: Some(allowance),
+            hold: None,
+        };
+        let member = Member::start(&self.shared_disk(), (storage, opened.clone()), machine, settings);
+        let member: Member<Replicated, Caller> = member.map_err(|error| match error.damage() {
+            Some(damage) if self.is_managed => NotStarted::Damaged(damage),
+            Some(_) | None => self.not_started(error),
+        })?;
+        if let (Some(keyspace), Some(records)) = (
+            &member.applier.machine().keyspace,
+            member.storage.snapshots().records(),
+        ) {
+            keyspace.peers.own(&records);
         }
-        let node = Node::restarted(self.config(profile), stored.clone(), opened.committed)
-            .map_err(|error| self.not_started(error))?;
-        let mut node = node.with_unique_commands(Replicated::is_unique);
         let mut disruption = DisruptionCheck::new(profile.election_ticks);
         if self.learns_patience {
-            node = node.with_learned_patience();
             disruption.allow_suspicion(profile.heartbeat_ticks);
         }
-        let starts = PeerStarts::open(Arc::new(self.disk.clone()), "the disk");
-        let starts = starts.map_err(|error| self.not_started(error))?;
-        self.process = Some(Process::new(
-            node,
-            (storage, allowance),
-            applier,
-            (disruption, starts),
-        ));
+        self.process = Some(Process::new(member, disruption));
         Ok(())
+    }
+
+    pub(crate) fn shared_disk(&self) -> Arc<dyn Disk> {
+        Arc::new(self.disk.clone())
     }
 
     /// The state that a process would find if the power failed now and no unsynced write survived.
@@ -459,8 +472,8 @@ impl Server {
 
     pub(crate) fn storage_options(&mut self, profile: &NodeProfile) -> Options {
         let identity = Identity {
-            cluster: ClusterId(1),
-            node: self.id,
+            cluster: self.owner.0,
+            node: self.owner.1,
             incarnation: Incarnation(u128::from(self.rng.number())),
         };
         Options {
@@ -477,7 +490,7 @@ impl Server {
 
     pub(crate) fn config(&mut self, profile: &NodeProfile) -> Config {
         Config {
-            id: self.id,
+            id: self.owner.1,
             group: GROUP,
             kind: self.kind,
             session: Session(self.rng.number()),
@@ -521,27 +534,25 @@ impl ApplySide {
 }
 
 impl Process {
-    fn new(
-        node: Node,
-        (storage, allowance): (Storage, Allowance),
-        applier: Applier<Replicated, Caller>,
-        (disruption, starts): (DisruptionCheck, PeerStarts),
-    ) -> Self {
-        let outbox = Outbox::default();
-        let view = node.view();
-        let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
-        let receiver = Receiver::new(view.id, storage.snapshots()).with_progress(storage.progress_file());
-        let receiver = Arc::new(Mutex::new(receiver));
+    fn new(member: Member<Replicated, Caller>, disruption: DisruptionCheck) -> Self {
+        let Member {
+            node,
+            storage,
+            applier,
+            ..
+        } = member;
+        let (outbox, view) = (Outbox::default(), node.view());
+        let receiver = Arc::new(Mutex::new(member.receiver));
         Self {
             driver: SimDriver::new(node, DriverOutputs::new(Rc::clone(&outbox))),
             reader: storage.reader(),
             snapshots: storage.snapshots(),
-            saver: Saver::new(storage.snapshots(), Some(housekeeper)),
+            saver: member.saver,
             maintenance: Maintenance::new(&storage.snapshots(), Duration::ZERO, &PACE),
             repair: Default::default(),
             rescue: Rescue::attach(view.id, &storage.snapshots(), Arc::downgrade(&receiver)),
             receiver,
-            starts,
+            admission: member.admission,
             progress: storage.progress_file(),
             serves_from: view.commit_index,
             log: LogSide::new(storage),

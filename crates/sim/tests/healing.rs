@@ -17,7 +17,7 @@ fn run(seed: u64, trace_lines: usize) -> Report {
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
-        0, 1, 2, 3, 4, 8, 10, 12, 13, 16, 20, 24, 28, 29, 33, 37, 126, 11_468,
+        0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 2155, 2161, 15, 4,
     ] {
         marks.add(&run(seed, 0).marks);
     }
@@ -32,28 +32,29 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 
 #[test]
 fn a_seed_is_one_run_with_or_without_its_trace() {
-    let (plain, traced) = (run(10, 0), run(10, usize::MAX));
+    let (plain, traced) = (run(7, 0), run(7, usize::MAX));
     assert_eq!((plain.hash, plain.marks), (traced.hash, traced.marks));
     assert!(traced.lines.iter().any(|line| line.contains("recover ")));
 }
 
-/// The survivor's old copy stayed a member of the old cluster for ever.
 #[test]
-fn an_old_copy_of_a_survivor_joins_the_recovered_cluster() {
-    let report = run(3545, 0);
-    assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
-}
-
-/// All that a returning member knew had lost their volumes, and it refused the newer members for ever.
-#[test]
-fn a_member_that_is_behind_learns_of_the_others_from_its_list() {
-    let report = run(28_688, 0);
-    assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
-}
-
-/// A cluster of one began with another member's address. A newcomer dialed that for ever, and its owner got no place.
-#[test]
-fn a_newcomer_finds_a_leader_whose_address_was_corrected() {
-    let report = run(4764, 0);
-    assert!(report.marks.of_healing().any(|mark| mark == ("healed", 1)));
+fn the_seeds_that_have_found_bugs_end_well() {
+    for (seed, bug) in [
+        (
+            562,
+            "an unlisted voter that waited for a survivor ended its process",
+        ),
+        (
+            6643,
+            "a temporary file was left behind, and the directory was refused",
+        ),
+        (
+            21_118,
+            "the remains of an earlier cluster passed for the survivor's",
+        ),
+        (46_464, "a node that joined recorded the start of a copy"),
+    ] {
+        let is_healed = run(seed, 0).marks.of_healing().any(|mark| mark == ("healed", 1));
+        assert!(is_healed, "{seed}: {bug}");
+    }
 }

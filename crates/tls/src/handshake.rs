@@ -78,6 +78,12 @@ impl HandshakeError {
         Some(inner.clone().into())
     }
 
+    /// True if the other end has closed the connection.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(self, HandshakeError::Closed)
+    }
+
     /// True if the other end's certificate is not by an authority that is trusted here.
     #[must_use]
     pub fn is_of_unknown_authority(&self) -> bool {

@@ -20,11 +20,16 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file. Fails with `NotFound` or `AlreadyExists`, depending on the mode.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames a file atomically. A file that already has the new name is replaced.
+    /// Renames a file or a directory atomically. A file that already has the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file's name. Open files can still be read.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// Removes an empty directory. Only the disk of a managed member must be able to.
+    fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Makes the names in a directory durable. The empty path is the root itself.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;

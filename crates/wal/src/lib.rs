@@ -33,6 +33,7 @@ pub mod disk;
 pub mod disk_error;
 pub mod error;
 pub mod flipped;
+mod folder;
 mod frame;
 mod index;
 pub mod invariants;
@@ -67,6 +68,7 @@ pub use checkpoint::{
 pub use compat::io_failure;
 pub use disk::{Disk, DiskFile, FreeingPace, OpenMode, is_full, is_unreadable};
 pub use error::{LockError, OpenError, ReadError, WalError};
+pub use folder::Folder;
 pub use mem_disk::{DiskOp, MemDisk};
 #[cfg(not(target_family = "wasm"))]
 pub use os_disk::{DirId, DirLock, OsDisk};

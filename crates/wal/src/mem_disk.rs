@@ -156,6 +156,9 @@ impl Disk for MemDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.state.lock();
+        if state.lookup(dir).is_ok() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
         state.check_dir(dir)?;
         let inside = state.cached.keys().filter(|path| path.parent() == Some(dir));
         Ok(inside
@@ -181,8 +184,12 @@ impl Disk for MemDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.attempt(DiskOp::Rename)?;
-        let node = Node::File(state.lookup(from)?);
+        let node = *state.cached.get(from).ok_or(io::ErrorKind::NotFound)?;
         state.check_dir(to.parent().unwrap_or(Path::new("")))?;
+        if node == Node::Dir {
+            // Changes are recorded by path, so those inside could not follow the directory.
+            state.make_durable(|change| change.is_below(from));
+        }
         state.change(Change::Rename {
             from: from.to_owned(),
             to: to.to_owned(),
@@ -201,11 +208,21 @@ impl Disk for MemDisk {
         Ok(())
     }
 
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        if !self.list(dir)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        let mut state = self.state.lock();
+        state.make_durable(|change| change.is_below(dir));
+        state.change(Change::Unlink { path: dir.to_owned() });
+        Ok(())
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.attempt(DiskOp::SyncDir)?;
         state.check_dir(dir)?;
-        state.sync_dir(dir);
+        state.make_durable(|change| change.touches(|path| path.parent() == Some(dir)));
         Ok(())
     }
 
@@ -332,11 +349,15 @@ enum Change {
 }
 
 impl Change {
-    fn is_in(&self, dir: &Path) -> bool {
+    fn touches(&self, is_meant: impl Fn(&Path) -> bool) -> bool {
         match self {
-            Change::Link { path, .. } | Change::Unlink { path } => path.parent() == Some(dir),
-            Change::Rename { from, to, .. } => from.parent() == Some(dir) || to.parent() == Some(dir),
+            Change::Link { path, .. } | Change::Unlink { path } => is_meant(path),
+            Change::Rename { from, to, .. } => is_meant(from) || is_meant(to),
         }
+    }
+
+    fn is_below(&self, dir: &Path) -> bool {
+        self.touches(|path| path.starts_with(dir))
     }
 
     fn apply(&self, names: &mut BTreeMap<PathBuf, Node>) {
@@ -353,6 +374,12 @@ impl Change {
                     names.remove(from);
                 }
                 names.insert(to.clone(), *node);
+                let inside = Vec::from_iter(names.extract_if(from.clone().., |path, _| {
+                    *node == Node::Dir && path.starts_with(from)
+                }));
+                for (path, node) in inside {
+                    names.insert(to.join(path.strip_prefix(from).unwrap_or(&path)), node);
+                }
             }
         }
     }
@@ -436,10 +463,8 @@ impl State {
         self.changes.push(change);
     }
 
-    fn sync_dir(&mut self, dir: &Path) {
-        let (synced, rest) = std::mem::take(&mut self.changes)
-            .into_iter()
-            .partition(|c| c.is_in(dir));
+    fn make_durable(&mut self, is_synced: impl Fn(&Change) -> bool) {
+        let (synced, rest) = std::mem::take(&mut self.changes).into_iter().partition(is_synced);
         self.changes = rest;
         let synced: Vec<Change> = synced;
         for change in synced {

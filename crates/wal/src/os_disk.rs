@@ -145,6 +145,12 @@ impl Disk for OsDisk {
             .change_name(path, None, || self.reclaimer.remove(&self.root, path))
     }
 
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        Ok(retry_on_intr(|| {
+            rustix::fs::unlinkat(&self.root.0, dir, rustix::fs::AtFlags::REMOVEDIR)
+        })?)
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.open_dir(dir)?.sync_all()
     }

@@ -181,6 +181,17 @@ mutants! {
     M129 Healing "A leader commits its own listed address without an answer from there.";
     M130 Healing "A caller is believed although another process answers at its address.";
     M131 Healing "A caller is believed although nobody answers at its address.";
+    M132 Healing "An agreement to the first ids counts for another list too.";
+    M133 Healing "A process begins a cluster although a member of another one dials it.";
+    M134 Healing "Old data is deleted without a look at the records of the new.";
+    M135 Healing "Old data is deleted while its repairs are only in memory.";
+    M136 Healing "Old data makes room on a small disk, whether or not two other voters have it.";
+    M137 Healing "The old data of another cluster is deleted too.";
+    M138 Healing "The old members go on while the survivor in their list is silent.";
+    M139 Healing "A caller with a new start is admitted without a call back.";
+    M140 Membership "A member that has refused a leader takes a snapshot after a restart.";
+    M141 Keyspace "A start removes segments before the name of the newest snapshot is durable.";
+    M142 Healing "A member moves to whichever listed address a copy of its directory answers at.";
 }
 
 impl fmt::Display for Mutant {

@@ -148,7 +148,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             match reason.is_directory_replaced() {
                 true => tracing::warn!("{name} starts again by itself, from the data that has appeared"),
                 false => {
-                    tracing::warn!("{name} has given up its id, and comes back by itself under a new one")
+                    tracing::warn!("{name} comes back by itself, under a new id if it needs one")
                 }
             }
             server.shutdown().await;

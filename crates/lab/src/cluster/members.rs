@@ -25,11 +25,11 @@ impl Cluster {
     /// Lets two nodes compare each other's data directory with the one they know. Returns false if one is refused.
     pub(super) fn handshake(&mut self, a: NodeId, b: NodeId) -> Result<bool, Error> {
         for (guest, host) in [(a, b), (b, a)] {
-            let shown = self.process(guest).map(|process| process.incarnation);
+            let shown = self.process(guest).map(|process| process.welcome(host));
             let (Ok(shown), Ok(process)) = (shown, self.process(host)) else {
                 return Ok(true);
             };
-            if process.peers.first_seen(guest, shown)? != shown {
+            if !process.admits(guest, &shown)? {
                 self.journal.trace(format_args!("{host} refuses {guest}"));
                 let text = format!(
                     "{host} refuses {guest}: it knew {guest} with another disk, so {guest} has forgotten its votes \

@@ -102,7 +102,7 @@ causes! {
     /// No member hears this one, and its host does not say that the process has ended.
     Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
     /// The process has ended, was never started, or does not take part.
-    Down = "down", "Start it, or read its log. If its data is lost, replace it, unless the cluster manages its members.";
+    Down = "down", "If it does not run, start it, and read its log. A member whose data is lost comes back by itself if a list manages the members, and must otherwise be replaced.";
     /// One member does not hear another, which runs.
     LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
     /// Committed entries reach the member too slowly.
@@ -134,9 +134,11 @@ causes! {
     /// The member's list of members is not that of the cluster.
     ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. No restart is needed.";
     /// The member has committed entries that a leader has lacked.
-    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member; to keep this member's, restore the cluster from its data.";
+    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member (with a list of members: restart it with an empty directory); to keep this member's, restore the cluster from its data.";
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
+    /// A listed address leads to a member of another cluster.
+    OtherCluster = "other_cluster", "The data of both clusters is kept. Look at the keys of each before you choose: either may have the only copy of the real data. Then stop the members of the cluster that you do not want, and move their directories away.";
 }
 
 impl Finding {

@@ -11,6 +11,7 @@ use super::links::Reports;
 use super::own::Timers;
 use super::report::{Hearing, Report};
 use super::verdict::{MemberHealth, State, Verdict};
+use crate::roster::shares_address;
 use crate::supervisor::Program;
 
 /// The health of a cluster, followed by one member from its start on.
@@ -212,6 +213,13 @@ impl Monitor {
         let waits = self.timers.measure(sample, committed, now, awake);
         let mut findings = waits.findings(sample, self.patience);
         let given = sample.findings.iter();
+        // A member that refuses its leader does not catch up.
+        if given
+            .clone()
+            .any(|finding| finding.cause == Cause::HistoryDiffers)
+        {
+            findings.retain(|finding| finding.cause != Cause::Behind);
+        }
         let own =
             given.filter(|finding| finding.member == Some(status.id) && finding.effect < Effect::WritesStop);
         findings.extend(own.cloned());
@@ -314,7 +322,15 @@ impl Monitor {
             }));
         }
         for (node, peer) in self.peers.iter().filter(|(node, _)| reports.is_silent(**node)) {
-            findings.push(peer.silence(*node, now));
+            let mut silence = peer.silence(*node, now);
+            if silence.cause == Cause::Down
+                && shares_address(&status.configuration, *node)
+                && status.configuration.is_voter(*node)
+            {
+                "is down under its old id, and a new id at its address is to take its place"
+                    .clone_into(&mut silence.detail);
+            }
+            findings.push(silence);
             if status.leader == Some(*node) {
                 let detail = "does not hear its leader";
                 findings.push(Finding::new(

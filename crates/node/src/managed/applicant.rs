@@ -14,6 +14,7 @@ use quorate_raft::{Configuration, MemberKind, NodeId};
 
 use super::{Answers, Former, Standing, State, Vacancy, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
+use crate::health::Cause;
 
 /// A process that waits for a place, under one id.
 #[derive(Debug)]
@@ -76,10 +77,12 @@ pub enum Wait {
     NotListed(Vec<String>),
     /// It is the only listed member, and another process answers at its address.
     Displaced,
-    /// It is the only listed member, and a node of this cluster expects a member at its address.
+    /// No listed member has data, and a node of this cluster expects a member at its address.
     Expected(ClusterId),
     /// The cluster has a leader, which has not added it yet.
     ForLeader,
+    /// The leader is of this cluster, and the old data of another.
+    Foreign(ClusterId),
     /// These members run, and have no leader.
     ForMajority(Vec<String>),
     /// No member runs, and these have not answered.
@@ -170,16 +173,19 @@ impl Applicant {
             Wait::NotListed(names(&|_| true))
         } else if self.is_displaced(wanted, answers) {
             Wait::Displaced
-        } else if answers.members().any(|member| member.has_leader) {
-            Wait::ForLeader
+        } else if let Some(member) = answers.members().find(|member| member.has_leader) {
+            match wanted.admits(self.former, member.cluster) {
+                true => Wait::ForLeader,
+                false => Wait::Foreign(member.cluster),
+            }
         } else if !running.is_empty() {
             Wait::ForMajority(running)
         } else if !silent.is_empty() {
             Wait::ForAnswers(silent)
         } else if !with_past.is_empty() {
             Wait::Lost(with_past)
-        } else if wanted.members().len() == 1 && self.quiet_rounds < QUIET_ROUNDS {
-            // One list is no proof that there is no cluster. If there is one, its members dial this address.
+        } else if self.quiet_rounds < QUIET_ROUNDS && (self.caller.is_some() || wanted.members().len() == 1) {
+            // A list is no proof that there is no cluster, least of all one list. Its members would dial this address.
             self.caller.map_or(Wait::ForAgreement, Wait::Expected)
         } else if !differing.is_empty() {
             Wait::OtherList(differing)
@@ -277,7 +283,9 @@ impl Applicant {
                 }
             },
             wanted: wanted.digest(),
-            agreed: self.agreed.as_ref().map(|(place, _)| place.cluster),
+            // The same ids with another list have other addresses, and must not pass for the same agreement.
+            agreed: (self.agreed.as_ref())
+                .and_then(|(place, list)| (*list == wanted.digest()).then_some(place.cluster)),
         }
     }
 }
@@ -296,13 +304,18 @@ impl fmt::Display for Wait {
             ),
             Self::Expected(cluster) => write!(
                 f,
-                "its list has no other member, but a node of the cluster {cluster} expects a member at its address, so no \
-                 empty cluster begins: give it that cluster's list of members"
+                "no listed member has data, but a node of the cluster {cluster} expects a member at its address, so no \
+                 other cluster begins: list that cluster's members too, or stop them"
             ),
             Self::ForLeader => write!(
                 f,
                 "the leader has not added it yet. If this lasts, the leader's list of members lacks it, the leader \
-                 cannot reach it, another process answers at its address, or it has old data of another cluster"
+                 cannot reach it, or another process answers at its address"
+            ),
+            Self::Foreign(cluster) => write!(
+                f,
+                "that data is not of the cluster {cluster}, which the listed members run. {}",
+                Cause::OtherCluster.advice()
             ),
             Self::ForMajority(running) => write!(
                 f,
@@ -348,7 +361,7 @@ impl fmt::Display for Wait {
     }
 }
 
-/// The rounds without a call before a process begins a cluster alone. Members dial at least once a second by default.
+/// The rounds without a call before a process begins a cluster alone, or after a call. Members dial at least once a second by default.
 const QUIET_ROUNDS: u32 = 8;
 /// It keeps the id of a cluster of one member apart from the id of that member.
 const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;

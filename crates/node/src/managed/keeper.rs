@@ -10,7 +10,8 @@ use std::time::Duration;
 use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
 
 use super::leading::Round;
-use super::{Answers, Membership, State, Wanted, WantedMember};
+use super::recovery::has_survivor_begun;
+use super::{Answers, Former, Membership, Recovery, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
@@ -116,6 +117,7 @@ impl Keeper {
                 .iter()
                 .filter(|(_, since)| self.has_lasted(Some(**since), now));
             let round = Round {
+                name: &self.name,
                 cluster: self.cluster,
                 status,
                 wanted,
@@ -139,9 +141,87 @@ impl Keeper {
         &self.moved
     }
 
-    /// The warning of a member whose list differs from the voters, although a change has had the time to begin.
+    /// The warnings about the list, and about the processes that have answered at its addresses.
     #[must_use]
-    pub fn finding(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<Finding> {
+    pub fn findings(
+        &self,
+        status: &Status,
+        wanted: &Wanted,
+        answers: &Answers,
+        now: Duration,
+    ) -> Vec<Finding> {
+        let warning = |cause, detail| Finding::new(status.id, cause, Effect::Warning, detail);
+        let needless = wanted
+            .recovery()
+            .filter(|line| line.cluster == self.cluster && status.leader.is_some());
+        let needless =
+            needless.map(|line| format!("has a leader, and the line `{line}` in its list: delete that line"));
+        let of_copy = self.copy(status, wanted, answers);
+        let foreign = self
+            .foreigner(wanted, answers)
+            .map(|name| format!("lists {name}, which has the data of another cluster"));
+        let of_list = self.differences(status, wanted, now).or(of_copy).or(needless);
+        let of_list = of_list.map(|detail| warning(Cause::ListDiffers, detail));
+        Vec::from_iter(
+            of_list
+                .into_iter()
+                .chain(foreign.map(|detail| warning(Cause::OtherCluster, detail))),
+        )
+    }
+
+    /// What the operator of a [halted](Action::Halted) member can do.
+    #[must_use]
+    pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
+        let line = Recovery::new(&self.name, self.cluster, status.last);
+        if let Some(name) = self.foreigner(wanted, answers) {
+            format!(
+                "{name} has the data of another cluster. {}",
+                Cause::OtherCluster.advice()
+            )
+        } else if status.configuration.kind(status.id) == MemberKind::Witness {
+            "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()
+        } else if let Some(other) = wanted
+            .recovery()
+            .filter(|it| it.survivor == line.survivor && **it != line)
+        {
+            format!("The line `{other}` has no effect, because this member's line is `{line}`")
+        } else {
+            format!(
+                "Start the missing members. Only if their data is lost for good, add one line to the list of members on all \
+                 machines. Each remaining member logs its own: take the one with the highest term (after the @), and then \
+                 the highest index. Writes that only the lost members had are then gone. This member's line is `{line}`"
+            )
+        }
+    }
+
+    /// The name of a process at a listed address that has the data of another cluster, which the list has not ended.
+    fn foreigner<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
+        let mut listed = wanted
+            .members()
+            .iter()
+            .filter_map(|member| answers.0.get(&member.address));
+        let is_foreign = |state: &State| match state {
+            State::Member(it) if it.has_leader => it.cluster != self.cluster,
+            State::Member(it) => !wanted.admits(Former::Cluster(it.cluster), self.cluster),
+            State::Vacant(it) => !wanted.admits(it.former, self.cluster),
+        };
+        listed.find(|it| is_foreign(&it.state)).map(|it| it.name.as_str())
+    }
+
+    /// The sentence about a listed process that runs on the data of a member with another name and address.
+    fn copy(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
+        let members = &status.configuration;
+        wanted.members().iter().find_map(|listed| {
+            let node = answers.node_at(&listed.address, self.cluster).filter(|node| members.is_voter(*node))?;
+            let owner = MemberContext::of(&members.info(node));
+            let is_other = !owner.addresses.contains(&listed.address) && owner.name != listed.name && is_heard(status, node);
+            let (name, owner) = (&listed.name, owner.name);
+            is_other.then(|| format!("lists {name}, which runs on a copy of the data of {owner}: start {name} with its own directory, or an empty one"))
+        })
+    }
+
+    /// The lines in which the list differs from the voters, although a change has had the time to begin.
+    fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
         if members.is_unknown()
             || !members.is_member(status.id)
@@ -169,28 +249,7 @@ impl Keeper {
         let missing = missing.map(|(address, name)| format!("{name}={address} is not listed"));
         let differences = Vec::from_iter(extra.chain(missing)).join(", ");
         let detail = format!("has a list of members that differs from the cluster: {differences}");
-        (!differences.is_empty())
-            .then(|| Finding::new(status.id, Cause::ListDiffers, Effect::Warning, detail))
-    }
-
-    /// The end of a node that has started from a directory, if it cannot go on. One that was stopped before it had
-    /// received the members knows nobody to whom it could answer.
-    #[must_use]
-    pub fn after_restart(status: &Status) -> Option<Action> {
-        status
-            .configuration
-            .is_unknown()
-            .then_some(match status.last.index == Index::ZERO {
-                true => Action::Abandon,
-                false => Action::GiveUp("it was stopped before it had received the members"),
-            })
-    }
-
-    /// True if the data that this member has set aside is no longer needed: it votes, so it has caught up.
-    #[must_use]
-    pub fn is_established(status: &Status) -> bool {
-        let is_committed = status.configuration_index <= status.commit_index;
-        is_committed && status.leader.is_some() && status.configuration.is_voter(status.id)
+        (!differences.is_empty()).then_some(detail)
     }
 
     fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
@@ -213,6 +272,7 @@ impl Keeper {
             if let Some(State::Member(peer)) = answers.of(listed)
                 && peer.cluster == cluster
                 && status.leader.is_none()
+                && (peer.node != status.id || listed.name == self.name)
             {
                 self.moved.insert(peer.node, listed.address.clone());
             }
@@ -249,7 +309,7 @@ impl Keeper {
         if peers.clone().any(|peer| peer.has_leader) {
             return None;
         }
-        if self.has_survivor_begun(wanted, answers) {
+        if has_survivor_begun(cluster, wanted, answers) {
             return Some(Action::GiveUp("the survivor has begun a new cluster"));
         }
         let is_there = |node| node == status.id || peers.clone().any(|peer| peer.node == node);
@@ -278,32 +338,18 @@ impl Keeper {
         named.any(|it| it.survivor == self.name && it.cluster == self.cluster && it.last == status.last)
     }
 
-    /// True if a listed address leads to a node of another cluster, or this node's own to another process.
+    /// True if a listed address leads to the data of another cluster, or this node's own to another process.
     fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
         wanted.members().iter().any(|member| {
             let is_own = member.name == self.name;
             match answers.0.get(&member.address).map(|standing| &standing.state) {
                 Some(State::Member(peer)) => peer.cluster != self.cluster || is_own && peer.node != status.id,
-                Some(State::Vacant(_)) => is_own,
+                Some(State::Vacant(it)) => {
+                    is_own || matches!(it.former, Former::Cluster(of) if of != self.cluster)
+                }
                 None => false,
             }
         })
-    }
-
-    fn has_survivor_begun(&self, wanted: &Wanted, answers: &Answers) -> bool {
-        let recovery = wanted
-            .recovery()
-            .filter(|recovery| recovery.cluster == self.cluster);
-        let Some(survivor) = recovery.and_then(|recovery| wanted.named(&recovery.survivor)) else {
-            return false;
-        };
-        // The survivor's own address says nothing if an old copy has been put back there. The new cluster lists it.
-        let lists_survivor = |peer: &Membership| {
-            let is_there = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
-            peer.cluster != self.cluster && peer.members.members().into_iter().any(is_there)
-        };
-        matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != self.cluster)
-            || answers.members().any(lists_survivor)
     }
 }
 

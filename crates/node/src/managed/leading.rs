@@ -3,7 +3,7 @@
 //! 1. The leader's list counts only if a majority of the voters has the same one. Otherwise the present members take
 //!    its place, so that lost directories are still replaced.
 //! 2. Each listed address belongs to the member that is heard there, or else to the process that answers there. So no
-//!    address is committed at which that very node has not answered.
+//!    address is committed at which that very node has not answered. A copy of a member's directory gets no address.
 //! 3. A voter without a listed address leaves if another node has taken over its name. If its name is not listed
 //!    either, it leaves once the list is steady and the voter agrees or is gone.
 //! 4. Nobody leaves if too few would remain, or too few that work.
@@ -13,12 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_raft::{MemberInfo, NodeId, Status, Target};
 
 use super::keeper::{address_of, is_heard};
-use super::{Answers, Former, Membership, State, Wanted, WantedMember};
+use super::{Answers, Membership, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
 /// The knowledge of a leader in one round.
 pub(super) struct Round<'a> {
+    /// The name of the leader's process.
+    pub(super) name: &'a str,
     pub(super) cluster: ClusterId,
     pub(super) status: &'a Status,
     pub(super) wanted: &'a Wanted,
@@ -93,10 +95,14 @@ impl Round<'_> {
         let answered = match self.answers.of(place) {
             // A member that may be about to leave needs no new id.
             Some(State::Vacant(_)) if self.wanted.named(&place.name).is_none() => None,
-            Some(State::Vacant(vacancy)) => self.admits(vacancy.former).then_some(vacancy.candidate),
+            Some(State::Vacant(vacancy)) => self
+                .wanted
+                .admits(vacancy.former, self.cluster)
+                .then_some(vacancy.candidate),
             // A node that is no member any more may have an old copy of its directory. It has to apply again.
             Some(State::Member(peer)) => {
-                (peer.cluster == self.cluster && members.is_member(peer.node)).then_some(peer.node)
+                let is_member = peer.cluster == self.cluster && members.is_member(peer.node);
+                (is_member && !self.may_be_copy(peer.node, place)).then_some(peer.node)
             }
             None => None,
         };
@@ -109,6 +115,29 @@ impl Round<'_> {
         // A newcomer that is gone would hold up all others.
         let starting = newcomers.iter().copied().find(|node| !self.gone.contains(node));
         heard.or(answered).or(starting).or(voters.first().copied())
+    }
+
+    /// True if the process that answers as `node` in a new place may run on a copy of that member's directory: the place
+    /// has a voter that was not found elsewhere, or the member still runs under another name.
+    fn may_be_copy(&self, node: NodeId, place: &WantedMember) -> bool {
+        let members = &self.status.configuration;
+        let logged = address_of(members, node).filter(|address| *address != place.address);
+        let Some(logged) = logged else { return false };
+        let there = self
+            .answers
+            .0
+            .get(&logged)
+            .filter(|_| self.answers.node_at(&logged, self.cluster) == Some(node));
+        let runs_elsewhere = match there {
+            _ if node == self.status.id => self.name != place.name,
+            Some(standing) => standing.name != place.name,
+            None => {
+                is_heard(self.status, node)
+                    && !self.moved.contains_key(&node)
+                    && self.name_of(node) != place.name
+            }
+        };
+        runs_elsewhere || self.at(place).any(|other| members.is_voter(other))
     }
 
     /// The members that have the address of a place.
@@ -127,15 +156,6 @@ impl Round<'_> {
         let is_displaced =
             found(place).is_some_and(|it| it != node) && listed.iter().any(|at| found(at) == Some(node));
         (is_displaced || self.moved.contains_key(&node)) && listed.contains(place)
-    }
-
-    /// Refuses a process with another cluster's data, so that a wrong address cannot wipe it.
-    fn admits(&self, former: Former) -> bool {
-        let recovered = self.wanted.recovery().map(|recovery| recovery.cluster);
-        match former {
-            Former::Nothing | Former::Declared | Former::Unknown => true,
-            Former::Cluster(cluster) => cluster == self.cluster || Some(cluster) == recovered,
-        }
     }
 
     /// The description of a node in a place. One that has moved gets the new address.

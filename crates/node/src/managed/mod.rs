@@ -1,7 +1,8 @@
 //! A cluster that manages its own members: it begins, replaces lost members, grows and shrinks (ADR 0059).
 //!
 //! Every process has the list of the [`Wanted`] members. It asks their addresses for their [`Standing`], and decides
-//! from the answers. A process without usable data decides with an [`Applicant`], and a member with a [`Keeper`].
+//! from the answers. Its [`Lifecycle`] does that with an [`Applicant`] while it has no usable data, and with a [`Keeper`]
+//! while it is a member.
 //!
 //! - A process draws a random id whenever it begins without data, and never stores it before it has a place. So an id
 //!   that has lost its directory never votes again.
@@ -12,11 +13,15 @@
 //! - A directory stays where it is until a majority has given its process a new id, or a person has named it as the
 //!   survivor.
 //!
-//! Left out: sockets, files and clocks. All times are durations since any one moment.
+//! Left out: sockets and clocks. All times are durations since any one moment.
 
 mod applicant;
+mod directory;
 mod keeper;
 mod leading;
+mod lifecycle;
+mod old_data;
+mod recovery;
 mod standing;
 #[cfg(test)]
 mod tests;
@@ -25,7 +30,10 @@ mod wanted;
 use std::time::Duration;
 
 pub use applicant::{Applicant, Backup, Place, Step, Wait};
+pub use directory::{Directory, Lock};
 pub use keeper::{Action, Keeper};
+pub use lifecycle::{Care, Inputs, Lifecycle, Next};
+pub use old_data::is_whole;
 pub use standing::{Answers, Former, Membership, QUESTION, Standing, State, Vacancy};
 pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
 

@@ -76,6 +76,10 @@ pub struct Membership {
     pub is_wanted: bool,
     /// The checksum of its list of members. Release 0.2.0 does not report it.
     pub list_checksum: Option<u32>,
+    /// The last entry on its disk. It is 0 from release 0.2.0.
+    pub durable_index: Index,
+    /// True if it knows of no damaged record. It is false from release 0.2.0.
+    pub is_whole: bool,
 }
 
 /// The answers of one round of questions, by address. An address that has not answered is missing.
@@ -116,9 +120,15 @@ impl Answers {
 }
 
 impl Standing {
-    /// The standing of a running node.
+    /// The standing of a running node. See [`Membership::is_whole`].
     #[must_use]
-    pub fn of_member(name: &str, cluster: ClusterId, status: &Status, wanted: &Wanted) -> Self {
+    pub fn of_member(
+        name: &str,
+        cluster: ClusterId,
+        status: &Status,
+        wanted: &Wanted,
+        is_whole: bool,
+    ) -> Self {
         let member = Membership {
             cluster,
             node: status.id,
@@ -130,6 +140,8 @@ impl Standing {
             has_leader: status.leader.is_some(),
             is_wanted: wanted.named(name).is_some(),
             list_checksum: Some(wanted.digest()),
+            durable_index: status.durable_index,
+            is_whole,
         };
         let (name, state) = (name.to_owned(), State::Member(Box::new(member)));
         Self { name, state }
@@ -158,6 +170,8 @@ impl Standing {
                 has_leader: member.has_leader,
                 is_wanted: member.is_wanted,
                 list_checksum: member.list_checksum,
+                durable_index: member.durable_index.0,
+                is_whole: member.is_whole,
             })),
         };
         let (name, state) = (self.name.clone(), Some(state));
@@ -196,6 +210,8 @@ impl Standing {
                 has_leader: wire.has_leader,
                 is_wanted: wire.is_wanted,
                 list_checksum: wire.list_checksum,
+                durable_index: Index(wire.durable_index),
+                is_whole: wire.is_whole,
             })),
         };
         Ok(Self { name, state })
@@ -250,6 +266,10 @@ struct WireMembership {
     is_wanted: bool,
     #[prost(fixed32, optional, tag = "7")]
     list_checksum: Option<u32>,
+    #[prost(uint64, tag = "8")]
+    durable_index: u64,
+    #[prost(bool, tag = "9")]
+    is_whole: bool,
 }
 
 const VERSION: u8 = 1;

@@ -1,13 +1,18 @@
-//! The list of members, and the encoding of standings. The simulator's profile `healing` tests the decisions.
+//! The list of members, the directory, and the encoding of standings. The simulator's profile `healing` tests the rest.
+
+use std::path::Path;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use quorate_raft::{
     Config, Configuration, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
     Stored, Term,
 };
+use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
 use super::*;
 use crate::codec::frame::ClusterId;
+use crate::storage::StorageError;
 
 #[test]
 fn a_list_is_read_as_people_save_it() {
@@ -126,7 +131,112 @@ fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
     }
 }
 
-fn examples() -> [Standing; 2] {
+/// Runs a process through a restore, during which this data appears. Returns whether the result is used.
+fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
+    let (wanted, mut process) = (
+        Arc::new("a=h:1".parse().unwrap()),
+        Lifecycle::new("a", directory(disk)),
+    );
+    let inputs = Inputs {
+        wanted,
+        now: Duration::ZERO,
+        fresh_id: NodeId(1),
+        backup: Backup::Restorable,
+        expects_cluster: false,
+    };
+    assert_eq!(process.start(&inputs.wanted)?, None);
+    process.questions(&inputs);
+    while process.decide(&inputs, &Answers::default())? != Some(Next::Restore) {}
+    fill(disk, Directory::NEW_DATA, "new");
+    data.iter().for_each(|text| fill(disk, "", text));
+    process.end_recovery(true, &inputs.wanted, &Answers::default())
+}
+
+fn directory(disk: &MemDisk) -> Directory {
+    Directory::new(
+        Arc::new(disk.clone()),
+        "data".into(),
+        Box::new(|| Ok(Box::new(()))),
+    )
+}
+
+/// Writes the files of a node, each with this text.
+fn fill(disk: &MemDisk, folder: &str, text: &str) {
+    let folder = Path::new(folder);
+    disk.create_dir(&folder.join("wal")).unwrap();
+    for name in FILES {
+        let file = disk.open(&folder.join(name), OpenMode::CreateNew).unwrap();
+        file.write_at(0, text.as_bytes())
+            .and_then(|()| file.sync_data())
+            .unwrap();
+    }
+    folder
+        .join("wal")
+        .ancestors()
+        .for_each(|folder| disk.sync_dir(folder).unwrap());
+}
+
+fn has(disk: &MemDisk, folder: &str, text: &str) -> bool {
+    let contents = FILES.map(|name| disk.contents(&Path::new(folder).join(name)));
+    contents
+        .into_iter()
+        .all(|it| it.is_ok_and(|it| it == text.as_bytes()))
+}
+
+const FILES: [&str; 3] = ["wal/1", "PROGRESS", "STARTS.tmp"];
+
+#[test]
+fn a_restore_does_not_replace_data_that_has_appeared_meanwhile() {
+    for (data, expected) in [(&[][..], "new"), (&["mounted"], "mounted")] {
+        let disk = MemDisk::new();
+        assert_eq!(restore(&disk, data).unwrap(), data.is_empty());
+        assert!(has(&disk, "", expected));
+    }
+}
+
+#[test]
+fn a_recovery_that_is_cut_off_at_any_call_loses_neither_the_old_data_nor_the_new() {
+    for (op, nth) in [DiskOp::Rename, DiskOp::SyncDir]
+        .into_iter()
+        .flat_map(|op| (1..20).map(move |nth| (op, nth)))
+    {
+        for end in [MemDisk::kill_process, MemDisk::lose_unsynced] {
+            let disk = MemDisk::new();
+            fill(&disk, "", "old");
+            fill(&disk, Directory::NEW_DATA, "new");
+            disk.fail_nth(op, nth);
+            let is_done = directory(&disk).adopt().is_ok();
+            disk.clear_faults();
+            end(&disk);
+            directory(&disk).finish().unwrap();
+            let is_undone = !is_done && has(&disk, "", "old");
+            assert!(
+                is_undone || has(&disk, "", "new") && has(&disk, "set-aside/1", "old"),
+                "{op:?} {nth}"
+            );
+        }
+    }
+}
+
+#[test]
+fn data_that_was_set_aside_or_cannot_be_listed_counts_and_the_rest_of_a_restore_does_not() {
+    let disk = MemDisk::new();
+    let directory = directory(&disk);
+    fill(&disk, Directory::NEW_DATA, "half");
+    assert_eq!(directory.former(), Former::Nothing);
+    fill(&disk, "", "old");
+    directory.set_aside().unwrap();
+    assert_eq!(
+        (directory.has_data(), directory.former()),
+        (false, Former::Unknown)
+    );
+    directory.forget(&["set-aside/1".into()]).unwrap();
+    assert_eq!(disk.list(Path::new("")).unwrap(), [""; 0]);
+    disk.open(Path::new("set-aside"), OpenMode::CreateNew).unwrap();
+    assert_eq!(directory.former(), Former::Unknown);
+}
+
+fn examples() -> [Standing; 3] {
     let vacancy = Vacancy {
         candidate: NodeId(7),
         former: Former::Cluster(ClusterId(8)),
@@ -141,8 +251,21 @@ fn examples() -> [Standing; 2] {
         has_leader: true,
         is_wanted: true,
         list_checksum: None,
+        durable_index: Index::ZERO,
+        is_whole: false,
     };
-    [State::Vacant(vacancy), State::Member(Box::new(member))].map(|state| Standing {
+    let later = Membership {
+        list_checksum: Some(9),
+        durable_index: Index(4),
+        is_whole: true,
+        ..member.clone()
+    };
+    [
+        State::Vacant(vacancy),
+        State::Member(member.into()),
+        State::Member(later.into()),
+    ]
+    .map(|state| Standing {
         name: "a".into(),
         state,
     })

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
 
+use super::Former;
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
@@ -42,7 +43,7 @@ pub struct WantedMember {
 
 /// A person's decision that a cluster has lost its majority for good. `Display` writes its line.
 ///
-/// It names that cluster and the end of the survivor's log. So it works only once, and any later leader ends it.
+/// It names that cluster and the end of the survivor's log. So it works only once, and not after that log has grown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovery {
@@ -70,6 +71,21 @@ impl Wanted {
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&WantedMember> {
         self.members.iter().find(|member| member.name == name)
+    }
+
+    /// False for the data of another cluster than `cluster`, unless this list has ended that. So a wrong address cannot
+    /// wipe it.
+    pub(super) fn admits(&self, former: Former, cluster: ClusterId) -> bool {
+        let recovered = self.recovery().map(|recovery| recovery.cluster);
+        !matches!(former, Former::Cluster(of) if of != cluster && Some(of) != recovered)
+    }
+
+    /// The addresses of all members but the one with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn others(&self, name: &str) -> Vec<String> {
+        let others = self.members.iter().filter(|member| member.name != name);
+        others.map(|member| member.address.clone()).collect()
     }
 
     /// The survivor that a person has named, if there is one.

@@ -76,6 +76,11 @@ pub(super) fn establish(
     Ok(found)
 }
 
+/// The owner of a directory, unless its identity is missing, unreadable or damaged.
+pub fn owner(disk: &dyn Disk) -> Option<Identity> {
+    parse_corrected(read(disk).ok()??).ok()
+}
+
 fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
     whole_file::read(disk, FILE, MAX_BYTES)
 }
@@ -119,6 +124,7 @@ pub fn is_data(name: &str) -> bool {
         super::kind::FILE,
         super::predecessor::FILE,
     ];
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
     OWN.contains(&name) || small.contains(&name)
 }
 

@@ -102,6 +102,12 @@ impl KnownPeers {
     }
 }
 
+impl std::fmt::Debug for KnownPeers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.known.fmt(f)
+    }
+}
+
 fn format(known: &BTreeMap<NodeId, Incarnation>) -> String {
     let mut lines = format!("{TITLE}\nformat {FORMAT}\n");
     for (node, incarnation) in known {

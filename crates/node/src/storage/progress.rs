@@ -56,6 +56,8 @@ pub struct ProgressFile {
     start: Option<StartRecord>,
     /// The contents as last written. Locked while the file is written.
     written: Arc<Mutex<Progress>>,
+    /// The latest dispute of this start. It holds before it is written, and also on a full disk.
+    disputed: Arc<Mutex<Option<Index>>>,
 }
 
 /// Progress that is worth recording when nobody waits for the disk.
@@ -129,6 +131,7 @@ impl ProgressFile {
             disk,
             start: None,
             written: Arc::new(Mutex::new(before)),
+            disputed: Arc::default(),
         };
         file.change(|progress| *progress = begun)?;
         // On a full disk this is the previous start once more, with the log as it is now.
@@ -167,17 +170,36 @@ impl ProgressFile {
     /// # Errors
     /// If the disk fails.
     pub fn dispute(&self, commit_index: Index) -> Result<(), StorageError> {
-        let changed = self.change(|progress| progress.disputed = Some(commit_index));
-        // On a full disk it holds all the same, and is written with the next change.
-        self.written.lock().disputed = Some(commit_index);
-        changed
+        self.note_dispute(commit_index);
+        self.flush()
+    }
+
+    /// As [`Self::dispute`], but waits for no disk. The next change or [`Self::flush`] writes it.
+    pub fn note_dispute(&self, commit_index: Index) {
+        *self.disputed.lock() = Some(commit_index);
+    }
+
+    /// Writes a dispute that is only noted.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn flush(&self) -> Result<(), StorageError> {
+        self.change(|_| {})
     }
 
     /// The index from [`Self::dispute`], until a later entry is committed: only a leader whose log agrees can do that.
     #[must_use]
     pub fn disputed(&self) -> Option<Index> {
-        let written = self.written.lock();
-        written.disputed.filter(|index| written.held.committed <= *index)
+        self.with_dispute(&self.written.lock()).dispute()
+    }
+
+    /// True if the file in a directory that no node uses records such an index, or may do so.
+    pub(crate) fn is_disputed_in(disk: &dyn Disk) -> bool {
+        let is_disputed = |text: Vec<u8>| match parse(&text) {
+            Ok(progress) => progress.dispute().is_some(),
+            Err(_) => String::from_utf8_lossy(&text).contains("disputed"),
+        };
+        whole_file::read(disk, FILE, MAX_BYTES).map_or(true, |text| text.is_some_and(is_disputed))
     }
 
     pub(super) fn note(&self, held: Held) -> ProgressNote {
@@ -192,10 +214,16 @@ impl ProgressFile {
         self.change(|progress| (progress.held, progress.ended) = (held, Some(last)))
     }
 
+    fn with_dispute(&self, written: &Progress) -> Progress {
+        let mut progress = written.clone();
+        progress.disputed = self.disputed.lock().or(written.disputed);
+        progress
+    }
+
     /// Changes the file. If the disk is full, it stays as it was.
     fn change(&self, change: impl FnOnce(&mut Progress)) -> Result<(), StorageError> {
         let mut written = self.written.lock();
-        let mut progress = written.clone();
+        let mut progress = self.with_dispute(&written);
         change(&mut progress);
         // An idle node has nothing new to write.
         if progress == *written {
@@ -242,6 +270,10 @@ impl fmt::Debug for ProgressNote {
 }
 
 impl Progress {
+    fn dispute(&self) -> Option<Index> {
+        self.disputed.filter(|index| self.held.committed <= *index)
+    }
+
     /// The part that the log has lost since this was written.
     fn loss(&self, stored: &Stored) -> Option<Loss> {
         let last = stored.last;

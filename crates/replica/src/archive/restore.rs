@@ -95,7 +95,7 @@ impl Scratch {
     /// # Errors
     /// If it cannot be created.
     pub fn at(path: PathBuf) -> io::Result<Self> {
-        storage::remove_folder(&path)?;
+        remove_folder(&path)?;
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Self(path))
     }
@@ -139,7 +139,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // What is left takes room, and does no other harm.
-        let _ = storage::remove_folder(&self.0);
+        let _ = remove_folder(&self.0);
         if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
             // This fails if the folder has old data too.
             let _ = fs::remove_dir(parent);
@@ -158,7 +158,7 @@ impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
     }
 
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
-        storage::remove_folder(&self.folder)?;
+        remove_folder(&self.folder)?;
         Ok(Arc::new(OsDisk::open(&self.folder)?))
     }
 }
@@ -166,3 +166,11 @@ impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
 /// The warning for [`Replayed::skips_writes`].
 pub const SKIPS_WRITES: &str =
     "the backup has later writes than the restored state, but they are in a lineage without a full copy";
+
+/// Removes a folder with all in it, if it exists.
+fn remove_folder(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

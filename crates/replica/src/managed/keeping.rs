@@ -1,109 +1,173 @@
-//! The task that runs the [`Keeper`] of a node, and carries out its decisions.
+//! The rounds of a running node: a task asks the others, and carries out what the lifecycle decides.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Action, Answers, Keeper, ROUND, Recovery, State};
-use quorate_raft::{MemberInfo, MemberKind, NodeId, Precondition, Status, Target};
+use quorate_node::managed::{Care, Lifecycle, ROUND, Standing, is_whole};
+use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
-use super::aside::Directory;
-use super::{Fate, Shared, blocking};
+use super::{Managed, Shared, blocking};
 use crate::codec::MemberContext;
-use crate::codec::frame::ClusterId;
 use crate::driver::DriverInput;
 use crate::error::Stopped;
 use crate::health::Board;
 use crate::machine::Machine;
+use crate::replica::Replica;
+use crate::storage::Snapshots;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::transport::{Questioner, Requests};
+use crate::tls::PeerTls;
+use crate::transport::{Listed, Questioner, Requests};
 
-/// The parts of a node that its keeper needs. They do not keep the node running.
-pub(super) struct Keeping<M: Machine> {
-    pub(super) shared: Arc<Shared>,
-    pub(super) directory: Directory,
-    pub(super) cluster: ClusterId,
-    pub(super) keeper: Keeper,
-    pub(super) questioner: Questioner,
-    pub(super) status: watch::Receiver<Arc<Status>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
-    pub(super) health: Arc<Board>,
-    pub(super) requests: Option<Arc<Requests>>,
+/// The parts of a node that its rounds need. They do not keep the node running.
+struct Keeping<M: Machine> {
+    shared: Arc<Shared>,
+    status: watch::Receiver<Arc<Status>>,
+    snapshots: Snapshots,
+    inbox: Arc<Inbox<M>>,
+    stop_signal: Arc<StopSignal<M>>,
+    health: Arc<Board>,
+    requests: Arc<Requests>,
+    /// As of the last round, because the loop's thread must not wait for the segments.
+    is_whole: Arc<AtomicBool>,
+    said: LogThrottle<String>,
+}
+
+impl Managed {
+    /// Looks after the members for as long as this node runs.
+    #[doc(hidden)]
+    pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, tls: Option<PeerTls>) {
+        let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
+        let (Some((lifecycle, examined)), Some(requests)) = (slot.as_mut(), &node.requests) else {
+            return;
+        };
+        if node.directory.as_ref().map(|it| it.id()) != Some(*examined) {
+            let why = "its volume was mounted during its start";
+            return node.stop_signal.seal(Stopped::DirectoryReplaced(why.into()));
+        }
+        let (cluster, status) = (node.cluster, Arc::clone(&node.status.borrow()));
+        if let Some(reason) = lifecycle.on_started(
+            (cluster, &status),
+            node.progress(),
+            node.election_timeout,
+            node.least_free,
+        ) {
+            return node.stop_signal.seal(Stopped::Removed(reason.into()));
+        }
+        let keeping = Keeping {
+            shared: Arc::clone(&self.shared),
+            status: node.status.clone(),
+            snapshots: node.snapshots(),
+            inbox: Arc::clone(&node.inbox),
+            stop_signal: Arc::clone(&node.stop_signal),
+            health: Arc::clone(&node.health),
+            requests: Arc::clone(requests),
+            is_whole: Arc::default(),
+            said: LogThrottle::once_in(Duration::from_secs(60)),
+        };
+        let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
+        let (status, is_whole) = (node.status.clone(), Arc::clone(&keeping.is_whole));
+        let standing = Box::new(move || {
+            let is_whole = is_whole.load(Ordering::Relaxed);
+            Standing::of_member(
+                &shared.name,
+                cluster,
+                &status.borrow(),
+                &shared.list.get(),
+                is_whole,
+            )
+            .encode()
+        });
+        let addresses =
+            Box::new(move || Vec::from_iter(same.list.get().members().iter().map(|it| it.address.clone())));
+        requests.set_listed(Listed { standing, addresses });
+        tokio::spawn(Arc::new(keeping).run(Questioner::new(tls)));
+    }
 }
 
 impl<M: Machine> Keeping<M> {
     /// Runs until the node stops.
-    pub(super) async fn run(mut self) {
-        let (origin, mut has_old_data) = (Instant::now(), true);
-        let said = LogThrottle::once_in(Duration::from_secs(60));
-        if !std::mem::take(&mut *self.shared.is_placed.lock()) {
-            let status = self.status();
-            self.act(
-                Keeper::after_restart(&status),
-                &status,
-                &Answers::default(),
-                &said,
-            );
-        }
-        while self.stop_signal.reason().is_none() {
+    async fn run(self: Arc<Self>, questioner: Questioner) -> Option<()> {
+        let (origin, mut moved) = (Instant::now(), Default::default());
+        loop {
             let wanted = self.shared.list.refreshed().await;
-            let questions = self.keeper.questions(&self.status(), &wanted, origin.elapsed());
-            let answers = self.questioner.ask(questions).await;
-            // The node may have stopped meanwhile, and its directory may belong to the next one.
-            let Some(status) = self.stop_signal.reason().is_none().then(|| self.status()) else {
-                return;
-            };
-            let moved = self.keeper.moved().clone();
-            let action = self.keeper.decide(&status, &wanted, &answers, origin.elapsed());
-            if let Some(requests) = self.requests.as_ref().filter(|_| *self.keeper.moved() != moved) {
-                requests.set_moved(self.keeper.moved());
-            }
-            let finding = self.keeper.finding(&status, &wanted, origin.elapsed());
-            self.health.set("list", Vec::from_iter(finding));
-            self.act(action, &status, &answers, &said);
-            if has_old_data && Keeper::is_established(&status) {
-                has_old_data = false;
-                self.forget().await;
+            let same = Arc::clone(&wanted);
+            let questions =
+                self.with(move |_, it, status| it.keeper_questions(status, &same, origin.elapsed()));
+            let answers = questioner.ask(questions.await?).await;
+            let kept = self.with(move |own, it, status| {
+                own.is_whole.store(is_whole(&own.snapshots), Ordering::Relaxed);
+                own.carry_out(
+                    it.keep(status, &own.snapshots, &wanted, &answers, origin.elapsed()),
+                    status,
+                );
+                it.keeper().map(|keeper| keeper.moved().clone())
+            });
+            let found = kept.await??;
+            if found != moved {
+                moved = found;
+                self.requests.set_moved(&moved);
             }
             tokio::time::sleep(ROUND).await;
         }
     }
 
-    fn act(&self, action: Option<Action>, status: &Status, answers: &Answers, said: &LogThrottle<String>) {
-        match action {
-            Some(Action::Change(target)) => self.change(status, target, said),
-            Some(Action::GiveUp(reason)) => self.stop(Fate::Outdated, reason),
-            Some(Action::Abandon) => self.stop(Fate::Abandoned, ABANDONED),
-            Some(Action::Recover) => self.stop(Fate::Survivor, "it is named as the survivor of its cluster"),
-            Some(Action::Halted) => {
-                let advice = self.advice(status, answers);
-                if said.is_due(advice.clone(), Instant::now()) {
-                    tracing::warn!("too few members answer, so the cluster has stopped. {advice}");
-                }
+    /// Calls the lifecycle on a thread that may wait for a disk, unless the node has stopped.
+    async fn with<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce(&Self, &mut Lifecycle, &Status) -> T + Send + 'static,
+    ) -> Option<T> {
+        let own = Arc::clone(self);
+        let called = blocking(move || {
+            let mut slot = own.shared.lifecycle.lock();
+            let (lifecycle, _) = slot.as_mut().filter(|_| own.stop_signal.reason().is_none())?;
+            let status = Arc::clone(&own.status.borrow());
+            Some(call(&own, lifecycle, &status))
+        });
+        called.await
+    }
+
+    fn carry_out(&self, care: Care, status: &Status) {
+        self.health.set("list", care.findings);
+        let halted = care
+            .halted
+            .map(|advice| format!("too few members answer, so the cluster has stopped. {advice}"));
+        let not_deleted = care
+            .not_deleted
+            .map(|error| format!("cannot delete old data that is no longer needed: {error}"));
+        for warning in halted.into_iter().chain(not_deleted) {
+            if self.said.is_due(warning.clone(), Instant::now()) {
+                tracing::warn!("{warning}");
             }
-            None => {}
+        }
+        if care.has_deleted {
+            tracing::info!("has deleted its old data in `set-aside`, which is no longer needed");
+        }
+        if let Some(target) = care.change {
+            self.change(status, target);
+        }
+        if let Some(reason) = care.stop {
+            self.stop_signal.seal(Stopped::Removed(reason.into()));
         }
     }
 
-    fn status(&self) -> Arc<Status> {
-        Arc::clone(&self.status.borrow())
-    }
-
     /// Asks for a change. If it does not begin, the next round asks again.
-    fn change(&self, status: &Status, target: Target, said: &LogThrottle<String>) {
+    fn change(&self, status: &Status, target: Target) {
         let (members, wanted) = (&status.configuration, target.info());
         let named =
             |node: NodeId, info: &MemberInfo| format!("{} ({:016x})", MemberContext::of(info).name, node.0);
-        let joining = wanted.iter().filter(|(node, _)| !members.is_member(**node));
+        let joining = wanted
+            .iter()
+            .filter(|(node, info)| !members.is_member(**node) || members.info(**node) != **info);
         let joining = Vec::from_iter(joining.map(|(node, info)| named(*node, info))).join(", ");
         let leaving = members
             .members()
             .into_iter()
             .filter(|node| !wanted.contains_key(node));
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
-        if said.is_due(target.to_string(), Instant::now()) {
+        if self.said.is_due(target.to_string(), Instant::now()) {
             tracing::info!(%joining, %leaving, "changes the members to follow the list");
         }
         self.inbox.submit(DriverInput::Reconfigure {
@@ -112,47 +176,4 @@ impl<M: Machine> Keeping<M> {
             operator: Operator(oneshot::channel().0),
         });
     }
-
-    fn stop(&self, fate: Fate, reason: &str) {
-        *self.shared.fate.lock() = Some(fate);
-        self.stop_signal.seal(Stopped::Removed(reason.into()));
-    }
-
-    /// What the operator of a halted member can do.
-    fn advice(&self, status: &Status, answers: &Answers) -> String {
-        let is_foreign =
-            |state: &State| matches!(state, State::Member(it) if it.cluster != self.cluster && it.has_leader);
-        let wanted = self.shared.list.get();
-        let line = Recovery::new(&self.shared.name, self.cluster, status.last);
-        if answers.0.values().any(|standing| is_foreign(&standing.state)) {
-            "A listed member runs another cluster, and the data of both is kept. Look at the keys of each before you choose: \
-             this member may have the only copy of the real data. Then stop the members of the cluster that you do not want, \
-             and move their directories away"
-                .to_owned()
-        } else if status.configuration.kind(status.id) == MemberKind::Witness {
-            "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()
-        } else if let Some(other) = wanted
-            .recovery()
-            .filter(|it| it.survivor == line.survivor && **it != line)
-        {
-            format!("The line `{other}` has no effect, because this member's line is `{line}`")
-        } else {
-            format!(
-                "Start the missing members. Only if their data is lost for good, add one line to the list of members on all \
-                 machines. Each remaining member logs its own: take the one with the highest term (after the @), and then \
-                 the highest index. Writes that only the lost members had are then gone. This member's line is `{line}`"
-            )
-        }
-    }
-
-    async fn forget(&self) {
-        let (directory, cluster) = (self.directory.clone(), self.cluster);
-        let own = *self.shared.examined.lock();
-        if let Err(error) = blocking(move || directory.forget(cluster, own)).await {
-            let directory = self.directory.0.display();
-            tracing::warn!(%error, "cannot delete the old data in {directory}/set-aside, which is no longer needed");
-        }
-    }
 }
-
-const ABANDONED: &str = "its log is empty, and no leader can fill it";

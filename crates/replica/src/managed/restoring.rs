@@ -1,7 +1,6 @@
 //! The continuous backup, as a process without data sees it: whether there is one, and the progress of its restore.
 
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,19 +8,9 @@ use quorate_connections::LogThrottle;
 use quorate_node::managed::Backup;
 use tokio::sync::watch;
 
-use super::{Managed, Shared};
+use super::{Progress, Shared};
 use crate::config::Config;
 use crate::error::StartError;
-use crate::transport::Questioner;
-
-/// A restore that runs on another thread. Dropping this makes the restore give up.
-#[doc(hidden)]
-pub struct Restoring {
-    /// The path for the new data directory.
-    pub into: PathBuf,
-    is_wanted: Arc<()>,
-    questioner: Questioner,
-}
 
 /// A restore that has failed.
 #[derive(Clone)]
@@ -32,22 +21,12 @@ pub(super) struct Failure {
     problem: String,
 }
 
-impl Restoring {
-    pub(super) fn new(into: PathBuf, questioner: Questioner) -> Self {
-        tracing::warn!("no member has data, so this one restores the backup");
-        let is_wanted = Arc::new(());
-        Self {
-            into,
-            is_wanted,
-            questioner,
-        }
-    }
-
-    /// The function that the restore calls with the bytes that it has read, and all bytes.
-    pub fn progress(&self, managed: &Managed) -> impl Fn(u64, u64) -> ControlFlow<()> + Send + use<> {
-        let (shared, is_wanted) = (Arc::clone(&managed.shared), Arc::downgrade(&self.is_wanted));
+impl Shared {
+    /// The function that a restore calls with its progress. It makes the restore give up once `is_wanted` is dropped.
+    pub(super) fn progress(self: &Arc<Self>, is_wanted: &Arc<()>) -> Progress {
+        let (shared, is_wanted) = (Arc::clone(self), Arc::downgrade(is_wanted));
         let said = LogThrottle::once_in(Duration::from_secs(10));
-        move |done, total| {
+        Box::new(move |done, total| {
             let percent = u128::from(done) * 100 / u128::from(total.max(1));
             let stage = match percent {
                 ..99 => format!("{percent} % are read"),
@@ -62,52 +41,18 @@ impl Restoring {
                 0 => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
             }
-        }
+        })
     }
-}
 
-impl Managed {
-    /// Ends a restore. After a failure the process waits and says why, and tries again later.
-    #[doc(hidden)]
-    pub async fn end_restore(
-        &self,
-        data_dir: &Path,
-        restoring: Restoring,
-        outcome: Result<(), String>,
-    ) -> Result<(), StartError> {
-        // A restore can take minutes, in which the others may have got their directories back.
-        let wanted = self.wanted();
-        let others = wanted
-            .members()
-            .iter()
-            .filter(|member| member.name != self.shared.name);
-        let answers = restoring
-            .questioner
-            .ask(others.map(|member| member.address.clone()).collect())
-            .await;
-        let restored = (outcome.is_ok() && !answers.show_data()).then_some(restoring.into);
-        match (outcome, &restored) {
-            (Ok(()), Some(_)) => tracing::info!("the backup is restored; the other members join this one"),
-            (Ok(()), None) => {
-                tracing::warn!("the restored backup is not used, because another member has data again")
-            }
-            (Err(problem), _) => {
-                let mut failure = self.shared.failed_restore.lock();
-                let pause = failure
-                    .as_ref()
-                    .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
-                let problem = format!(
-                    "{problem} (the next attempt comes after {} s, or after a restart)",
-                    pause.as_secs()
-                );
-                *failure = Some(Failure {
-                    at: Instant::now(),
-                    pause,
-                    problem,
-                });
-            }
-        }
-        self.end_recovery(data_dir, restored).await
+    /// Notes that a restore has failed. The process waits and says why, and tries again later.
+    pub(super) fn note_failed_restore(&self, problem: &str) {
+        let mut failure = self.failed_restore.lock();
+        let pause = failure
+            .as_ref()
+            .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
+        let (at, seconds) = (Instant::now(), pause.as_secs());
+        let problem = format!("{problem} (the next attempt comes after {seconds} s, or after a restart)");
+        *failure = Some(Failure { at, pause, problem });
     }
 }
 

@@ -81,14 +81,6 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Removes a folder with all in it, if it exists.
-pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}
-
 pub(crate) fn failed(directory: &str, source: io::Error) -> StorageError {
     let directory = directory.to_owned();
     StorageError::Directory { directory, source }

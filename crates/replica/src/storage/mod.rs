@@ -8,7 +8,7 @@ mod directory;
 mod offline;
 
 pub use crate::compat::make_self_contained;
-pub(crate) use directory::{examine, failed, is_used, remove_folder};
+pub(crate) use directory::{examine, failed, is_used};
 pub use directory::{inspect, owner};
 pub use offline::{OfflineDirectory, OfflineError};
 pub use quorate_node::storage::*;

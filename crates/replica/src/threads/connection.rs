@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_node::admission::Admission;
+use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, Node, NodeId};
-use quorate_wal::Disk;
 
 use super::delivery::InboxDelivery;
 use super::ports::PeerOutbox;
@@ -14,7 +15,7 @@ use crate::error::StartError;
 use crate::health::{Certificates, Peers};
 use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
 use crate::machine::Machine;
-use crate::storage::{Identity, KnownPeers, PeerStarts, ProgressFile, Snapshots, Storage, StorageError};
+use crate::storage::{Identity, Snapshots, Storage};
 use crate::transport::{Memory, PeerListener, Requests, Transport};
 
 /// The ends of a node's connection to its peers.
@@ -39,18 +40,27 @@ pub(super) struct TransportParts {
     identity: Identity,
     members: Arc<Configuration>,
     snapshots: Snapshots,
-    progress: ProgressFile,
-    disk: Arc<dyn Disk>,
+    memory: Memory,
 }
 
 impl TransportParts {
-    pub(super) fn of(identity: Identity, node: &Node, storage: &Storage, disk: &Arc<dyn Disk>) -> Self {
+    pub(super) fn of(
+        identity: Identity,
+        node: &Node,
+        storage: &Storage,
+        admission: Admission,
+        receiver: Receiver,
+    ) -> Self {
+        let progress = storage.progress_file();
         Self {
             identity,
             members: node.status().configuration,
             snapshots: storage.snapshots(),
-            progress: storage.progress_file(),
-            disk: Arc::clone(disk),
+            memory: Memory {
+                admission,
+                receiver,
+                progress,
+            },
         }
     }
 }
@@ -74,14 +84,7 @@ impl Connection {
         door: PeerListener,
         mailroom: InboxDelivery<M>,
     ) -> Result<Self, StartError> {
-        let directory = config.data_dir.display().to_string();
-        let within = |error: StorageError| error.within(&directory);
-        let memory = Memory {
-            known: KnownPeers::open(Arc::clone(&own.disk), &directory).map_err(within)?,
-            starts: PeerStarts::open(own.disk, &directory).map_err(within)?,
-            progress: own.progress,
-        };
-        let storage = (own.snapshots, memory);
+        let storage = (own.snapshots, own.memory);
         let (transport, outbox) = Transport::new(
             config,
             own.identity,

@@ -47,10 +47,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_node::member::{Member, Settings, StartFailure};
 use quorate_node::tuning::FREEING;
-use quorate_raft::{
-    Configuration, Index, Leases, MemberKind, Node, NodeId, Session, SnapshotMeta, Status, Stored, Transferee,
-};
+use quorate_raft::{Configuration, Leases, MemberKind, Node, NodeId, Session, Status, Stored, Transferee};
 use quorate_wal::{DirLock, Disk, OsDisk};
 use tokio::sync::watch;
 
@@ -60,7 +59,6 @@ pub(crate) use requests::{Asker, NoAnswer, NoResponse, Operator, Read};
 pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 
-use crate::apply::Applier;
 use crate::archive::Archiving;
 use crate::cluster_id;
 use crate::codec::Incarnation;
@@ -74,7 +72,10 @@ use crate::machine::Machine;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use crate::segments::Load;
-use crate::storage::{self, DiskRoom, Identity, Options, ProgressFile, Snapshots, StorageError};
+use crate::storage::{
+    self, Allowance, DiskRoom, Identity, LogHold, Opened, Options, ProgressFile, Snapshots, Storage,
+    StorageError,
+};
 use crate::supervision::Supervision;
 use crate::transport::{self, PeerListener, Requests, Transport};
 use connection::{Connection, PeerWork, TransportParts};
@@ -109,6 +110,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) requests: Option<Arc<Requests>>,
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
+    /// The free bytes below which its disk is short of room.
+    pub(crate) least_free: u64,
     /// `None` for a node in memory, or on a disk that the program has given.
     pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
@@ -261,7 +264,7 @@ fn open_directory(config: &Config) -> Result<(Arc<OsDisk>, DirLock), StartError>
 
 /// Finds wrong settings before anything is opened.
 fn check_settings(config: &Config, members: &Configuration) -> Result<(), StartError> {
-    Node::new(core_config(config, config.kind())?, Stored::new(members.clone()))?;
+    Node::new(core_config(config)?, Stored::new(members.clone()))?;
     Ok(())
 }
 
@@ -280,16 +283,16 @@ pub(crate) fn start<M: Machine>(
     let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
     let (directory, lock) = lock.unzip();
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
-    let (kind, identity, stored) = (kind_of(&config, &opened.stored), opened.identity, opened.stored);
-    let mut applier = restore(&config, kind, machine, storage.snapshots(), &stored.snapshot)?;
-    applier.replay_first(opened.committed);
-    let node = restart_core::<M>(&config, kind, stored, opened.committed)?;
+    let (identity, archiving) = (opened.identity, Archiving::open(&config, &disk, &storage)?);
+    let hold = archiving.as_ref().map(|archiving| archiving.hold());
+    let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
+    let (node, storage, mut applier) = (member.node, member.storage, member.applier);
 
     let inbox = new_inbox(&config);
     let stop_signal = Arc::new(StopSignal::new(Arc::clone(&inbox), &config.data_dir));
-    let mut workers = Workers::new(lock, Archiving::open(&config, &disk, &storage)?);
+    let mut workers = Workers::new(lock, archiving);
     let delivery = InboxDelivery::new(&inbox, &workers.queues.apply, &stop_signal);
-    let parts = TransportParts::of(identity, &node, &storage, &disk);
+    let parts = TransportParts::of(identity, &node, &storage, member.admission, member.receiver);
     let connection = Connection::open(&config, network, parts, delivery)?;
     let ports = workers
         .queues
@@ -315,6 +318,7 @@ pub(crate) fn start<M: Machine>(
         requests: connection.requests,
         request_timeout: config.request_timeout,
         election_timeout: config.tick * config.election_ticks,
+        least_free: Allowance::of(config.segment_bytes).scarce_below,
         directory,
         disk: workers.watch_disk(&storage),
         ended,
@@ -322,8 +326,7 @@ pub(crate) fn start<M: Machine>(
     workers.supervising = running.supervising(&config);
     let transport = workers.start(
         &config,
-        storage,
-        applier,
+        (storage, applier, member.saver),
         connection.carrier,
         &inbox,
         &stop_signal,
@@ -349,21 +352,31 @@ fn new_inbox<M: Machine>(config: &Config) -> Arc<Inbox<M>> {
     }))
 }
 
-/// Creates the apply side with the state of the newest snapshot.
-fn restore<M: Machine>(
+fn start_member<M: Machine>(
     config: &Config,
-    kind: MemberKind,
+    network: &PeerNetwork,
+    hold: Option<LogHold>,
+    disk: &Arc<dyn Disk>,
+    opened: (Storage, Opened),
     machine: M,
-    snapshots: Snapshots,
-    newest: &SnapshotMeta,
-) -> Result<Applier<M, Asker<M>>, StartError> {
-    let keep = match kind {
-        MemberKind::Full => Applier::new,
-        MemberKind::Witness => Applier::new_witness,
+) -> Result<Member<M, Asker<M>>, StartError> {
+    let settings = Settings {
+        directory: config.data_dir.display().to_string(),
+        core: core_config(config)?,
+        is_managed: config.is_managed,
+        learns_patience: config.learns_patience(),
+        snapshots: config.snapshots,
+        // The log of a local node is in memory.
+        allowance: matches!(network, PeerNetwork::Sockets(_)).then(|| Allowance::of(config.segment_bytes)),
+        hold,
     };
-    keep(machine, snapshots, newest, config.snapshots).map_err(|source| StartError::State {
-        directory: config.data_dir.clone(),
-        source,
+    Member::start(disk, opened, machine, settings).map_err(|failure| match failure {
+        StartFailure::State(source) => StartError::State {
+            directory: config.data_dir.clone(),
+            source,
+        },
+        StartFailure::Core(error) => error.into(),
+        StartFailure::Storage(error) => error.into(),
     })
 }
 
@@ -486,21 +499,11 @@ fn first_members(config: &Config) -> Result<Configuration, StartError> {
     }
 }
 
-/// The kind of this node according to the log, or to the settings if the log does not name the node.
-fn kind_of(config: &Config, stored: &Stored) -> MemberKind {
-    let newest = stored.configurations.last().map(|(_, members)| members);
-    let members = newest.unwrap_or(&stored.snapshot.configuration);
-    match members.is_member(config.node) {
-        true => members.kind(config.node),
-        false => config.kind(),
-    }
-}
-
-fn core_config(config: &Config, kind: MemberKind) -> Result<quorate_raft::Config, StartError> {
+fn core_config(config: &Config) -> Result<quorate_raft::Config, StartError> {
     Ok(quorate_raft::Config {
         id: config.node,
         group: FIRST_GROUP,
-        kind,
+        kind: config.kind(),
         session: Session(random()?),
         seed: random()?,
         election_ticks: config.election_ticks,
@@ -510,20 +513,6 @@ fn core_config(config: &Config, kind: MemberKind) -> Result<quorate_raft::Config
             drift,
         }),
         limits: config.limits.clone(),
-    })
-}
-
-fn restart_core<M: Machine>(
-    config: &Config,
-    kind: MemberKind,
-    stored: Stored,
-    committed: Index,
-) -> Result<Node, StartError> {
-    let node =
-        Node::restarted(core_config(config, kind)?, stored, committed)?.with_unique_commands(M::is_unique);
-    Ok(match config.learns_patience() {
-        true => node.with_learned_patience(),
-        false => node,
     })
 }
 

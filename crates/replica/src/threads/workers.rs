@@ -27,7 +27,7 @@ use crate::error::StartError;
 use crate::local::LocalStopper;
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::storage::{Allowance, Backlog, Housekeeper, Snapshots, Storage};
+use crate::storage::{Backlog, Snapshots, Storage};
 use crate::transport::Transport;
 
 /// The queues between the node's threads, except for the loop's inbox.
@@ -116,8 +116,7 @@ impl<M: Machine> Workers<M> {
     pub(super) fn start(
         &mut self,
         config: &Config,
-        storage: Storage,
-        applier: Applier<M, Asker<M>>,
+        (storage, applier, saver): (Storage, Applier<M, Asker<M>>, Saver),
         carrier: PeerWork,
         inbox: &Arc<Inbox<M>>,
         stop_signal: &Arc<StopSignal<M>>,
@@ -125,7 +124,6 @@ impl<M: Machine> Workers<M> {
         let snapshots = storage.snapshots();
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier, stop_signal)?;
-        let housekeeper = matches!(carrier, PeerWork::Sockets(_)).then(|| self.housekeeper(config, &storage));
         let (applied, epoch) = (Arc::default(), Instant::now());
         let mut reads = ReadLoop {
             reader: storage.reader(),
@@ -153,14 +151,14 @@ impl<M: Machine> Workers<M> {
             work: Arc::clone(&self.queues.apply),
             inbox: Arc::clone(inbox),
             writer: Arc::clone(&self.queues.snapshots),
-            snapshots: snapshots.clone(),
+            snapshots,
             stop_signal: Arc::clone(stop_signal),
             unreported: 0,
             applied: Arc::clone(&applied),
             epoch,
         };
         let mut writer = SnapshotLoop {
-            saver: Saver::new(snapshots, housekeeper),
+            saver,
             work: Arc::clone(&self.queues.snapshots),
             apply: Arc::clone(&self.queues.apply),
             log: Arc::clone(&self.queues.log),
@@ -185,16 +183,6 @@ impl<M: Machine> Workers<M> {
                 Ok(None)
             }
         }
-    }
-
-    fn housekeeper(&self, config: &Config, storage: &Storage) -> Housekeeper {
-        let hold = self.archiving.as_ref().map(|archiving| archiving.hold());
-        Housekeeper::new(
-            storage.reader(),
-            storage.snapshots(),
-            Allowance::of(config.segment_bytes),
-        )
-        .with_hold(hold)
     }
 
     fn start_applying(&mut self, config: &Config, mut apply: ApplyLoop<M>) -> Result<(), StartError> {

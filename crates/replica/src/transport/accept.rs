@@ -3,6 +3,7 @@
 //! - The connections from one address are limited, and so are those that have not identified themselves.
 //! - A connection that does not identify itself in time is closed, even if it sends inquiries meanwhile.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,7 +96,10 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
 async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr, entered: ConnectionPermit) {
     let (from, error) = listen_to(shared, stream, address, entered).await;
     let peer = from.map_or_else(|| "unknown".to_owned(), |node| shared.describe(node));
-    if let ConnectionError::Closed = error {
+    // A caller that ends during the handshake says nothing about TLS.
+    let is_reset = matches!(&error, ConnectionError::Io(error) if error.kind() == ErrorKind::ConnectionReset);
+    let has_left = matches!(&error, ConnectionError::Tls(error) if error.is_closed());
+    if is_reset || has_left || matches!(error, ConnectionError::Closed) {
         tracing::debug!(%peer, %address, "a peer closed its connection");
         return;
     }
@@ -125,7 +129,17 @@ async fn listen_to(
         let hello = hello.map_err(|_elapsed| ConnectionError::TimedOut)??;
         // Before the answer, so that a refusal is logged with the name of the peer.
         from = Some(hello.from);
-        connection.answer(shared, &hello, address.ip()).await?;
+        match connection.answer(shared, &hello, address.ip()).await {
+            // The members dial this process's old id until it is removed. The caller logs any other mix-up.
+            Err(_)
+                if shared.is_managed
+                    && hello.cluster == shared.identity.cluster
+                    && hello.to != shared.identity.node =>
+            {
+                return Err(ConnectionError::Closed);
+            }
+            answered => answered?,
+        }
         // Not before the answer: whoever is refused still counts as a stranger.
         entered.identified();
         match hello.stream {

@@ -4,7 +4,6 @@ use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -22,8 +21,8 @@ use super::links::Step;
 use super::reach::Unreached;
 use super::roster::host_of;
 use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
-use crate::codec::{DecodeError, Frame, Hello, Inquiry, Refusal, StreamKind, Welcome};
-use crate::storage::{AtAddress, Identity};
+use crate::codec::{DecodeError, Frame, Hello, Inquiry, Refusal, StreamKind};
+use crate::storage::AtAddress;
 use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream, socket_of};
 
 /// The reason why a connection was not established, or ended.
@@ -196,7 +195,8 @@ impl Connection {
         kind: StreamKind,
     ) -> Result<Self, ConnectionError> {
         let mut connection = Self::connect(shared, address).await?;
-        connection.write(&Frame::Hello(shared.hello(to, kind))).await?;
+        let hello = shared.admission().hello(to, kind);
+        connection.write(&Frame::Hello(hello)).await?;
         let answer = timeout(HANDSHAKE, connection.read(MAX_HANDSHAKE_BYTES)).await;
         match answer.map_err(|_elapsed| ConnectionError::NoWelcome)?? {
             Frame::Welcome(welcome) => {
@@ -504,75 +504,6 @@ impl TransportContext {
             None => Ok(()),
             Some(security) => security.admit(certificate),
         }
-    }
-
-    async fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
-        let refuse = |reason: String| Err(Refusal::because(reason));
-        let Identity {
-            cluster,
-            node,
-            incarnation,
-        } = self.identity;
-        if hello.oldest_version > frame::VERSION || hello.version < frame::OLDEST_VERSION {
-            let (theirs, oldest) = (hello.version, hello.oldest_version);
-            let (ours, our_oldest) = (frame::VERSION, frame::OLDEST_VERSION);
-            return refuse(format!(
-                "you speak protocol versions {oldest} to {theirs}, this node {our_oldest} to {ours}"
-            ));
-        }
-        if hello.cluster != cluster {
-            return refuse(format!(
-                "you are of cluster {}, this node of {cluster}",
-                hello.cluster
-            ));
-        }
-        if hello.to != node {
-            return refuse(format!(
-                "you want node {:016x}, this is node {:016x}",
-                hello.to.0, node.0
-            ));
-        }
-        if self.is_repairing.load(Ordering::Relaxed) {
-            return refuse("this node fetches a snapshot before it starts".to_owned());
-        }
-        if !self.roster().admits(hello.from) {
-            self.later_members.note_stranger();
-            let from = hello.from.0;
-            let removed = self.known.lock().is_known(hello.from, hello.incarnation);
-            let why = match removed {
-                true => "it was removed",
-                false => "it was removed, or must be added first",
-            };
-            let reason = format!("node {from:016x} is not a member of this cluster: {why}");
-            return Err(Refusal {
-                removed,
-                ..Refusal::because(reason)
-            });
-        }
-        // Only now: strangers must not fill the list of known peers.
-        self.check_caller(hello.from, hello.start.as_ref()).await?;
-        self.check_incarnation(hello.from, hello.incarnation).await?;
-        self.meet(hello.from, hello.start.as_ref())?;
-        Ok(Welcome {
-            version: hello.version.min(frame::VERSION),
-            incarnation,
-            start: self.start_checks.own_start(),
-        })
-    }
-
-    async fn check_welcome(&self, to: NodeId, welcome: &Welcome) -> Result<(), Refusal> {
-        if !(frame::OLDEST_VERSION..=frame::VERSION).contains(&welcome.version) {
-            return Err(Refusal::because(format!(
-                "it wants to speak protocol version {}, this node speaks {} to {}",
-                welcome.version,
-                frame::OLDEST_VERSION,
-                frame::VERSION
-            )));
-        }
-        self.check_incarnation(to, welcome.incarnation).await?;
-        let met = self.meet(to, welcome.start.as_ref());
-        // The outdated directory is the peer's, not this node's.
-        met.map_err(|refusal| Refusal::because(refusal.reason))
     }
 }
 

@@ -1,8 +1,9 @@
 //! Keeps a stream of messages to a peer: it reconnects whenever the connection ends.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use quorate_node::roster::shares_address;
 use quorate_raft::NodeId;
 use tokio::sync::Notify;
 
@@ -10,7 +11,7 @@ use super::connection::Connection;
 use super::links::Step;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
-use super::{Membership, TransportContext, sending};
+use super::{TransportContext, sending};
 use crate::codec::StreamKind;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
@@ -26,6 +27,7 @@ pub(super) async fn keep_sending(
     // `patience` is two election timeouts, so the pauses grow to one.
     let mut backoff = Backoff::new(shared.patience / 2);
     let arrival = shared.arrival_of(to);
+    let mut down_since = Instant::now();
     loop {
         let peer = shared.describe_at(to, Some(&contact));
         let (step, error) = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await
@@ -33,10 +35,10 @@ pub(super) async fn keep_sending(
             Ok(connection) => {
                 tracing::info!(%peer, "connected");
                 shared.start_checks.tried(to);
-                shared.note_membership(to, Membership::Member);
                 backoff.reset();
                 shared.links.note_connected(to);
                 let error = sending::run(&shared, to, &contact.address, &lane, connection).await;
+                down_since = Instant::now();
                 (Step::Stream, error)
             }
             Err(error) => (error.step(), error),
@@ -52,15 +54,26 @@ pub(super) async fn keep_sending(
             shared.retire(&peer, reason);
         }
         if error.says_removed() {
-            shared.note_membership(to, Membership::Removed);
+            shared.note_removal(to);
         }
         // A peer that is down would otherwise be logged at each attempt.
         let reason = (Some(to), error.to_string());
-        if shared.complaints.is_due(reason, std::time::Instant::now()) {
+        if shared.is_managed && is_part_of_healing(&shared, to, step, down_since) {
+            tracing::debug!(%peer, %error, "not connected");
+        } else if shared.complaints.is_due(reason, Instant::now()) {
             tracing::warn!(%peer, %error, "not connected");
         }
         backoff.wait(&arrival).await;
     }
+}
+
+/// True for the failures that follow the first one while a process restarts, or has its old and its new id at one
+/// address. Health reports those that last.
+fn is_part_of_healing(shared: &TransportContext, to: NodeId, step: Step, down_since: Instant) -> bool {
+    let roster = shared.roster();
+    let members = roster.configuration();
+    let changes_id = !members.is_member(to) || shares_address(members, to);
+    step != Step::Stream && down_since.elapsed() < shared.patience || step == Step::Rejected && changes_id
 }
 
 /// Pauses between attempts. Each is about twice as long as the last, with a random part, so that nodes do not

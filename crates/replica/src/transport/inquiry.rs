@@ -273,7 +273,7 @@ impl TransportContext {
             cluster: self.identity.cluster,
             node,
             members: members.as_ref().clone(),
-            was_here: node.is_some_and(|node| self.known.lock().has_seen(node)),
+            was_here: node.is_some_and(|node| self.admission().known.has_seen(node)),
             start: self
                 .start_checks
                 .own_start()

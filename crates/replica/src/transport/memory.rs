@@ -1,4 +1,4 @@
-//! The node's memory of its peers' starts, and their memory of its own.
+//! Carries out the checks of a node's [`Admission`], and keeps its records on the disk.
 //!
 //! - Each handshake reports the present start of the node. If that contradicts the peer's memory, the node has an
 //!   older copy of its data directory, or has lost the end of its log: it has forgotten votes and acknowledged
@@ -14,31 +14,33 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_raft::{Envelope, Message, NodeId, RoleKind, Status};
-use tokio::sync::Semaphore;
+use quorate_node::admission::{Admission, Need, Objection};
+use quorate_node::transfer::Receiver;
+use quorate_raft::{Envelope, Message, NodeId};
+use tokio::sync::{Notify, Semaphore};
 
 use super::TransportContext;
 use super::connection::Connection;
-use super::roster::{Contact, Roster};
-use crate::codec::{Refusal, StartRecord};
-use crate::config::Host;
-use crate::storage::{KnownPeers, OldCopy, PeerStarts, ProgressFile};
+use super::roster::Roster;
+use crate::codec::{Hello, Incarnation, Refusal, StartRecord, Welcome};
+use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError};
 
-/// The records in the data directory about this node and its peers.
+/// The parts of a node that read and write its data directory for the transport.
 pub(crate) struct Memory {
-    /// The first known directory of each peer.
-    pub(crate) known: KnownPeers,
-    /// The last known start of each peer.
-    pub(crate) starts: PeerStarts,
+    pub(crate) admission: Admission,
+    pub(crate) receiver: Receiver,
     /// The progress of this node, which includes its own start.
     pub(crate) progress: ProgressFile,
 }
 
 /// The starts that nodes report to each other.
 pub(super) struct StartChecks {
-    starts: Mutex<PeerStarts>,
+    pub(super) admission: Mutex<Admission>,
     pub(super) own: ProgressFile,
-    host: Host,
+    /// Ends the wait of [`keep`].
+    pub(super) save_now: Notify,
+    /// The way to replace this member. `None` if that happens by itself.
+    replace: Option<&'static str>,
     /// The members that this node has tried to reach since its start, whether or not they answered.
     tried: Mutex<BTreeSet<NodeId>>,
     /// The time from which requests for votes are handled in any case.
@@ -49,10 +51,16 @@ pub(super) struct StartChecks {
 }
 
 impl StartChecks {
-    pub(super) fn new(starts: PeerStarts, own: ProgressFile, longest_wait: Duration, host: Host) -> Self {
+    pub(super) fn new(
+        admission: Admission,
+        own: ProgressFile,
+        longest_wait: Duration,
+        replace: Option<&'static str>,
+    ) -> Self {
         Self {
-            host,
-            starts: Mutex::new(starts),
+            replace,
+            save_now: Notify::new(),
+            admission: Mutex::new(admission),
             own,
             tried: Mutex::default(),
             votes_from: Instant::now() + longest_wait,
@@ -95,25 +103,11 @@ impl StartChecks {
         });
     }
 
-    /// Records the entries that followers have acknowledged to this node as their leader, as far as they are
-    /// committed.
-    pub(super) fn note_acknowledged(&self, status: &Status) {
-        if status.role != RoleKind::Leader {
-            return;
-        }
-        let mut starts = self.starts.lock();
-        for (peer, progress) in &status.progress {
-            starts.acknowledged(*peer, progress.match_index.min(status.commit_index));
-        }
-    }
-
     /// Records in the data directory that it is outdated, so that this node cannot start there again. Returns the
     /// reason with the advice that belongs to it.
     pub(super) fn retire(&self, reason: &str) -> String {
-        let reason = format!(
-            "{reason}. {ADVICE} ({}), which gets everything from the others",
-            self.host.replace_member()
-        );
+        let advise = |way| format!("{reason}. {ADVICE} ({way}), which gets everything from the others");
+        let reason = self.replace.map_or_else(|| reason.to_owned(), advise);
         if let Err(error) = self.own.retire(&reason) {
             tracing::warn!(%error, "it could not be recorded that the data directory is outdated");
         }
@@ -122,8 +116,11 @@ impl StartChecks {
 
     /// Writes changes to the disk, and may block as long as that takes.
     pub(super) fn save(&self) {
+        if let Err(error) = self.own.flush() {
+            tracing::warn!(%error, "the refusal of the leader could not be recorded");
+        }
         // The lock is released before the file is written, because the thread of the sockets takes it too.
-        let unsaved = self.starts.lock().unsaved();
+        let unsaved = self.admission.lock().starts.unsaved();
         if let Some(Err(error)) = unsaved.map(|unsaved| unsaved.write()) {
             // Only a warning: the record helps other nodes, and the log will notice a failing disk.
             tracing::warn!(%error, "the record of the peers' starts could not be written");
@@ -134,7 +131,7 @@ impl StartChecks {
 /// Writes changes at intervals, for as long as the node runs.
 pub(super) async fn keep(start_checks: Arc<StartChecks>) {
     loop {
-        tokio::time::sleep(SAVE_EVERY).await;
+        let _ = tokio::time::timeout(SAVE_EVERY, start_checks.save_now.notified()).await;
         save_later(&start_checks);
     }
 }
@@ -151,35 +148,83 @@ fn save_later(start_checks: &Arc<StartChecks>) {
 }
 
 impl TransportContext {
-    /// Checks that a caller in a new start is the process at its address, before anything is recorded about it.
-    pub(super) async fn check_caller(
-        &self,
-        peer: NodeId,
-        start: Option<&StartRecord>,
-    ) -> Result<(), Refusal> {
-        let (roster, starts) = (self.roster(), &self.start_checks.starts);
-        let new = start.filter(|start| !starts.lock().knows(peer, start));
-        let (Some(start), Some(Contact { address, .. })) = (new, roster.contacts().get(&peer)) else {
-            return Ok(());
-        };
-        let found = Connection::find_start(self, peer, address).await;
-        let checked = starts.lock().check_caller(peer, start, found);
-        checked.map_err(|why| {
-            Refusal::because(format!(
-                "the caller claims to be {}, but {why}",
-                self.describe(peer)
-            ))
-        })
+    /// Decides about a caller.
+    pub(super) async fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
+        if self.is_repairing.load(Ordering::Relaxed) {
+            return Err(Refusal::because("this node fetches a snapshot before it starts"));
+        }
+        let check = |admission: &mut Admission, found| admission.on_hello(hello, &self.roster(), found);
+        self.admit(hello.from, hello.start, check).await
     }
 
-    /// Compares the start that a peer reports with the record. Releases that report none are accepted.
-    pub(super) fn meet(&self, peer: NodeId, start: Option<&StartRecord>) -> Result<(), Refusal> {
-        let Some(start) = start else { return Ok(()) };
-        let met = self.start_checks.starts.lock().meet(peer, start);
-        met.map_err(|found| old_copy(&self.describe(peer), found))?;
-        self.links.note_start(peer, *start);
+    /// Decides about a peer that this node has dialed.
+    pub(super) async fn check_welcome(&self, to: NodeId, welcome: &Welcome) -> Result<(), Refusal> {
+        let admitted = self.admit(to, welcome.start, |admission, _| {
+            admission.on_welcome(to, welcome)
+        });
+        // An outdated directory is the peer's, not this node's.
+        admitted.await.map_err(|refusal| Refusal::because(refusal.reason))
+    }
+
+    /// Does the work that `check` needs, and words its objections.
+    async fn admit<T>(
+        &self,
+        peer: NodeId,
+        start: Option<StartRecord>,
+        check: impl Fn(&mut Admission, Option<AtAddress>) -> Result<T, Objection>,
+    ) -> Result<T, Refusal> {
+        let mut found = None;
+        let admitted = loop {
+            let checked = check(&mut self.admission(), found);
+            match checked {
+                Ok(admitted) => break admitted,
+                Err(Objection::Need(Need::CallBack(address))) => {
+                    found = Some(Connection::find_start(self, peer, &address).await);
+                }
+                Err(Objection::Need(Need::Record(seen))) => self.record(peer, seen).await?,
+                Err(Objection::Misdirected(refusal)) => return Err(refusal),
+                Err(Objection::Stranger(refusal)) => {
+                    self.later_members.note_stranger();
+                    return Err(refusal);
+                }
+                Err(Objection::Unproven(why)) => {
+                    let peer = self.describe(peer);
+                    return Err(Refusal::because(format!(
+                        "the caller claims to be {peer}, but {why}"
+                    )));
+                }
+                Err(Objection::LostDirectory(known)) => {
+                    self.note_emptied(peer);
+                    return Err(super::lost_directory(peer, self.identity.node, known, self.host));
+                }
+                Err(Objection::OldCopy(proof)) => return Err(old_copy(&self.describe(peer), proof)),
+            }
+        };
+        self.lost_directories.lock().remove(&peer);
+        start.inspect(|start| self.links.note_start(peer, *start));
         save_later(&self.start_checks);
-        Ok(())
+        Ok(admitted)
+    }
+
+    /// Records the directory of a new peer on the disk.
+    async fn record(&self, peer: NodeId, seen: Incarnation) -> Result<(), Refusal> {
+        let checks = Arc::clone(&self.start_checks);
+        let record = move |recorder: &mut KnownPeers| {
+            let recorded = recorder.first_seen(peer, seen);
+            recorded.map(|_| checks.admission.lock().known = recorder.clone())
+        };
+        Err(Refusal::because(match self.recorder.with(record).await {
+            Ok(Ok(())) => return Ok(()),
+            Err(error) => error.to_string(),
+            Ok(Err(error @ StorageError::TooManyPeers { .. })) => error.to_string(),
+            Ok(Err(error)) if error.is_full() => {
+                "this node's disk has no space to record your data directory".to_owned()
+            }
+            Ok(Err(error)) => {
+                self.deliver.fail(&error);
+                "this node's disk has failed".to_owned()
+            }
+        }))
     }
 
     /// Ends this node because a peer knows that its data directory is outdated, and records that in the directory,

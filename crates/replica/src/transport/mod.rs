@@ -49,19 +49,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
+use quorate_node::admission::Admission;
 use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, EntryId, Envelope, Index, NodeId, SendSnapshot, SnapshotSent, Status};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-use crate::codec::Incarnation;
-use crate::codec::frame::Hello;
-use crate::codec::{Refusal, StreamKind, frame};
+use crate::codec::{Incarnation, Refusal};
 use crate::config::{Config, Host, Observer};
 use crate::error::StartError;
-use crate::storage::{Identity, KnownPeers, Snapshots, StorageError};
+use crate::storage::{Identity, KnownPeers, Snapshots};
 use crate::tls::Security;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
 pub(crate) use links::{Link, LinkState, Links, Step};
@@ -122,7 +121,7 @@ impl Outbox {
     /// this node may be behind.
     pub(crate) fn note_status(&self, status: &Status) {
         self.later_members.note_status(status);
-        self.start_checks.note_acknowledged(status);
+        self.start_checks.admission.lock().note_status(status);
     }
 
     /// Records that this node's data directory is outdated. Returns the reason with the advice that belongs to it.
@@ -132,9 +131,8 @@ impl Outbox {
 
     /// Records that a leader lacks entries which are committed here, so that no snapshot replaces them.
     pub(crate) fn dispute(&self, commit_index: Index) {
-        if let Err(error) = self.start_checks.own.dispute(commit_index) {
-            tracing::warn!(%error, "the refusal of the leader could not be recorded");
-        }
+        self.start_checks.own.note_dispute(commit_index);
+        self.start_checks.save_now.notify_one();
     }
 
     /// True once this node has tried to reach every member.
@@ -155,6 +153,7 @@ struct TransportContext {
     origin: Instant,
     identity: Identity,
     host: Host,
+    is_managed: bool,
     /// True while the node fetches a snapshot before its start, and so admits no peer.
     is_repairing: AtomicBool,
     /// A random number of the present start.
@@ -180,26 +179,14 @@ struct TransportContext {
     receiver: OffLoop<Receiver>,
     /// The number of streams on which snapshots were offered.
     streams: AtomicU64,
-    /// The first known directory of each peer.
-    known: Arc<Mutex<KnownPeers>>,
-    /// The same, for writing to the disk.
+    /// The first known directory of each peer, for writing to the disk.
     recorder: OffLoop<KnownPeers>,
     /// The starts of the peers and of this node.
     start_checks: Arc<StartChecks>,
     /// Wakes the dialer of a peer that has just connected to this node.
     arrivals: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
-    /// The peers that say that this node was removed.
-    removed_by: Mutex<BTreeSet<NodeId>>,
     /// The peers that came with another directory than at first.
     lost_directories: Mutex<BTreeSet<NodeId>>,
-}
-
-/// The status of this node in the eyes of a peer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Membership {
-    Member,
-    /// It was a member, and was removed.
-    Removed,
 }
 
 impl TransportContext {
@@ -210,17 +197,8 @@ impl TransportContext {
         beat
     }
 
-    fn hello(&self, to: NodeId, stream: StreamKind) -> Hello {
-        Hello {
-            version: frame::VERSION,
-            oldest_version: frame::OLDEST_VERSION,
-            cluster: self.identity.cluster,
-            from: self.identity.node,
-            to,
-            incarnation: self.identity.incarnation,
-            stream,
-            start: self.start_checks.own_start(),
-        }
+    fn admission(&self) -> MutexGuard<'_, Admission> {
+        self.start_checks.admission.lock()
     }
 
     fn arrival_of(&self, peer: NodeId) -> Arc<Notify> {
@@ -266,67 +244,11 @@ impl TransportContext {
         self.roster().describe(node, name, former)
     }
 
-    /// Records the status of this node in the eyes of a peer. Ends the node if more than half of the other voters
-    /// say that it was removed.
-    fn note_membership(&self, peer: NodeId, membership: Membership) {
-        let mut removed_by = self.removed_by.lock();
-        match membership {
-            Membership::Member => removed_by.remove(&peer),
-            Membership::Removed => removed_by.insert(peer),
-        };
-        if membership == Membership::Removed && self.roster().was_removed(|node| removed_by.contains(&node)) {
+    /// Notes that a peer refuses this node as removed. Ends the node if most of the other voters do.
+    fn note_removal(&self, peer: NodeId) {
+        if self.admission().on_removed(peer, &self.roster()) {
             self.deliver.removed(REMOVED);
         }
-    }
-
-    /// Checks that `node` still has the directory that it was first seen with.
-    ///
-    /// With another directory it has forgotten its votes and its log, and must not take part under its old id.
-    /// This holds for former members too, since an id is never used again.
-    ///
-    /// Only the first contact with a peer waits for the disk.
-    async fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
-        let known = self.first_seen(node, incarnation).await?;
-        let known = known.map_err(|error| {
-            let reason = match error {
-                StorageError::TooManyPeers { .. } => error.to_string(),
-                error if error.is_full() => {
-                    "this node's disk has no space to record your data directory".to_owned()
-                }
-                error => {
-                    self.deliver.fail(&error);
-                    "this node's disk has failed".to_owned()
-                }
-            };
-            Refusal::because(reason)
-        })?;
-        if known == incarnation {
-            self.lost_directories.lock().remove(&node);
-            return Ok(());
-        }
-        self.note_emptied(node);
-        Err(lost_directory(node, self.identity.node, known, self.host))
-    }
-
-    /// The directory that `node` was first seen with. For a new node that is `seen`, once the disk has recorded it.
-    async fn first_seen(
-        &self,
-        node: NodeId,
-        seen: Incarnation,
-    ) -> Result<Result<Incarnation, StorageError>, Refusal> {
-        if self.known.lock().has_seen(node) {
-            return Ok(self.known.lock().first_seen(node, seen));
-        }
-        let known = Arc::clone(&self.known);
-        let record = move |recorder: &mut KnownPeers| {
-            recorder
-                .first_seen(node, seen)
-                .inspect(|_| *known.lock() = recorder.clone())
-        };
-        self.recorder
-            .with(record)
-            .await
-            .map_err(|error| Refusal::because(error.to_string()))
     }
 
     /// Records that a peer has lost its data. Warns if so many have that this node may be the last with the data.
@@ -339,7 +261,7 @@ impl TransportContext {
             return;
         }
         let names: Vec<String> = lost_directories.iter().map(|node| self.describe(*node)).collect();
-        let directory = self.known.lock().directory().to_owned();
+        let directory = self.admission().known.directory().to_owned();
         if self
             .complaints
             .is_due((None, LAST_COPY.to_owned()), Instant::now())
@@ -447,12 +369,12 @@ impl Transport {
         let PeerListener { listeners, security } = door;
         let address = listeners[0].local_addr().map_err(StartError::System)?;
         let (snapshots, memory) = storage;
-        let known = memory.known;
+        let known = memory.admission.known.clone();
         let start_checks = Arc::new(StartChecks::new(
-            memory.starts,
-            memory.progress.clone(),
+            memory.admission,
+            memory.progress,
             config.tick * config.election_ticks,
-            config.host,
+            (!config.is_managed).then(|| config.host.replace_member()),
         ));
         let lanes = Arc::new(SendQueues::new(config.max_unsent_bytes, config.observer.clone()));
         let settings = roster::settings(config);
@@ -473,6 +395,7 @@ impl Transport {
             origin: outbox.origin,
             identity,
             host: config.host,
+            is_managed: config.is_managed,
             is_repairing: AtomicBool::new(false),
             life,
             roster,
@@ -484,18 +407,14 @@ impl Transport {
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
             patience: (config.tick * config.election_ticks * 2).max(LEAST_PATIENCE),
-            receiver: OffLoop::new(
-                Receiver::new(identity.node, snapshots.clone()).with_progress(memory.progress),
-            ),
+            receiver: OffLoop::new(memory.receiver),
             snapshots,
             deliver,
             observer: config.observer.clone(),
             streams: AtomicU64::new(0),
-            recorder: OffLoop::new(known.clone()),
-            known: Arc::new(Mutex::new(known)),
+            recorder: OffLoop::new(known),
             start_checks,
             arrivals: Mutex::default(),
-            removed_by: Mutex::default(),
             lost_directories: Mutex::default(),
         };
         let transport = Self {

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use quorate_node::transfer::{Answer, Goal, Next, Outcome, Search};
+use quorate_node::admission::Admission;
+use quorate_node::transfer::{Answer, Goal, Next, Outcome, Receiver, Search};
 use quorate_raft::{EntryId, Envelope, Index, NodeId, SnapshotSent};
 use quorate_wal::Disk;
 use tokio::sync::mpsc;
@@ -23,7 +24,7 @@ use super::{Deliver, Memory, PeerListener, Transport, TransportContext, bulk};
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::config::Config;
 use crate::error::StartError;
-use crate::storage::{KnownPeers, PeerStarts, SnapshotRepair};
+use crate::storage::SnapshotRepair;
 
 /// Asks the other members until one has sent a snapshot, or patience ends. Blocks meanwhile.
 pub(crate) fn fetch(
@@ -34,8 +35,9 @@ pub(crate) fn fetch(
 ) -> Result<(), StartError> {
     let directory = config.data_dir.display().to_string();
     let memory = Memory {
-        known: KnownPeers::open(Arc::clone(disk), &directory)?,
-        starts: PeerStarts::open(Arc::clone(disk), &directory)?,
+        admission: Admission::open(disk, &directory, repair.identity, &repair.progress)?,
+        receiver: Receiver::new(repair.identity.node, repair.snapshots.clone())
+            .with_progress(repair.progress.clone()),
         progress: repair.progress.clone(),
     };
     let listeners: io::Result<_> = listener.listeners.iter().map(TcpListener::try_clone).collect();

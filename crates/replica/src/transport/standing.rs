@@ -96,7 +96,8 @@ async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing,
 
 /// What a process without a node shares with the tasks that answer on its peer port.
 pub(crate) struct Waiting {
-    pub(crate) standing: Mutex<Standing>,
+    /// `None` while it has usable data, and gives no answer.
+    pub(crate) standing: Mutex<Option<Standing>>,
     /// The cluster of a node that has dialed this process as a member.
     pub(crate) caller: Mutex<Option<ClusterId>>,
 }
@@ -143,8 +144,13 @@ async fn answer_one(
         None => Stream::from(socket),
         Some(security) => admitted(security, security.accept(socket, PATIENCE).await?)?,
     };
-    let answer = match read(&mut stream, MAX_HANDSHAKE_BYTES).await? {
-        Frame::Request(body) if body == QUESTION => Frame::Response(waiting.standing.lock().encode()),
+    let frame = read(&mut stream, MAX_HANDSHAKE_BYTES).await?;
+    let standing = waiting.standing.lock().clone();
+    let answer = match frame {
+        Frame::Request(body) if body == QUESTION => {
+            Frame::Response(standing.ok_or(ConnectionError::Closed)?.encode())
+        }
+        _ if standing.is_none() => Frame::Refusal(Refusal::because("it waits, and its log says why")),
         other => {
             if let Frame::Hello(hello) = other {
                 *waiting.caller.lock() = Some(hello.cluster);

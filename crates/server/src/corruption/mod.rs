@@ -33,6 +33,7 @@ use crate::background::features::{announce, appliers};
 use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::remedy::START_EMPTY;
 
 /// The schedule on which members compare their states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,7 +107,7 @@ pub(crate) async fn check_start(node: &Node, own: &Member) {
     match compared.unwrap_or_else(|_elapsed| Err(silent())) {
         Ok(true) => tracing::info!("this member's data match those of the majority"),
         Ok(false) => {
-            let remedy = remedy(&own.name);
+            let remedy = remedy(node, &own.name);
             let reason =
                 format!("its data differ from those of the majority, so it does not serve clients: {remedy}");
             node.announced().unfit.send_replace(Some(reason));
@@ -302,7 +303,7 @@ impl ComparisonHandler {
         tracing::error!(
             revision,
             "the data of {name} ({member}) differ from those of the majority: {}",
-            remedy(&name)
+            remedy(&self.node, &name)
         );
     }
 
@@ -331,7 +332,10 @@ fn corrupt(member: MemberId) -> Alarm {
 }
 
 /// The instructions to replace a member whose data are wrong.
-fn remedy(name: &str) -> String {
+fn remedy(node: &Node, name: &str) -> String {
+    if node.is_managed {
+        return format!("stop it, {START_EMPTY}; its alarm, if there is one, ends with its old id");
+    }
     format!(
         "put a new node in its place with quorate member replace --force --dead {name} --name NEW --peer-url URL; its \
          alarm, if there is one, ends with it"

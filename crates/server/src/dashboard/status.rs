@@ -35,6 +35,7 @@ pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Val
         "id": hex(raft.id.0),
         "version": env!("CARGO_PKG_VERSION"),
         "mayEdit": dashboard.may_edit(),
+        "managed": node.is_managed,
         "needsLogin": dashboard.needs_login(),
         "maxTxnOps": node.config().limits.max_txn_ops,
         "maxRequestBytes": node.config().limits.max_request_bytes,

@@ -209,7 +209,7 @@ impl KvMachine {
         } = applied;
         if let Err(error @ Error::StorageFailed(_)) = &result {
             return Err(ApplyError(format!(
-                "entry {id}: {error}; start this member again while the others run, or replace it (`quorate member replace`)"
+                "entry {id}: {error}; start this member again while the others run, or replace it"
             )));
         }
         self.applied = id;

@@ -4,7 +4,7 @@ use quorate_node::driver::Failure;
 use quorate_raft::NodeId;
 
 use super::session::AttemptOutcome;
-use super::{Clients, Current, RETRY_AFTER, RequestId, Requester, RetryPolicy, WaitState, Wake};
+use super::{Clients, Current, RequestId, Requester, RetryPolicy, WaitState, Wake};
 use crate::history::{Action, Answer, OperationId};
 use crate::invariant::Violation;
 
@@ -93,11 +93,11 @@ impl Clients {
     }
 
     pub(super) fn try_again(&mut self, client: u64) -> Wake {
-        let client_state = self.client(client);
+        let (pause, client_state) = (self.retry_after, self.client(client));
         if let Some(current) = &mut client_state.current {
             current.request = None;
         }
-        let after = client_state.rng.span(RETRY_AFTER, RETRY_AFTER * 10);
+        let after = client_state.rng.span(pause, pause * 10);
         Wake { client, after }
     }
 

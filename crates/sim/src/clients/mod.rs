@@ -73,6 +73,8 @@ pub(crate) struct Clients {
     operations: Option<u64>,
     mode: Mode,
     caution: RetryPolicy,
+    /// The pause before a refused request is tried again.
+    pub(crate) retry_after: Duration,
 }
 
 /// The reaction of clients to an operation of unknown outcome.
@@ -206,6 +208,7 @@ impl Clients {
             operations,
             mode: Mode::Asking,
             caution,
+            retry_after: RETRY_AFTER,
         }
     }
 

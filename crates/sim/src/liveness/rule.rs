@@ -39,12 +39,16 @@ pub enum ServiceRule {
     NoTurns,
     /// G7: a leader leaves out a listed voter only for a new id of the same name.
     SilenceRemovesNobody,
-    /// G8: once faults end, the cluster has the wanted members within forty seconds, unless it needs a backup.
+    /// G8: once faults end, the cluster has the wanted members within thirty seconds, unless it needs a backup.
     MembersHeal,
     /// G9: a removal leaves a majority that runs, and takes no working voter while listed ones are missing.
     RemovalsKeepEnough,
-    /// G10: no wrong list gives a member a wrong address, or removes one.
+    /// G10: no wrong list gives a member a wrong address, or removes one, and no member admits a copy.
     MistakesChangeNothing,
+    /// G11: health names a wrong list within fifteen seconds.
+    MistakesAreNamed,
+    /// G12: once faults end, a cluster that has a leader is never without one for long, whoever is being repaired.
+    RepairsStopNobody,
 }
 
 impl ServiceRule {
@@ -69,7 +73,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 18] = [
+const NAMES: [(ServiceRule, &str); 20] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -88,6 +92,8 @@ const NAMES: [(ServiceRule, &str); 18] = [
     (ServiceRule::MembersHeal, "G8 the members heal"),
     (ServiceRule::RemovalsKeepEnough, "G9 removals leave enough"),
     (ServiceRule::MistakesChangeNothing, "G10 mistakes change nothing"),
+    (ServiceRule::MistakesAreNamed, "G11 mistakes are named"),
+    (ServiceRule::RepairsStopNobody, "G12 repairs stop nobody"),
 ];
 
 const OF_SAFETY: [(ServiceRule, Invariant); 5] = [

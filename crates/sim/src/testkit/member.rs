@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate_node::apply::{Applier, Respond};
 use quorate_node::codec::frame::{self, Frame};
 use quorate_node::driver::{Driver, DriverInput, InputOf};
+use quorate_node::member::{self, Settings, StartFailure};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::storage::Storage;
 use quorate_node::supervisor::{ClusterClock, Program, Tick};
 use quorate_node::transfer::{self, Receiver, Sender, Stream};
-use quorate_node::{SnapshotPolicy, health};
-use quorate_raft::{
-    Configuration, Delivery, EntryId, Index, MemberKind, Node, NodeId, RoleKind, SendSnapshot,
-};
+use quorate_node::{Machine, health};
+use quorate_raft::{Configuration, Delivery, EntryId, Index, MemberKind, NodeId, RoleKind, SendSnapshot};
 
 use super::cluster::{Cluster, Event, FIRST_DAY, Work};
 use super::ports::Outputs;
@@ -79,6 +79,26 @@ impl Member {
 }
 
 impl Running {
+    /// Takes the parts of a member that has started. `hide_types` wraps its applier.
+    pub(super) fn new<M: Machine, A: Respond<M::Answer>>(
+        parts: member::Member<M, A>,
+        hide_types: impl FnOnce(Applier<M, A>) -> Box<dyn Process>,
+    ) -> Self {
+        Self {
+            is_restored: parts.applier.applied() != EntryId::ZERO,
+            driver: Driver::new(parts.node, Outputs::default()),
+            log: LogSide::new(parts.storage),
+            saver: parts.saver,
+            receiver: parts.receiver,
+            process: hide_types(parts.applier),
+            tasks: VecDeque::new(),
+            heard: BTreeMap::new(),
+            clock: ClusterClock::default(),
+            next_report: Duration::ZERO,
+            since_upkeep: Duration::ZERO,
+        }
+    }
+
     fn leads(&self) -> bool {
         self.driver.node().view().role == RoleKind::Leader
     }
@@ -93,33 +113,16 @@ impl Cluster<'_> {
         }
         member.host.begin_life();
         member.has_run_new |= member.release == Release::New;
-        let options = member.host.storage_options(&profile);
-        let (storage, opened) = Storage::open(Arc::new(member.host.disk.clone()), options)?;
-        let policy = SnapshotPolicy {
-            every_entries: profile.snapshot_every,
-            ..SnapshotPolicy::default()
-        };
-        let (program, snapshot) = (setup.program(member.release), &opened.stored.snapshot);
-        let process = match program.start(storage.snapshots(), snapshot, policy) {
-            Ok(process) => process,
-            Err(error) => return self.stopped_by_itself(node, "does not start", &error),
-        };
-        let is_restored = snapshot.id != EntryId::ZERO;
-        let core = Node::restarted(member.host.config(&profile), opened.stored, opened.committed)
-            .or_else(|error| Kind::Quorate.found(format!("Member {} does not start: {error}", node.0)))?;
-        member.running = Some(Running {
-            driver: Driver::new(core.with_unique_commands(program.is_unique()), Outputs::default()),
-            saver: Saver::new(storage.snapshots(), None),
-            receiver: Receiver::new(node, storage.snapshots()),
-            log: LogSide::new(storage),
-            process,
-            tasks: VecDeque::new(),
-            heard: BTreeMap::new(),
-            clock: ClusterClock::default(),
-            next_report: Duration::ZERO,
-            since_upkeep: Duration::ZERO,
-            is_restored,
-        });
+        let (disk, options) = (member.host.shared_disk(), member.host.storage_options(&profile));
+        let directory = options.directory.clone();
+        let opened = Storage::open(Arc::clone(&disk), options)?;
+        let mut settings = Settings::new(directory, member.host.config(&profile));
+        settings.snapshots.every_entries = profile.snapshot_every;
+        match setup.program(member.release).start(&disk, opened, settings) {
+            Ok(running) => member.running = Some(running),
+            Err(StartFailure::State(error)) => return self.stopped_by_itself(node, "does not start", &error),
+            Err(error) => return Kind::Quorate.found(format!("Member {} does not start: {error}", node.0)),
+        }
         self.soon(node, profile.tick, Work::Tick);
         self.check_state(node).map(drop)
     }

@@ -14,15 +14,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Progress, Reading, Respond};
 use quorate_node::encoding::{self, Digest};
+use quorate_node::member::{Member, Settings, StartFailure};
 use quorate_node::saver::{SaveReply, SaveStep, Saver};
 use quorate_node::sessions::{self, Refusal, SessionId};
-use quorate_node::storage::{Snapshots, StorageError};
+use quorate_node::storage::{Opened, Snapshots, Storage, StorageError};
 use quorate_node::supervisor::{Notices, Tick, TooNew};
 use quorate_node::{
     Failure, Machine, Repeatable, SessionLimits, Sessions, SnapshotPolicy, StateMachine, Typed,
 };
 use quorate_raft::{EntryId, SnapshotMeta};
+use quorate_wal::Disk;
 
+use super::member::Running;
 use super::{Random, panics};
 use crate::rng::Rng;
 
@@ -63,7 +66,6 @@ pub(super) struct State {
 pub(super) trait Program {
     fn version(&self) -> u32;
     fn has_queries(&self) -> bool;
-    fn is_unique(&self) -> fn(&[u8]) -> bool;
     /// Generates a command for this state. Returns its text, and its bytes or the reason why `propose` refuses it.
     fn command(&self, rng: Rng, state: &dyn Process) -> (String, Result<Bytes, String>);
     /// The text of the query that these numbers make.
@@ -71,12 +73,15 @@ pub(super) trait Program {
 
     /// Reads an encoded state as one of this release.
     fn read(&self, state: &[u8]) -> Result<State, String>;
+    /// Starts a member of this release.
     fn start(
         &self,
-        snapshots: Snapshots,
-        from: &SnapshotMeta,
-        policy: SnapshotPolicy,
-    ) -> Result<Box<dyn Process>, ApplyFailure>;
+        disk: &Arc<dyn Disk>,
+        opened: (Storage, Opened),
+        settings: Settings,
+    ) -> Result<Running, StartFailure>;
+    /// Restores the machine alone, for the reference.
+    fn restore(&self, snapshots: Snapshots, from: &SnapshotMeta) -> Result<Box<dyn Process>, ApplyFailure>;
 }
 
 /// The apply side of a running release. Most methods are those of [`Applier`].
@@ -180,10 +185,6 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
         self.0.queries.is_some()
     }
 
-    fn is_unique(&self) -> fn(&[u8]) -> bool {
-        M::is_unique
-    }
-
     fn command(&self, rng: Rng, state: &dyn Process) -> (String, Result<Bytes, String>) {
         let state = state
             .user_state()
@@ -218,17 +219,32 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
 
     fn start(
         &self,
-        snapshots: Snapshots,
-        from: &SnapshotMeta,
-        policy: SnapshotPolicy,
-    ) -> Result<Box<dyn Process>, ApplyFailure> {
-        let mut applier = Applier::new(M::first(), snapshots, from, policy)?;
-        Ok(Box::new(TypedProcess {
+        disk: &Arc<dyn Disk>,
+        opened: (Storage, Opened),
+        settings: Settings,
+    ) -> Result<Running, StartFailure> {
+        let member = Member::start(disk, opened, M::first(), settings)?;
+        Ok(Running::new(member, |applier| self.process(applier)))
+    }
+
+    fn restore(&self, snapshots: Snapshots, from: &SnapshotMeta) -> Result<Box<dyn Process>, ApplyFailure> {
+        Ok(self.process(Applier::new(
+            M::first(),
+            snapshots,
+            from,
+            SnapshotPolicy::default(),
+        )?))
+    }
+}
+
+impl<S: StateMachine, M: Around<S>> TypedProgram<S, M> {
+    fn process(&self, mut applier: Applier<M, Responder<S::Answer>>) -> Box<dyn Process> {
+        Box::new(TypedProcess {
             notices: applier.notices().expect("a typed machine has a supervisor"),
             applier,
             closures: Rc::clone(&self.0),
             outbox: Outbox::default(),
-        }))
+        })
     }
 }
 

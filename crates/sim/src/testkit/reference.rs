@@ -7,11 +7,9 @@
 //! - A new field may differ until the migration, which must bring it to one value.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_node::SnapshotPolicy;
 use quorate_node::apply::ApplyFailure;
-use quorate_node::saver::{Saver, SaverOutput};
+use quorate_node::saver::Saver;
 use quorate_node::storage::{Options, Snapshots, Storage};
 use quorate_raft::{Entry, Index, Payload};
 use quorate_wal::MemDisk;
@@ -295,9 +293,7 @@ impl Model {
     fn new(setup: &Setup, release: Release, options: Options) -> Result<Self, Problem> {
         let (storage, opened) = Storage::open(Arc::new(MemDisk::new()), options)?;
         let (snapshots, first) = (storage.snapshots(), &opened.stored.snapshot);
-        let started = setup
-            .program(release)
-            .start(snapshots.clone(), first, SnapshotPolicy::default());
+        let started = setup.program(release).restore(snapshots.clone(), first);
         let process =
             started.or_else(|error| Kind::Stopped.found(format!("Your machine does not start: {error}")))?;
         Ok(Self {
@@ -324,25 +320,13 @@ impl Model {
 
     /// The state of a member that stops now, starts as the new release, and applies the entry of the upgrade.
     fn upgrade(&mut self, setup: &Setup, entry: &Entry) -> Result<State, Problem> {
-        let (mut saver, applied) = (
-            Saver::new(self.snapshots.clone(), None),
-            self.process.applied().index,
-        );
-        let mut next = self.process.trigger_snapshot();
-        while let Some(step) = next.take() {
-            for output in saver.step(step, Duration::ZERO, applied)? {
-                if let SaverOutput::Reply(reply) = output {
-                    next = self.process.on_saver(reply, usize::MAX);
-                }
-            }
-        }
+        self.process
+            .save_now(&mut Saver::new(self.snapshots.clone(), None))?;
         let newest = self
             .snapshots
             .newest()?
             .expect("a directory has a snapshot from its beginning");
-        let started = setup
-            .new
-            .start(self.snapshots.clone(), &newest, SnapshotPolicy::default());
+        let started = setup.new.restore(self.snapshots.clone(), &newest);
         let migrated =
             started.and_then(|mut process| process.process(task_of(entry)).map(|_| state_of(&*process)));
         migrated.or_else(|error| cannot_apply("The new release", "the upgrade", &error))

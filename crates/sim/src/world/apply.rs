@@ -56,19 +56,19 @@ impl World {
         let (states, state) = (machine.take_states(), machine.state());
         let executions = machine.take_executions();
         for (index, state) in states {
-            self.check_safety(|safety| safety.in_state(node, index, state))?;
+            self.check_safety(node, |safety, node| safety.in_state(node, index, state))?;
         }
         for execution in executions {
-            if !self.have_guarantees_ended() {
+            if !self.have_guarantees_ended() && !self.is_copy(node) {
                 self.executions.ran(node, execution)?;
             }
         }
         self.answer(node, life)?;
         // The registers' own hash does not cover sessions, so the whole contents are compared as well.
-        self.check_safety(|safety| safety.holds(node, reached, content))?;
+        self.check_safety(node, |safety, node| safety.holds(node, reached, content))?;
         if let Some(id) = progress.restored {
             if id.index == reached {
-                self.check_safety(|safety| safety.in_state(node, id.index, state))?;
+                self.check_safety(node, |safety, node| safety.in_state(node, id.index, state))?;
             }
             if has_sessions {
                 self.marks.reach(Mark::SessionsRestored);
@@ -110,11 +110,11 @@ impl World {
         let mut entries = task.entries.iter().peekable();
         if let Some(meta) = &task.restore {
             while let Some(entry) = entries.next_if(|entry| entry.id.index <= meta.id.index) {
-                self.check_safety(|safety| safety.applying(node, entry))?;
+                self.check_safety(node, |safety, node| safety.applying(node, entry))?;
             }
-            self.check_safety(|safety| safety.restoring(node, meta.id))?;
+            self.check_safety(node, |safety, node| safety.restoring(node, meta.id))?;
         }
-        entries.try_for_each(|entry| self.check_safety(|safety| safety.applying(node, entry)))
+        entries.try_for_each(|entry| self.check_safety(node, |safety, node| safety.applying(node, entry)))
     }
 
     /// The process of a node that is known to run.

@@ -61,6 +61,8 @@ struct Transfer {
 struct Pipe {
     transfer: TransferId,
     from: NodeId,
+    /// The id of the sender's node.
+    peer: NodeId,
     to: (NodeId, Life),
     /// The frames on their way to each [`End`]. The stream breaks where there is none.
     frames: [VecDeque<Option<Frame>>; 2],
@@ -124,19 +126,21 @@ impl World {
         let Some(transfer) = self.transfers.senders.get(&id) else {
             return Ok(());
         };
-        let (from, to, version) = (
+        let (from, version, peer) = (
             transfer.from.0,
-            transfer.request.announcement.to,
             transfer.version,
+            transfer.request.announcement.from,
         );
-        if self.servers[&to].process.is_none() {
+        let to = self.route(from, transfer.request.announcement.to);
+        let Some(to) = to.filter(|to| self.servers[to].process.is_some()) else {
             return self.stream_broke(id, None);
-        }
+        };
         self.transfers.dialed += 1;
         let pipe_id = PipeId(self.transfers.dialed);
         let pipe = Pipe {
             transfer: id,
             from,
+            peer,
             to: (to, self.servers[&to].life),
             frames: Default::default(),
             mark: None,
@@ -205,7 +209,10 @@ impl World {
         step: impl FnOnce(&mut Sender, usize, Out<'_>) -> Result<Sent, TransferError>,
     ) -> Result<(), Violation> {
         let Pipe {
-            transfer: id, from, ..
+            transfer: id,
+            from,
+            to,
+            ..
         } = self.transfers.pipes[&pipe];
         self.prepare_keyspace(from);
         let transfer = self
@@ -219,7 +226,7 @@ impl World {
             Ok(())
         });
         if transfer.sender.lost_records() > 0 {
-            self.damage.heirs.insert(transfer.request.announcement.to);
+            self.damage.heirs.insert(to.0);
         }
         for frame in frames {
             self.mark_frame(pipe, &frame);
@@ -242,6 +249,7 @@ impl World {
     fn step_receiver(&mut self, id: PipeId, frame: Frame) -> Result<(), Violation> {
         let Pipe {
             from,
+            peer,
             to: (node, life),
             mark,
             ..
@@ -256,7 +264,7 @@ impl World {
             .running(node)
             .receiver
             .lock()
-            .on_frame(stream(id, from), frame);
+            .on_frame(stream(id, peer), frame);
         self.crash_if_planned(node, matches!(received, Ok(Received::Complete(_))));
         match received {
             Ok(Received::Waiting) => {}
@@ -373,13 +381,13 @@ impl World {
     fn close_stream(&mut self, id: PipeId) -> Option<TransferId> {
         let Pipe {
             transfer,
-            from,
+            peer,
             to: (node, life),
             ..
         } = self.transfers.pipes.remove(&id)?;
         let after = self.time_to_notice(node);
         self.schedule
-            .after(after, ScheduledEvent::StreamClosed(node, life, stream(id, from)));
+            .after(after, ScheduledEvent::StreamClosed(node, life, stream(id, peer)));
         Some(transfer)
     }
 

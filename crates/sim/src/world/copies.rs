@@ -43,6 +43,8 @@ pub(super) struct AmnesiaState {
     commit_indexes: BTreeMap<NodeId, Index>,
     /// True if a committed entry was cut off that only the node that has forgotten it knew to be committed.
     commit_forgotten: bool,
+    /// The commit index of each node that has refused a leader, until a leader agrees with it.
+    disputes: BTreeMap<NodeId, Index>,
     /// The pairs of nodes that have met, each in one of its lives.
     met: BTreeSet<((NodeId, Life), (NodeId, Life))>,
 }
@@ -118,7 +120,7 @@ impl World {
 
     /// True if Raft's promises have ended, because a member that has forgotten something takes part.
     pub(crate) fn have_guarantees_ended(&self) -> bool {
-        self.forgetting.unnoticed
+        self.forgetting.unnoticed || self.has_several_histories()
     }
 
     /// True if a member has refused something because of what was forgotten, and said why.
@@ -138,12 +140,29 @@ impl World {
         self.forgetting.alike
     }
 
+    /// Checks that a node that has refused a leader keeps its log, also after a restart.
+    pub(super) fn check_dispute(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
+        let (server, state) = (&self.servers[&node], &mut self.forgetting);
+        // As in production, a disk that refuses this write does not end the node.
+        if let (Event::LeaderLacksCommitted(lacking), Some(process)) = (event, &server.process)
+            && process.progress.dispute(lacking.to).is_ok()
+            && !server.is_full
+        {
+            state.disputes.insert(node, lacking.to);
+        }
+        if let Event::Committed { index } = event {
+            state.disputes.retain(|of, own| *of != node || *own >= *index);
+        }
+        let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !state.changed.contains(&node);
+        require(
+            !(is_replaced && state.disputes.contains_key(&node)),
+            Invariant::SilentLoss,
+            || format!("{node} {event}, and a leader has lacked its committed entries"),
+        )
+    }
+
     /// Records what an event of a node means for a loss: it reports it, or it hides it.
     pub(super) fn note_for_losses(&mut self, node: NodeId, event: &Event) {
-        if let (Event::LeaderLacksCommitted(lacking), Some(process)) = (event, &self.servers[&node].process) {
-            // As in production, a disk that refuses this write does not end the node.
-            let _ = process.progress.dispute(lacking.to);
-        }
         let state = &mut self.forgetting;
         state.named |= matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_));
         state.replaced |= state.unnoticed && matches!(event, Event::SnapshotInstalled { .. });
@@ -163,14 +182,15 @@ impl World {
         }
     }
 
-    /// Makes a check that relies on Raft's promises, unless these have ended.
+    /// Makes a check that relies on Raft's promises, unless these have ended. It gets the id of the machine's node.
     pub(super) fn check_safety(
         &mut self,
-        check: impl FnOnce(&mut Safety) -> Result<(), Violation>,
+        machine: NodeId,
+        check: impl FnOnce(&mut Safety, NodeId) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        match self.have_guarantees_ended() {
+        match self.have_guarantees_ended() || self.is_copy(machine) {
             true => Ok(()),
-            false => check(&mut self.safety),
+            false => check(&mut self.safety, self.servers[&machine].owner.1),
         }
     }
 
@@ -228,7 +248,7 @@ impl World {
             let (Some(start), Some(process)) = (start, self.server(node).process.as_mut()) else {
                 return Ok(true);
             };
-            if let Err(found) = process.starts.meet(peer, &start) {
+            if let Err(found) = process.admission.starts.meet(peer, &start) {
                 let was_changed = self.forgetting.changed.contains(&peer) || self.forgetting.unnoticed;
                 require(was_changed, Invariant::Recovery, || {
                     format!("{node} takes the whole directory of {peer} for an older copy: {found}")
@@ -236,7 +256,7 @@ impl World {
                 self.retire(peer, &format!("{node} says: {found}"));
                 return Ok(false);
             }
-            if let Some(unsaved) = process.starts.unsaved() {
+            if let Some(unsaved) = process.admission.starts.unsaved() {
                 // If the disk refuses this write, no promise is broken.
                 let _ = unsaved.write();
             }
@@ -249,11 +269,7 @@ impl World {
     pub(super) fn note_acknowledged(&mut self, node: NodeId) {
         let process = self.server(node).process.as_mut();
         if let Some(process) = process.filter(|process| process.role() == RoleKind::Leader) {
-            let status = process.driver.status();
-            for (peer, progress) in &status.progress {
-                let index = progress.match_index.min(status.commit_index);
-                process.starts.acknowledged(*peer, index);
-            }
+            process.admission.note_status(&process.driver.status());
         }
     }
 

@@ -104,13 +104,7 @@ impl World {
         let has_long_logs = self.profile.node.limits.retained_entries == Limits::default().retained_entries;
         if !is_snapshot && has_long_logs && self.servers[&node].process.is_some() {
             self.stay_away(node);
-            // One bit seldom hits a value that a command needs meanwhile.
-            for _ in 0..BITS_WHILE_AWAY {
-                if let Some((path, length)) = any_file(&disk, SEGMENTS_DIR, rng) {
-                    disk.flip(&path, rng.below(length), 1)
-                        .expect("the file has that byte");
-                }
-            }
+            self.rot_segments(node, rng);
         }
         if is_snapshot || rng.below(6) > 0 {
             self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
@@ -137,6 +131,18 @@ impl World {
         self.note(|| format!("{node}: {shown} is {what}: {done:?}"));
     }
 
+    /// Flips several bits, because one seldom hits a value that is needed soon.
+    pub(super) fn rot_segments(&mut self, node: NodeId, rng: &mut Rng) {
+        self.damage.rotting = Some(node);
+        let disk = &self.servers[&node].disk;
+        for _ in 0..SEVERAL_BITS {
+            if let Some((path, length)) = any_file(disk, SEGMENTS_DIR, rng) {
+                disk.flip(&path, rng.below(length), 1)
+                    .expect("the file has that byte");
+            }
+        }
+    }
+
     /// Keeps a node down while the others use its values, overwrite them and compact them.
     fn stay_away(&mut self, node: NodeId) {
         self.die(node, Death::Killed);
@@ -156,6 +162,10 @@ impl World {
             Overwrite::History => run.model.compaction(),
         };
         self.propose(leader, &proposal)
+    }
+
+    pub(super) fn has_rot(&self) -> bool {
+        self.damage.rotting.is_some()
     }
 
     pub(super) fn has_rotted(&self, node: NodeId) -> bool {
@@ -274,5 +284,4 @@ const BREAKING: [DiskOp; 6] = [
     DiskOp::Remove,
     DiskOp::SyncDir,
 ];
-/// The further bits that rot in the segments of a node that stays away.
-const BITS_WHILE_AWAY: usize = 12;
+const SEVERAL_BITS: usize = 12;

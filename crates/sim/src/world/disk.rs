@@ -75,7 +75,7 @@ impl World {
     }
 
     fn synced_changes(&mut self, node: NodeId, changes: usize) -> Result<(), Violation> {
-        self.check_safety(|safety| {
+        self.check_safety(node, |safety, node| {
             safety.synced(node, changes);
             Ok(())
         })
@@ -103,7 +103,7 @@ impl World {
         let invariant = Invariant::Recovery;
         let stored = self.server(node).found_if_power_failed(&profile);
         let stored = stored.map_err(|detail| Violation { invariant, detail })?;
-        self.check_safety(|safety| safety.holds_on_disk(node, &stored))
+        self.check_safety(node, |safety, node| safety.holds_on_disk(node, &stored))
     }
 
     pub(super) fn read_later(&mut self, node: NodeId, life: Life, request: ReadLog) {

@@ -10,7 +10,7 @@ use quorate_raft::{NodeId, ReadLog};
 use super::bulk::{End, PipeId, TransferId};
 use super::comeback::Comeback;
 use super::health::DiskCall;
-use super::{World, damage};
+use super::{World, damage, managed};
 use crate::history::OperationId;
 use crate::invariant::Violation;
 use crate::marks::Mark;
@@ -85,6 +85,8 @@ pub(super) enum ScheduledEvent {
     Restart(NodeId),
     /// A disk has room again.
     Room(NodeId),
+    /// Something happens to a managed process or its list.
+    Managed(managed::Event),
     /// The faults end.
     Heal,
     /// The state of the healed cluster is checked.
@@ -175,6 +177,7 @@ impl World {
                 self.server(node).make_room();
                 Ok(())
             }
+            ScheduledEvent::Managed(event) => self.on_managed(event),
             ScheduledEvent::Heal => self.heal(),
             ScheduledEvent::Look => self.look(),
         }
@@ -216,6 +219,7 @@ impl World {
             | ScheduledEvent::PutBack(..)
             | ScheduledEvent::Restart(_)
             | ScheduledEvent::Room(_)
+            | ScheduledEvent::Managed(_)
             | ScheduledEvent::Heal
             | ScheduledEvent::Look => return None,
         };

@@ -69,9 +69,8 @@ impl World {
         let every = self.profile.strike_every;
         let after = match self.scenario {
             Scenario::Limping => self.limping_pause(),
-            Scenario::Ordinary | Scenario::Filling | Scenario::Healing => {
-                self.faults_rng.tail(every / 4, every / 2)
-            }
+            Scenario::Ordinary | Scenario::Filling => self.faults_rng.tail(every / 4, every / 2),
+            Scenario::Healing => self.faults_rng.span(Duration::ZERO, 2 * every),
         };
         self.schedule.after(after, ScheduledEvent::Strike);
     }
@@ -81,6 +80,11 @@ impl World {
             return Ok(());
         }
         self.plan_strike();
+        self.strike_near(None)
+    }
+
+    /// Strikes once. A fault of one node hits `near` in half of the cases.
+    pub(super) fn strike_near(&mut self, near: Option<NodeId>) -> Result<(), Violation> {
         self.strikes += 1;
         let rng = &mut Rng::new(self.seed, Stream::Strike(self.strikes));
         let fault = *rng.pick(&self.profile.strikes);
@@ -91,7 +95,7 @@ impl World {
         self.disturbances += 1;
         let strike = Strike {
             fault,
-            node: self.any_node(rng),
+            node: near.filter(|_| rng.coin()).unwrap_or_else(|| self.any_node(rng)),
             lasts: self.lasts(rng),
         };
         let number = self.strikes;
@@ -104,6 +108,9 @@ impl World {
         let Strike { fault, node, lasts } = strike;
         let (nodes, until) = (&self.everyone()[..], self.now() + lasts);
         if self.scenario == Scenario::Limping && self.limp(fault, node, until, rng) {
+            return Ok(());
+        }
+        if self.is_managed() && self.befall_managed(fault, node, lasts, rng) {
             return Ok(());
         }
         match fault {
@@ -286,6 +293,12 @@ impl World {
     }
 
     pub(super) fn die(&mut self, node: NodeId, death: Death) {
+        self.stop_node(node, death);
+        self.end_managed(node);
+    }
+
+    /// Ends the node of a machine. A managed process may go on without it.
+    pub(super) fn stop_node(&mut self, node: NodeId, death: Death) {
         self.note(|| format!("{node} dies: {death:?}"));
         self.server(node).die(death);
         self.drop_unsent(node);
@@ -300,13 +313,14 @@ impl World {
 
     /// The process is gone but its host still runs, and refuses connections. The other nodes notice that soon.
     fn refuse_connections(&mut self, gone: NodeId) {
+        let peer = self.servers[&gone].owner.1;
         for (node, server) in &mut self.servers {
             if *node == gone || self.network.is_cut(gone, *node) || self.network.is_cut(*node, gone) {
                 continue;
             }
             let after = server.rng.span(SHORTEST, LATEST_REFUSAL);
             self.schedule
-                .after(after, ScheduledEvent::Gone(*node, server.life, gone));
+                .after(after, ScheduledEvent::Gone(*node, server.life, peer));
         }
     }
 

@@ -1,6 +1,5 @@
 //! The other members, as a node sees them that starts from a damaged directory or cannot apply a command.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::storage::{
@@ -8,7 +7,6 @@ use quorate_node::storage::{
 };
 use quorate_node::transfer::{Goal, Receiver};
 use quorate_raft::NodeId;
-use quorate_wal::Disk;
 
 use super::{ScheduledEvent, World};
 use crate::invariant::{Invariant, Violation, require};
@@ -24,7 +22,7 @@ impl World {
         node: NodeId,
         machine: &Replicated,
     ) -> Result<Option<(Storage, Opened)>, Violation> {
-        let disk: Arc<dyn Disk> = Arc::new(self.servers[&node].disk.clone());
+        let disk = self.servers[&node].shared_disk();
         let mut start = Start {
             world: self,
             node,
@@ -54,6 +52,8 @@ impl World {
             self.note(|| format!("{node} gets no other snapshot"));
             self.schedule
                 .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
+        } else if let Some(damage) = error.damage().filter(|_| self.is_managed()) {
+            self.on_damage(node, &damage)?;
         } else {
             self.start_failed(node, self.servers[&node].not_started(error))?;
         }

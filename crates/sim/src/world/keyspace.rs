@@ -97,8 +97,10 @@ impl World {
             return Ok(());
         };
         let rng = &mut Rng::new(run.workload.rng.number(), Stream::Workload);
+        // Runs of managed members are much longer.
+        let rest = LONGEST_REST * if self.is_managed() { 6 } else { 1 };
         self.schedule
-            .after(rng.span(Duration::ZERO, LONGEST_REST), ScheduledEvent::Keyspace);
+            .after(rng.span(Duration::ZERO, rest), ScheduledEvent::Keyspace);
         let node = self.any_node(rng);
         if !self.pause_of(node).is_zero() {
             return Ok(());
@@ -107,6 +109,8 @@ impl World {
         self.serve_reads(node, rng)?;
         if self.filling.is_some() {
             self.fill_or_empty(node, rng)?;
+        } else if self.is_managed() && self.has_rot() {
+            // No member that runs may have the value that a command would need.
         } else if !self.are_faults_over() && rng.below(6) == 0 {
             self.propose_commands(node, rng.between(1, 8))?;
         }

@@ -8,7 +8,8 @@
 //! [`apply`] its state machine and [`saving`] its own snapshots. [`bulk`] has snapshots on their way, [`healing`] those
 //! that a node asks for, [`service`] the clients, [`faults`] the faults, [`copies`] directories that forget, [`members`]
 //! changes of the members, and [`settle`] the end. Runs of the keyspace add [`keyspace`], [`segments`] and [`damage`].
-//! Limping runs add [`limping`], [`links`], [`probes`] and [`health`]; runs on small disks add [`filling`].
+//! Limping runs add [`limping`], [`links`], [`probes`] and [`health`]; runs on small disks add [`filling`], and
+//! healing runs [`managed`].
 
 mod apply;
 mod bulk;
@@ -26,6 +27,7 @@ mod health;
 mod keyspace;
 mod limping;
 mod links;
+mod managed;
 mod members;
 mod probes;
 mod saving;
@@ -48,6 +50,8 @@ use self::filling::Filling;
 pub(crate) use self::health::Health;
 use self::keyspace::KeyspaceRun;
 use self::links::Links;
+use self::managed::Managed;
+pub(crate) use self::managed::{HealingMark, manage};
 use self::probes::Probes;
 use crate::clients::{Clients, RetryPolicy};
 use crate::digest::Digest;
@@ -139,6 +143,8 @@ pub(crate) struct World {
     filling: Option<Filling>,
     /// None if the run has no probes, or no longer.
     probes: Option<Probes>,
+    /// It has no hosts unless the members are managed.
+    managed: Managed,
     trace: Trace,
     spec_trace: Option<SpecTrace>,
 }
@@ -150,7 +156,8 @@ impl World {
         let (mut servers, safety) = first_members(seed, &profile);
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
-            Scenario::Limping | Scenario::Healing => false,
+            Scenario::Limping => false,
+            Scenario::Healing => managed::has_records(seed),
             Scenario::Filling => {
                 servers
                     .values_mut()
@@ -195,6 +202,7 @@ impl World {
             crashing: BTreeMap::new(),
             filling: (scenario == Scenario::Filling).then_some(Filling::Writing),
             probes: (scenario == Scenario::Limping).then(|| Probes::new(seed)),
+            managed: Managed::new(seed),
             trace: Trace::new(options.trace_lines),
             spec_trace: None,
             profile,
@@ -203,16 +211,12 @@ impl World {
 
     /// Runs the cluster until it has healed and come to rest.
     pub(crate) fn run(&mut self, faults_last: Duration) -> Result<(), Violation> {
-        let faults_last = faults_last
-            * if self.scenario == Scenario::Limping {
-                LIMPING_STRETCH
-            } else {
-                1
-            };
-        self.begin(faults_last)?;
+        let is_stretched = matches!(self.scenario, Scenario::Limping | Scenario::Healing);
+        self.begin(faults_last * if is_stretched { STRETCH } else { 1 })?;
         while self.phase != Phase::Settled {
             let happening = self.schedule.next().expect("clocks tick as long as nodes run");
-            self.happen(happening)?;
+            self.happen(happening)
+                .or_else(|violation| self.excuse(violation))?;
         }
         Ok(())
     }
@@ -220,8 +224,11 @@ impl World {
     /// Starts the nodes, the clients and the faults.
     fn begin(&mut self, faults_last: Duration) -> Result<(), Violation> {
         self.faults_end = Time::START + faults_last;
-        for node in (1..=self.profile.nodes).map(NodeId) {
-            self.start(node)?;
+        match self.is_managed() {
+            true => self.begin_managed()?,
+            false => (1..=self.profile.nodes)
+                .map(NodeId)
+                .try_for_each(|node| self.start(node))?,
         }
         for wake in self.clients.start() {
             self.wake_later(wake);
@@ -319,7 +326,7 @@ impl World {
     }
 }
 
-/// The factor by which the faults of a limping run last longer: each of them takes seconds.
-const LIMPING_STRETCH: u32 = 4;
+/// The factor by which the faults of a limping or a healing run last longer: each of them takes seconds.
+const STRETCH: u32 = 4;
 /// The longest time by which a slow node delays anything.
 const SLOW: Duration = Duration::from_millis(400);

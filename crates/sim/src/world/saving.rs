@@ -70,8 +70,8 @@ impl World {
         if let SaveStep::Begin(meta) = &step {
             let machine = self.running(node).apply.applier.machine();
             let (state, content) = (machine.machine().state(), content(machine));
-            self.check_safety(|safety| safety.in_state(node, meta.id.index, state))?;
-            self.check_safety(|safety| safety.holds(node, meta.id.index, content))?;
+            self.check_safety(node, |safety, node| safety.in_state(node, meta.id.index, state))?;
+            self.check_safety(node, |safety, node| safety.holds(node, meta.id.index, content))?;
         } else if matches!(step, SaveStep::Finish) {
             self.enter(node, Step::FinishSnapshot);
         }

@@ -1,5 +1,6 @@
 //! The background work of a node's storage engine, and the audit of keyspace and files at the end of a run.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
@@ -87,14 +88,31 @@ impl World {
         Ok(())
     }
 
-    /// Checks the members of a cluster that is at rest. Damage excuses nothing any more.
-    pub(super) fn audit_keyspaces(&mut self) -> Result<(), Violation> {
-        let Some(leader) = self.leader().filter(|_| self.keyspace.is_some()) else {
+    /// A node that has started removes the segments that no snapshot lists. So a power failure must not bring back others.
+    pub(super) fn check_snapshots_are_durable(&self, node: NodeId) -> Result<(), Violation> {
+        if self.records_of(node).is_none() || self.may_have_damage(node) {
             return Ok(());
-        };
+        }
+        let [seen, durable] = [(); 2].map(|()| self.servers[&node].disk.fork());
+        durable.lose_unsynced();
+
+        let [seen, durable] = [seen, durable].map(|disk| {
+            disk.clear_faults();
+            Snapshots::of(Arc::new(disk)).ids().ok()?.pop()
+        });
+        require(seen == durable, Invariant::Recovery, || {
+            format!("{node} starts from the snapshot {seen:?}, and a power failure would leave {durable:?}")
+        })
+    }
+
+    /// Checks the members of a cluster that is at rest. Damage excuses nothing any more.
+    pub(super) fn audit_keyspaces(&mut self, members: BTreeSet<NodeId>) -> Result<(), Violation> {
+        if self.keyspace.is_none() {
+            return Ok(());
+        }
         self.transfers = Default::default();
         let mut first = None;
-        for node in leader.configuration.members() {
+        for node in members {
             let life = self.servers[&node].life;
             self.server(node).disk.clear_faults();
             self.prepare_keyspace(node);
@@ -175,7 +193,7 @@ impl World {
         )
     }
 
-    fn save_now(&mut self, node: NodeId) -> Result<(), Violation> {
+    pub(super) fn save_now(&mut self, node: NodeId) -> Result<(), Violation> {
         let step = self.running(node).apply.applier.trigger_snapshot();
         self.run_saver(node, step)?;
         self.finish_saving(node)

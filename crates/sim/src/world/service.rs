@@ -136,7 +136,8 @@ impl World {
         self.note_answer(node, reply);
         let wake = match reply {
             Reply::Responded(request, response) => {
-                self.check_safety(|safety| safety.acknowledged(response.id))?;
+                self.check_safety(node, |safety, _| safety.acknowledged(response.id))?;
+                self.note_write(node, response.id);
                 if let Some(wanted) = self
                     .clients
                     .wanted(request)

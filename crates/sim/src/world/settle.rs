@@ -60,8 +60,12 @@ impl World {
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.note(|| "the faults end".to_owned());
         self.phase = Phase::Healing { since: self.now() };
-        self.clients.finish_up();
-        self.schedule.after(LOOK_EVERY, ScheduledEvent::Look);
+        if self.is_managed() {
+            self.undo_mistakes()?;
+        } else {
+            self.clients.finish_up();
+            self.schedule.after(LOOK_EVERY, ScheduledEvent::Look);
+        }
         if self.wiring == Wiring::EndlessFaults {
             self.network.break_down();
             return Ok(());
@@ -101,15 +105,15 @@ impl World {
             Some(what) => self.check_progress(since, &what),
             None => {
                 self.phase = next;
+                let members = self.leader().map(|leader| leader.configuration.members());
+                let mut members = members.unwrap_or_default();
                 if next != Phase::Settled {
-                    let members = self.leader().map(|leader| leader.configuration.members());
-                    let mut members = members.unwrap_or_default();
                     members.retain(|node| self.servers[node].kind == MemberKind::Full);
                     let wake = self.clients.audit(&members);
                     self.wake_later(wake);
                     return Ok(());
                 }
-                self.audit_keyspaces()
+                self.audit_keyspaces(members)
             }
         }
     }

@@ -76,7 +76,15 @@ pub(super) fn info(seed: u64, profile: &Profile, node: NodeId) -> MemberInfo {
 }
 
 impl World {
+    /// Starts the process of a machine, unless it runs.
     pub(super) fn start(&mut self, node: NodeId) -> Result<(), Violation> {
+        match self.is_managed() {
+            true => self.start_managed(node),
+            false => self.start_node(node),
+        }
+    }
+
+    pub(super) fn start_node(&mut self, node: NodeId) -> Result<(), Violation> {
         let quirk = self.quirk_of(node);
         let profile = self.profile.node.clone();
         let server = self.server(node);
@@ -97,7 +105,7 @@ impl World {
             return self.start_failed(node, why);
         }
         self.mark_start(node, &opened);
-        if !self.call_all(node)? {
+        if !self.is_managed() && !self.call_all(node)? {
             return Ok(());
         }
         let committed = opened.committed;
@@ -106,15 +114,20 @@ impl World {
         let (life, drawn) = (server.life, server.rng.span(Duration::ZERO, profile.tick));
         let first_tick = self.first_tick(drawn);
         self.note(|| format!("{node} starts from {} after {}", stored.last, stored.snapshot.id));
-        self.check_safety(|safety| safety.started(node, &stored))?;
+        self.check_safety(node, |safety, node| safety.started(node, &stored))?;
         self.executions.restarted((node, life), committed);
         self.for_spec(|spec| spec.started(node, &stored, committed));
         if let Some(process) = self.process(node, life) {
             let machine = process.apply.applier.machine();
             let (state, content) = (machine.machine().state(), content(machine));
-            self.check_safety(|safety| safety.in_state(node, stored.snapshot.id.index, state))?;
-            self.check_safety(|safety| safety.holds(node, stored.snapshot.id.index, content))?;
+            self.check_safety(node, |safety, node| {
+                safety.in_state(node, stored.snapshot.id.index, state)
+            })?;
+            self.check_safety(node, |safety, node| {
+                safety.holds(node, stored.snapshot.id.index, content)
+            })?;
             self.check_keyspace(node)?;
+            self.check_snapshots_are_durable(node)?;
         }
         self.start_monitor(node, life);
         self.keep_house_later(node, life);
@@ -131,6 +144,7 @@ impl World {
                 self.marks.reach(Mark::StartFailed);
                 self.stop_failed(node, &error)
             }
+            NotStarted::Damaged(damage) => self.on_damage(node, &damage),
             NotStarted::Refused(detail) => self.refused_to_start(node, detail),
         }
     }

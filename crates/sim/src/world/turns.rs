@@ -27,6 +27,7 @@ impl World {
         self.schedule.after(after, ScheduledEvent::Tick(node, life));
         self.note_acknowledged(node);
         self.tick_links(node)?;
+        self.dial_all(node)?;
         self.give(node, life, DriverInput::Tick)?;
         // The disk may have room again for writes that the log holds back.
         self.begin_sync(node, life)?;
@@ -45,7 +46,9 @@ impl World {
             self.note(|| format!("{} refuses a frame of {}", packet.to, packet.from));
             return Ok(());
         };
-        if !self.meet(packet.from, packet.to)? {
+        if self.is_managed() {
+            self.note_arrival(packet.to, &envelope);
+        } else if !self.meet(packet.from, packet.to)? {
             return Ok(());
         }
         self.trace
@@ -98,6 +101,8 @@ impl World {
         let look = process.look();
         let (lease, promised, view) = (process.lease_until(), process.promised(), *process.view());
         self.show(node, &collected);
+        (collected.step.events.iter()).try_for_each(|event| self.check_dispute(node, event))?;
+        self.judge_turn(node, &collected)?;
         if let Some(event) = collected
             .step
             .events
@@ -106,13 +111,13 @@ impl World {
         {
             return self.noticed_own_loss(node, event);
         }
-        self.check_safety(|_| disruption)?;
+        self.check_safety(node, |_, _| disruption)?;
         if let Some(reading) = reading {
             let clock = &self.servers[&node].clock;
             let lease = lease.map(|until| clock.true_time(now, reading, until));
             let promised = promised.map(|(to, until)| (to, clock.true_time(now, reading, until)));
             // Recorded before the step is checked, which an earlier promise still binds.
-            self.check_safety(|safety| {
+            self.check_safety(node, |safety, node| {
                 safety.promises(node, promised);
                 safety.holds_lease(node, now, lease);
                 Ok(())
@@ -121,14 +126,14 @@ impl World {
                 self.marks.reach(Mark::LeaseHeld);
             }
         }
-        self.check_safety(|safety| safety.stepped(node, &collected.step))?;
-        self.check_safety(|safety| safety.seen(&view))?;
+        self.check_safety(node, |safety, node| safety.stepped(node, &collected.step))?;
+        self.check_safety(node, |safety, _| safety.seen(&view))?;
         self.for_spec(|spec| spec.stepped(node, &collected.step));
         look.map_or(Ok(()), |status| {
-            self.check_safety(|safety| safety.looked(&status))
+            self.check_safety(node, |safety, _| safety.looked(&status))
         })?;
         for envelope in collected.step.sends {
-            self.send(envelope);
+            self.send(node, envelope);
         }
         for request in collected.log_reads {
             self.read_later(node, life, request);
@@ -145,26 +150,32 @@ impl World {
         self.begin_sync(node, life)
     }
 
-    fn send(&mut self, envelope: Envelope) {
+    fn send(&mut self, from: NodeId, envelope: Envelope) {
         if self.wiring == Wiring::ForgedVotes && is_granted(&envelope.message) {
             for node in (1..=self.profile.nodes)
                 .map(NodeId)
                 .filter(|node| *node != envelope.to)
             {
-                self.pass_on(&Envelope {
-                    from: node,
-                    ..envelope.clone()
-                });
+                self.pass_on(
+                    node,
+                    &Envelope {
+                        from: node,
+                        ..envelope.clone()
+                    },
+                );
             }
             return;
         }
-        self.pass_on(&envelope);
+        self.pass_on(from, &envelope);
     }
 
-    fn pass_on(&mut self, envelope: &Envelope) {
+    fn pass_on(&mut self, from: NodeId, envelope: &Envelope) {
+        let Some(to) = self.route(from, envelope.to) else {
+            return;
+        };
         let mut bytes = BytesMut::new();
         frame::encode_message(envelope, &mut bytes);
-        let packet = Packet::new(envelope.from, envelope.to, bytes.freeze());
+        let packet = Packet::new(from, to, bytes.freeze());
         self.send_packet(&envelope.message, packet);
     }
 

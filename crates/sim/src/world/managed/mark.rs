@@ -1,5 +1,7 @@
 //! The rare events of managed members that many runs together must reach.
 
+use quorate_node::managed::Wait;
+
 macro_rules! marks {
     ($($mark:ident $name:literal $what:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,21 +28,41 @@ marks! {
     NewcomerDropped "newcomer-dropped" "A leader left out a newcomer that had not begun to vote.";
     SetAside "set-aside" "Old data was moved aside.";
     Forgotten "forgotten" "Old data was deleted.";
-    GivenUp "given-up" "A keeper gave up its id.";
+    GivenUp "given-up" "A process stopped its node.";
     Abandoned "abandoned" "A keeper gave up a directory with an empty log.";
     Retired "retired" "A handshake showed that a directory was an old copy.";
     LaterMembers "later-members" "A member let in a node that had joined after the end of its log.";
-    WriteLost "write-lost" "A crash lost a write to a log.";
     Halted "halted" "A member reported that its cluster could not go on.";
     WitnessAhead "witness-ahead" "A survivor was named because only a witness had the newest entries.";
     Recovered "recovered" "A survivor began a new cluster.";
     Healed "healed" "The run ended with the wanted members.";
     Waiting "waiting" "The run ended with processes that rightly waited for a backup.";
-    CopyUnnoticed "copy-unnoticed" "The run ended early: an old copy met a peer that remembered no more.";
-    DataUnlisted "data-unlisted" "The run ended early: a list led to none of the members of a cluster that had data.";
+    CopyUnnoticed "copy-unnoticed" "The run ended early: an old copy had met no peer that remembered more, and broke a rule.";
+    TwoHistories "two-histories" "A cluster began beside another one, which no list led to. Both were kept.";
+    HistoryChosen "history-chosen" "Health reported two clusters, and the person chose one.";
+    ListTakenBack "list-taken-back" "The person listed the members with the data again.";
+    MountedLate "mounted-late" "A process started on an empty mount point.";
+    StartedOnCopy "started-on-copy" "A member was started on a copy of another member's directory.";
+    HalfFull "half-full" "A damaged directory left little room on its disk.";
+    RoomMade "room-made" "Old data was deleted early, because two other voters had it.";
+    RepairedFromOldData "repaired-from-old-data" "A member got a snapshot that lacked records, and took them from its old data.";
+    RashLine "rash-line" "The person named a survivor while the others were only switched off.";
+    RecoveryDropped "recovery-dropped" "A recovery or a restore failed, or its result was not used.";
     BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";
     ListMistyped "list-mistyped" "The person wrote a wrong list, and corrected it later.";
     CopyRefused "copy-refused" "A member refused a copy of a directory that ran at another address.";
     Restored "restored" "An applicant restored the backup as a cluster of itself alone.";
+}
+
+impl HealingMark {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most waits are common")]
+    pub(super) fn of_wait(wait: &Wait) -> Option<Self> {
+        match wait {
+            Wait::OtherList(_) => Some(Self::OtherList),
+            Wait::ForBackup(_) => Some(Self::BackupUnread),
+            Wait::ForPermission => Some(Self::BackupKept),
+            _ => None,
+        }
+    }
 }

@@ -1,0 +1,206 @@
+//! The decisions in a handshake: whether the process at the other end is a member, with the directory that it has always
+//! had, and with all that it has ever acknowledged.
+//!
+//! - Nothing is recorded about a stranger, nor about a caller that does not answer at its member's address.
+//! - A peer's directory is on the disk before anything that it says is believed.
+//!
+//! Left out: sockets and certificates. The owner does what each [`Need`] asks for, and calls again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_raft::{NodeId, RoleKind, Status};
+use quorate_wal::Disk;
+
+use crate::codec::frame::{self, Hello};
+use crate::codec::{Incarnation, Refusal, StartRecord, StreamKind, Welcome};
+use crate::roster::Roster;
+use crate::storage::{
+    AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
+};
+
+/// A node's memory of its peers, and its own account for them.
+#[derive(Debug)]
+pub struct Admission {
+    identity: Identity,
+    start: Option<StartRecord>,
+    /// The first known directory of each peer.
+    pub known: KnownPeers,
+    /// The last known start of each peer.
+    pub starts: PeerStarts,
+    /// The peers that say that this node was removed.
+    removed_by: BTreeSet<NodeId>,
+}
+
+/// The reason why a peer is not admitted, or not yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// The owner has something to do first.
+    Need(Need),
+    /// It speaks no common version of the protocol, or wants another cluster or node.
+    Misdirected(Refusal),
+    /// It is no member, as far as the roster knows.
+    Stranger(Refusal),
+    /// It may be a copy.
+    Unproven(Unproven),
+    /// It was first seen with this other directory, and so has forgotten its votes.
+    LostDirectory(Incarnation),
+    /// Its directory is an older copy.
+    OldCopy(OldCopy),
+}
+
+/// The work that a handshake waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Ask who answers at this address.
+    CallBack(String),
+    /// Record the peer's directory with [`KnownPeers::first_seen`].
+    Record(Incarnation),
+}
+
+impl Admission {
+    /// Reads the records of a node that starts. `directory` is their place in errors.
+    ///
+    /// # Errors
+    /// If they are damaged, or cannot be read.
+    pub fn open(
+        disk: &Arc<dyn Disk>,
+        directory: &str,
+        identity: Identity,
+        progress: &ProgressFile,
+    ) -> Result<Self, StorageError> {
+        let within = |error: StorageError| error.within(directory);
+        Ok(Self {
+            identity,
+            start: progress.start(),
+            known: KnownPeers::open(Arc::clone(disk), directory).map_err(within)?,
+            starts: PeerStarts::open(Arc::clone(disk), directory).map_err(within)?,
+            removed_by: BTreeSet::new(),
+        })
+    }
+
+    /// The first frame of a connection to a peer.
+    #[must_use]
+    pub fn hello(&self, to: NodeId, stream: StreamKind) -> Hello {
+        Hello {
+            version: frame::VERSION,
+            oldest_version: frame::OLDEST_VERSION,
+            cluster: self.identity.cluster,
+            from: self.identity.node,
+            to,
+            incarnation: self.identity.incarnation,
+            stream,
+            start: self.start,
+        }
+    }
+
+    /// Answers a caller. `found` is the result of [`Need::CallBack`], once there is one.
+    ///
+    /// # Errors
+    /// Unless it is admitted.
+    pub fn on_hello(
+        &mut self,
+        hello: &Hello,
+        roster: &Roster,
+        found: Option<AtAddress>,
+    ) -> Result<Welcome, Objection> {
+        self.check_direction(hello)
+            .map_err(|reason| Objection::Misdirected(Refusal::because(reason)))?;
+        let peer = hello.from;
+        if !roster.admits(peer) {
+            let removed = self.known.is_known(peer, hello.incarnation);
+            let or_new = if removed { "" } else { ", or must be added first" };
+            let reason = format!(
+                "node {:016x} is not a member of this cluster: it was removed{or_new}",
+                peer.0
+            );
+            return Err(Objection::Stranger(Refusal {
+                removed,
+                ..Refusal::because(reason)
+            }));
+        }
+        // A node that joins may know no address of its leader yet. It cannot call back then, and records no start.
+        let contact = roster.contacts().get(&peer);
+        let start = hello.start.filter(|_| contact.is_some());
+        let new_start = start.filter(|start| !self.starts.knows(peer, start));
+        if let (Some(start), Some(contact)) = (new_start, contact) {
+            let found = found.ok_or_else(|| Objection::Need(Need::CallBack(contact.address.clone())))?;
+            self.starts
+                .check_caller(peer, &start, found)
+                .map_err(Objection::Unproven)?;
+        }
+        self.meet(peer, hello.incarnation, start)?;
+        Ok(Welcome {
+            version: hello.version.min(frame::VERSION),
+            incarnation: self.identity.incarnation,
+            start: self.start,
+        })
+    }
+
+    /// Checks the answer of a peer that this node has dialed.
+    ///
+    /// # Errors
+    /// Unless it is admitted.
+    pub fn on_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> Result<(), Objection> {
+        let (theirs, oldest, newest) = (welcome.version, frame::OLDEST_VERSION, frame::VERSION);
+        if !(oldest..=newest).contains(&theirs) {
+            let reason =
+                format!("it wants to speak protocol version {theirs}, this node speaks {oldest} to {newest}");
+            return Err(Objection::Misdirected(Refusal::because(reason)));
+        }
+        self.removed_by.remove(&peer);
+        self.meet(peer, welcome.incarnation, welcome.start)
+    }
+
+    /// Notes that a peer refuses this node as a removed member. True once most of the other voters do.
+    pub fn on_removed(&mut self, peer: NodeId, roster: &Roster) -> bool {
+        self.removed_by.insert(peer);
+        roster.was_removed(|node| self.removed_by.contains(&node))
+    }
+
+    /// Records the committed entries that followers have acknowledged to this node as their leader.
+    pub fn note_status(&mut self, status: &Status) {
+        for (peer, progress) in status.progress.iter().filter(|_| status.role == RoleKind::Leader) {
+            self.starts
+                .acknowledged(*peer, progress.match_index.min(status.commit_index));
+        }
+    }
+
+    fn check_direction(&self, hello: &Hello) -> Result<(), String> {
+        let Identity { cluster, node, .. } = self.identity;
+        let (theirs, oldest, ours, our_oldest) = (
+            hello.version,
+            hello.oldest_version,
+            frame::VERSION,
+            frame::OLDEST_VERSION,
+        );
+        if oldest > ours || theirs < our_oldest {
+            Err(format!(
+                "you speak protocol versions {oldest} to {theirs}, this node {our_oldest} to {ours}"
+            ))
+        } else if hello.cluster != cluster {
+            Err(format!(
+                "you are of cluster {}, this node of {cluster}",
+                hello.cluster
+            ))
+        } else if hello.to != node {
+            Err(format!(
+                "you want node {:016x}, this is node {:016x}",
+                hello.to.0, node.0
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Compares a peer with the records. Releases that report no start are accepted.
+    fn meet(&mut self, peer: NodeId, seen: Incarnation, start: Option<StartRecord>) -> Result<(), Objection> {
+        match self.known.incarnation_of(peer) {
+            None => Err(Objection::Need(Need::Record(seen))),
+            Some(known) if known != seen => Err(Objection::LostDirectory(known)),
+            Some(_) => start.map_or(Ok(()), |start| {
+                self.starts.meet(peer, &start).map_err(Objection::OldCopy)
+            }),
+        }
+    }
+}

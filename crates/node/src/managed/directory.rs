@@ -1,0 +1,293 @@
+//! A managed data directory, and its folder `set-aside`, which holds the data of its earlier ids.
+//!
+//! That folder is inside the directory, because the directory is often a volume of its own. Only the files that a node
+//! writes are moved. Each move begins with a folder whose name says what is under way, so the next start can finish it.
+//!
+//! | name in it | content |
+//! |---|---|
+//! | `1`, `2`, … | a whole earlier directory; the highest number is the newest |
+//! | `leaving` | a directory on its way here |
+//! | `abandoning` | the same, for a directory that is to be deleted |
+//! | `deleting` | files that are no longer needed |
+//! | `scratch` | the work of a recovery or a restore |
+//! | `recovered` | its result, which waits until the old data has left |
+//! | `arriving` | the same on its way up |
+
+use std::any::Any;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_raft::Configuration;
+use quorate_wal::{Disk, Folder, OpenMode};
+
+use super::Former;
+use crate::codec::frame::ClusterId;
+use crate::storage::{
+    Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_data, is_proof_of_node,
+};
+
+/// Keeps other processes out of a directory until its result is dropped.
+pub type Lock = Box<dyn Fn() -> Result<Box<dyn Any>, StorageError> + Send + Sync>;
+
+/// A data directory and what is set aside in it.
+pub struct Directory {
+    disk: Arc<dyn Disk>,
+    name: String,
+    lock: Lock,
+}
+
+impl Directory {
+    /// The folder in which the owner makes a backup of the old data, during a recovery.
+    pub const SCRATCH: &str = "set-aside/scratch";
+    /// The folder in which the owner makes the new data directory of a recovery or a restore.
+    pub const NEW_DATA: &str = "set-aside/scratch/data";
+
+    /// The directory at the root of `disk`. `name` is its path in errors.
+    pub fn new(disk: Arc<dyn Disk>, name: String, lock: Lock) -> Self {
+        Self { disk, name, lock }
+    }
+
+    /// True if the directory has anything of a node, usable or not, or files beside which no node starts.
+    pub(super) fn has_data(&self) -> bool {
+        let is_used = |names| identity::used_by(names, "").is_some();
+        let has_etcd_data = self.disk.list(Path::new("member")).is_ok();
+        self.exists(identity::FILE) || has_etcd_data || self.disk.list(Path::new("")).map_or(true, is_used)
+    }
+
+    pub(super) fn owner(&self) -> Option<Identity> {
+        identity::owner(self.disk.as_ref())
+    }
+
+    /// True if a node has run here. A wrong path can lead to another program's files with the same names.
+    pub(super) fn is_ours(&self) -> bool {
+        let is_proven = |names: Vec<String>| names.iter().any(|name| is_proof_of_node(name));
+        self.owner().is_some() || self.disk.list(Path::new("")).is_ok_and(is_proven)
+    }
+
+    /// The past of the newest data: that in the directory itself, or else the last that was set aside.
+    pub(super) fn former(&self) -> Former {
+        let newest = match (self.has_data(), self.kept()) {
+            (true, _) => Some(PathBuf::new()),
+            (false, Ok(mut kept)) => kept.pop(),
+            // A folder that cannot be read may hold the last copy.
+            (false, Err(_)) => return Former::Unknown,
+        };
+        match newest.map(|path| identity::owner(self.folder(&path).as_ref())) {
+            None => Former::Nothing,
+            Some(None) => Former::Unknown,
+            Some(Some(owner)) => Former::Cluster(owner.cluster),
+        }
+    }
+
+    /// The earlier directories, oldest first, whose history is a part of that of the cluster with these members.
+    pub(super) fn spare(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
+        let is_spare = |path: &PathBuf| {
+            let folder = self.folder(path);
+            let has_met_member = |peers: KnownPeers| peers.nodes().iter().any(|it| members.is_member(*it));
+            let is_of_cluster = match identity::owner(folder.as_ref()) {
+                Some(owner) => owner.cluster == cluster,
+                None => KnownPeers::open(Arc::clone(&folder), "").is_ok_and(has_met_member),
+            };
+            is_of_cluster && !ProgressFile::is_disputed_in(folder.as_ref())
+        };
+        Vec::from_iter(self.kept().unwrap_or_default().into_iter().filter(is_spare))
+    }
+
+    pub(super) fn folder(&self, path: &Path) -> Arc<dyn Disk> {
+        Folder::of(&self.disk, path)
+    }
+
+    /// The size of the data in the directory itself.
+    pub(super) fn bytes_in_use(&self) -> u64 {
+        let names = self.disk.list(Path::new("")).unwrap_or_default();
+        names
+            .iter()
+            .filter(|name| is_data(name))
+            .map(|name| self.bytes_of(Path::new(name)))
+            .sum()
+    }
+
+    /// The size of a file or a folder, as far as it can be read.
+    pub(super) fn bytes_of(&self, path: &Path) -> u64 {
+        match self.disk.list(path) {
+            Ok(names) => names.iter().map(|name| self.bytes_of(&path.join(name))).sum(),
+            Err(_) => (self.disk.open(path, OpenMode::Read).and_then(|file| file.len())).unwrap_or(0),
+        }
+    }
+
+    /// Finishes the moves that a crash has interrupted.
+    pub(super) fn finish(&self) -> Result<(), StorageError> {
+        let under_way = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING];
+        match under_way.iter().any(|path| self.exists(path)) {
+            true => self.locked(|| Ok(())),
+            false => Ok(()),
+        }
+    }
+
+    /// Moves the data aside, if there is any.
+    pub(super) fn set_aside(&self) -> Result<(), StorageError> {
+        match self.has_data() {
+            true => self.locked(|| self.make(LEAVING)),
+            false => Ok(()),
+        }
+    }
+
+    /// Deletes the data of a node that has never stored an entry.
+    pub(super) fn abandon(&self) -> Result<(), StorageError> {
+        self.locked(|| self.make(ABANDONING))
+    }
+
+    /// Deletes one of the small files.
+    pub(super) fn delete_file(&self, name: &str) -> Result<(), StorageError> {
+        self.locked(|| self.disk.remove(Path::new(name)))
+    }
+
+    /// Deletes earlier directories, and the work of a recovery that was killed. The caller keeps other processes out.
+    pub(super) fn forget(&self, spare: &[PathBuf]) -> Result<(), StorageError> {
+        let mut paths = spare
+            .iter()
+            .map(PathBuf::as_path)
+            .chain([Path::new(Self::SCRATCH)]);
+        let deleted = paths.try_for_each(|path| self.delete(path));
+        // This fails while something is left.
+        let _ = self.disk.remove_dir(Path::new(SET_ASIDE));
+        deleted.map_err(|error| self.failed(error))
+    }
+
+    /// Deletes the work of a recovery or a restore whose result is not used.
+    pub(super) fn discard(&self) -> Result<(), StorageError> {
+        let _lock = (self.lock)()?;
+        self.forget(&[])
+    }
+
+    /// Makes [`Self::SCRATCH`] an empty folder.
+    pub(super) fn clear_scratch(&self) -> Result<(), StorageError> {
+        self.locked(|| self.delete(Self::SCRATCH).and_then(|()| self.make(Self::SCRATCH)))
+    }
+
+    /// Sets the data aside, and puts the complete directory [`Self::NEW_DATA`] in its place.
+    pub(super) fn adopt(&self) -> Result<(), StorageError> {
+        self.locked(|| {
+            self.rename(Self::NEW_DATA, RECOVERED)
+                .and_then(|()| self.delete(Self::SCRATCH))
+        })
+    }
+
+    /// Makes a change while no node can open the directory, and carries out the moves that it begins.
+    fn locked(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+        let _lock = (self.lock)()?;
+        (change().and_then(|()| self.carry_out())).map_err(|error| self.failed(error))
+    }
+
+    fn carry_out(&self) -> io::Result<()> {
+        // A process that was killed may have left the name of a move in the system's memory only.
+        if self.exists(SET_ASIDE) {
+            self.sync(SET_ASIDE).and_then(|()| self.sync(""))?;
+        }
+        if self.exists(RECOVERED) && self.has_data() {
+            self.make(LEAVING)?;
+        }
+        if self.exists(LEAVING) {
+            self.move_data("", LEAVING)?;
+            let last = self.kept()?.last().and_then(|path| number_of(path));
+            self.rename(LEAVING, format!("{SET_ASIDE}/{}", last.unwrap_or(0) + 1))?;
+        }
+        if self.exists(RECOVERED) {
+            self.rename(RECOVERED, ARRIVING)?;
+        }
+        for (from, to, emptied) in [("", ABANDONING, ABANDONING), (ARRIVING, "", ARRIVING)] {
+            if self.exists(emptied) {
+                self.move_data(from, to).and_then(|()| self.delete(emptied))?;
+            }
+        }
+        // A file that cannot be deleted must not keep a node from starting. A running one tries again, and reports it.
+        let _ = self.remove_all(Path::new(DELETING));
+        Ok(())
+    }
+
+    /// The earlier directories, the oldest first.
+    fn kept(&self) -> io::Result<Vec<PathBuf>> {
+        let names = match self.disk.list(Path::new(SET_ASIDE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names?,
+        };
+        let mut kept = Vec::from_iter(names.iter().map(|name| Path::new(SET_ASIDE).join(name)));
+        kept.retain(|path| number_of(path).is_some());
+        kept.sort_by_key(|path| number_of(path));
+        Ok(kept)
+    }
+
+    /// Moves all that belongs to a node.
+    fn move_data(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (Path::new(from), Path::new(to));
+        for name in self.disk.list(from)?.iter().filter(|name| is_data(name)) {
+            self.disk.rename(&from.join(name), &to.join(name))?;
+        }
+        self.sync(to).and_then(|()| self.sync(from))
+    }
+
+    /// Deletes a folder if it exists. No part of it is left under its name.
+    fn delete(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        if self.exists(&path) {
+            self.remove_all(Path::new(DELETING))?;
+            self.rename(path, DELETING)?;
+        }
+        self.remove_all(Path::new(DELETING))
+    }
+
+    /// Removes a file or a folder, and follows no link.
+    fn remove_all(&self, path: &Path) -> io::Result<()> {
+        match self.disk.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            // Systems differ in the error that they give for a folder.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::IsADirectory | io::ErrorKind::PermissionDenied
+                ) =>
+            {
+                let names = self.disk.list(path).map_err(|_| error)?;
+                names
+                    .iter()
+                    .try_for_each(|name| self.remove_all(&path.join(name)))?;
+                self.disk.remove_dir(path)
+            }
+            removed => removed,
+        }
+    }
+
+    fn make(&self, path: &str) -> io::Result<()> {
+        self.disk.create_dir(Path::new(path))?;
+        self.sync(SET_ASIDE).and_then(|()| self.sync(""))
+    }
+
+    fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+        (self.disk.rename(from.as_ref(), to.as_ref())).and_then(|()| self.sync(SET_ASIDE))
+    }
+
+    fn sync(&self, folder: impl AsRef<Path>) -> io::Result<()> {
+        self.disk.sync_dir(folder.as_ref())
+    }
+
+    fn exists(&self, path: impl AsRef<Path>) -> bool {
+        let path = path.as_ref();
+        let names = self.disk.list(path.parent().unwrap_or(path));
+        names.is_ok_and(|names| names.iter().any(|name| path.ends_with(name)))
+    }
+
+    fn failed(&self, source: io::Error) -> StorageError {
+        let path = format!("{}/{SET_ASIDE}", self.name);
+        StorageError::Io { path, source }
+    }
+}
+
+fn number_of(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.parse::<u32>().ok().map(u64::from)
+}
+
+const LEAVING: &str = "set-aside/leaving";
+const ABANDONING: &str = "set-aside/abandoning";
+const DELETING: &str = "set-aside/deleting";
+const RECOVERED: &str = "set-aside/recovered";
+const ARRIVING: &str = "set-aside/arriving";

@@ -1,0 +1,528 @@
+//! All that a managed process decides from its start to its end: with which data a node starts, and when it stops.
+//!
+//! ```text
+//! start ─┬─ Open ───────────────────────────────> on_started, keep … ─> comes_back ─> start
+//!        ├─ Recover ─> end_recovery ─> start           ^
+//!        └─ decide … ─┬─ Open, Begin, Join ────────────┘
+//!                     ├─ Restore ─> end_recovery ─> start
+//!                     └─ Retry ─> start
+//! ```
+//!
+//! - Data is moved or deleted only here, and only in the directory that the decision was about.
+//! - Nothing but the directory outlasts the process. After a crash it finds each reason again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_raft::{NodeId, Status, Target};
+
+use super::old_data::OldData;
+use super::recovery::{RecoveryWatch, Stage};
+use super::{
+    Action, Answers, Applicant, Backup, Directory, Former, Keeper, Place, Recovery, Standing, Step, Wait,
+    Wanted,
+};
+use crate::codec::frame::ClusterId;
+use crate::health::{Cause, Effect, Finding};
+use crate::storage::{Damage, ProgressFile, Remedy, Snapshots, StorageError};
+
+/// One process of a cluster that manages its members. It outlives the nodes that it starts.
+pub struct Lifecycle {
+    name: String,
+    directory: Directory,
+    /// The reason why the data in the directory must not be used, if there is one.
+    fate: Option<Fate>,
+    recovery: RecoveryWatch,
+    state: State,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Fate {
+    /// It cannot be opened now.
+    Damaged,
+    /// Its id has no place any more.
+    Outdated,
+    /// Its log is empty, and stays so.
+    Abandoned,
+    /// A new cluster is to be made of it, by this line.
+    Survivor(Recovery),
+}
+
+enum State {
+    /// No node runs, and [`Lifecycle::start`] comes next.
+    Stopped,
+    /// It has usable data of this cluster, and must first ask the survivor that its list names.
+    Held(ClusterId),
+    /// It has no usable data, and the past in the directory is this.
+    Unplaced(Former),
+    Applying(Box<Applying>),
+    /// A node starts in an empty directory.
+    Placed,
+    /// A new cluster is being made: of the backup, or of the old data by this line.
+    Recovering(Option<Recovery>),
+    Running(Box<Running>),
+}
+
+struct Applying {
+    applicant: Applicant,
+    found: Former,
+    since: Duration,
+    line: Option<Recovery>,
+    wait: Option<Wait>,
+}
+
+struct Running {
+    cluster: ClusterId,
+    keeper: Keeper,
+    progress: ProgressFile,
+    least_free: u64,
+    /// `None` until the members are known, and once it is deleted.
+    old_data: Option<OldData>,
+    has_looked_for_old_data: bool,
+    /// True if it was stopped only until the survivor answers.
+    is_held: bool,
+}
+
+/// What the owner knows in a round without a node.
+#[derive(Clone, Debug)]
+pub struct Inputs {
+    /// The list of members.
+    pub wanted: Arc<Wanted>,
+    /// The time.
+    pub now: Duration,
+    /// A random id, for the case that a new one is needed.
+    pub fresh_id: NodeId,
+    /// The latest look at the continuous backup.
+    pub backup: Backup,
+    /// True if the settings say that there has been a cluster.
+    pub expects_cluster: bool,
+}
+
+/// What the owner of a [`Lifecycle`] does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// It starts a node from the directory.
+    Open,
+    /// It starts one of the first members in the directory, which is empty.
+    Begin(Place),
+    /// It starts a node that joins in the directory, which is empty.
+    Join(Place),
+    /// It makes a cluster of this member alone in [`Directory::NEW_DATA`], from the data of this cluster.
+    Recover(Option<ClusterId>),
+    /// It makes such a cluster from the continuous backup.
+    Restore,
+    /// It calls [`Lifecycle::start`] again.
+    Retry,
+}
+
+/// The result of a running member's round.
+#[derive(Debug, Default)]
+pub struct Care {
+    /// The members to ask for, on the condition that they are still those of the status.
+    pub change: Option<Target>,
+    /// The reason to stop the node.
+    pub stop: Option<&'static str>,
+    /// The advice for the log, if the cluster has lost its majority.
+    pub halted: Option<String>,
+    /// The findings for health.
+    pub findings: Vec<Finding>,
+    /// True if old data was deleted in this round.
+    pub has_deleted: bool,
+    /// The error with which old data could not be deleted.
+    pub not_deleted: Option<StorageError>,
+}
+
+impl Lifecycle {
+    /// The process with this name.
+    #[must_use]
+    pub fn new(name: &str, directory: Directory) -> Self {
+        Self {
+            name: name.to_owned(),
+            directory,
+            fate: None,
+            recovery: RecoveryWatch::default(),
+            state: State::Stopped,
+        }
+    }
+
+    /// Takes the directory to which the path leads now, in the place of another. No node may run.
+    pub fn mount(&mut self, directory: Directory) {
+        (self.directory, self.fate) = (directory, None);
+        // An applicant whose volume was unmounted remembers that it had data, and so begins no empty cluster.
+        if !matches!(self.state, State::Applying(_)) || self.directory.former() != Former::Nothing {
+            self.state = State::Stopped;
+        }
+    }
+
+    /// Looks at the directory. Returns `None` if rounds of [`Self::questions`] and [`Self::decide`] must come first.
+    ///
+    /// # Errors
+    /// If the disk fails, or another process uses the directory.
+    pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
+        self.state = State::Stopped;
+        self.directory.finish()?;
+        let cluster = self.directory.owner().map(|owner| owner.cluster);
+        if self.fate.take_if(|fate| *fate == Fate::Abandoned).is_some() {
+            self.directory.abandon()?;
+        }
+        if let Some(Fate::Survivor(line)) = self.fate.take_if(|fate| matches!(fate, Fate::Survivor(_)))
+            && wanted.recovery() == Some(&line)
+        {
+            self.directory.clear_scratch()?;
+            self.state = State::Recovering(Some(line));
+            return Ok(Some(Next::Recover(cluster)));
+        }
+        self.state = match cluster.filter(|it| self.recovery.pending(*it, wanted).is_some()) {
+            _ if self.fate.is_some() || !self.directory.has_data() => {
+                State::Unplaced(self.directory.former())
+            }
+            Some(cluster) => State::Held(cluster),
+            None => return Ok(Some(Next::Open)),
+        };
+        Ok(None)
+    }
+
+    /// Begins a round without a node. Returns the addresses to ask.
+    pub fn questions(&mut self, inputs: &Inputs) -> Vec<String> {
+        if let State::Unplaced(found) = self.state {
+            self.apply(found, inputs);
+        }
+        let State::Applying(applying) = &mut self.state else {
+            return inputs.wanted.others(&self.name);
+        };
+        applying.applicant.set_backup(inputs.backup.clone());
+        applying.applicant.questions(&inputs.wanted)
+    }
+
+    /// The answer to others while no node runs. `None` if it gives none.
+    #[must_use]
+    pub fn standing(&self, wanted: &Wanted) -> Option<Standing> {
+        Some(self.applying()?.applicant.standing(wanted))
+    }
+
+    /// Notes that a node of `cluster` has dialed this process while it runs none.
+    pub fn note_call(&mut self, cluster: ClusterId) {
+        if let State::Applying(applying) = &mut self.state {
+            applying.applicant.note_call(cluster);
+        }
+    }
+
+    /// Ends a round without a node. Returns `None` if another one is to follow.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
+        if let State::Held(cluster) = self.state {
+            match self.recovery.stage(&self.name, cluster, &inputs.wanted, answers) {
+                Stage::NotBegun => return Ok(Some(Next::Open)),
+                Stage::Unknown => return Ok(None),
+                Stage::Done => self.fate = Some(Fate::Outdated),
+            }
+        }
+        let State::Applying(applying) = &mut self.state else {
+            return Ok(Some(Next::Retry));
+        };
+        // A person may have put data there, or taken back the line for which the old id was given up.
+        let has_other_data = ![applying.found, Former::Nothing].contains(&self.directory.former());
+        if has_other_data
+            || self.fate.is_some() && applying.line.is_some() && inputs.wanted.recovery().is_none()
+        {
+            self.fate = None;
+            return Ok(Some(Next::Retry));
+        }
+        let next = match applying.applicant.decide(&inputs.wanted, answers) {
+            Step::Wait(wait) => {
+                let has_waited = |time| wait != Wait::ForLeader && inputs.now >= applying.since + time;
+                let is_due = |fate: &mut Fate| match *fate == Fate::Damaged {
+                    // Other members may have come that can repair it.
+                    true => has_waited(RETRY),
+                    // The cluster that has looked like the survivor's may have been another one, and be gone.
+                    false => applying.line.is_some() && has_waited(LOOK_AGAIN),
+                };
+                let next = self.fate.take_if(is_due).map(|_| Next::Retry);
+                applying.wait = Some(wait);
+                return Ok(next);
+            }
+            Step::Withdraw => {
+                let found = applying.found;
+                self.apply(found, inputs);
+                return Ok(None);
+            }
+            Step::Restore => {
+                self.directory.clear_scratch()?;
+                self.state = State::Recovering(None);
+                return Ok(Some(Next::Restore));
+            }
+            Step::Begin(place) => Next::Begin(place),
+            Step::Join(place) => {
+                assert!(
+                    place.members.is_member(place.node),
+                    "{} has no place to join",
+                    place.node
+                );
+                // Without a fate the directory was empty, and whatever is there now has not been judged.
+                if self.fate.is_some() {
+                    self.directory.set_aside()?;
+                }
+                Next::Join(place)
+            }
+        };
+        (self.state, self.fate) = (State::Placed, None);
+        Ok(Some(if self.directory.has_data() {
+            Next::Retry
+        } else {
+            next
+        }))
+    }
+
+    /// The reason why an applicant waits.
+    #[must_use]
+    pub fn wait(&self) -> Option<&Wait> {
+        self.applying()?.wait.as_ref()
+    }
+
+    /// The sentence that says why no node starts, and what to do.
+    #[must_use]
+    pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
+        let name = &self.name;
+        if let (State::Held(_), Some(line)) = (&self.state, wanted.recovery()) {
+            return Some(format!(
+                "{name} waits, because its list has the line `{line}`, and {0} may have begun a new cluster: start {0}. \
+                 Only if {0} has not done so, or has lost its data, delete the line",
+                line.survivor
+            ));
+        }
+        let data = match self.applying()?.found {
+            Former::Nothing | Former::Declared => "no data",
+            Former::Unknown | Former::Cluster(_) => "damaged or outdated data",
+        };
+        Some(format!("{name} has {data}, and waits: {}", self.wait()?))
+    }
+
+    /// Ends a recovery or a restore, which can take minutes. If it `is_made`, and the answers of the
+    /// [others](Wanted::others) still allow it, its result becomes this member's data. Returns whether it has.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn end_recovery(
+        &mut self,
+        is_made: bool,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Result<bool, StorageError> {
+        // A volume that was mounted meanwhile has changed the state, and must not get the result.
+        let State::Recovering(line) = std::mem::replace(&mut self.state, State::Stopped) else {
+            return Ok(false);
+        };
+        let is_allowed = match line {
+            None => !answers.show_data() && !self.directory.has_data(),
+            Some(line) => {
+                let has_rival = answers
+                    .members()
+                    .any(|it| it.cluster != line.cluster || it.has_leader);
+                wanted.recovery() == Some(&line) && !has_rival
+            }
+        };
+        match is_made && is_allowed {
+            true => self.directory.adopt().map(|()| true),
+            false => self.directory.discard().map(|()| false),
+        }
+    }
+
+    /// Takes the damage that has kept a node from starting, and deletes its file if a node can do without that. Returns
+    /// true if the next [`Self::start`] gets past it.
+    pub fn on_damage(&mut self, damage: &Damage, wanted: &Wanted) -> bool {
+        match damage.remedy {
+            _ if !self.directory.is_ours() => false,
+            // What these files knew of the peers is lost either way, and a new id would cost a voter meanwhile.
+            Remedy::DeleteFile { name, .. } => self.directory.delete_file(name).is_ok(),
+            Remedy::ReplaceMember if wanted.members().len() == 1 => false,
+            Remedy::ReplaceMember => {
+                self.fate = Some(Fate::Damaged);
+                true
+            }
+        }
+    }
+
+    /// Takes a node that has started, and needs `least_free` bytes on its disk. Returns the reason to stop it at once.
+    pub fn on_started(
+        &mut self,
+        (cluster, status): (ClusterId, &Status),
+        progress: ProgressFile,
+        election_timeout: Duration,
+        least_free: u64,
+    ) -> Option<&'static str> {
+        let running = State::Running(Box::new(Running {
+            cluster,
+            keeper: Keeper::new(&self.name, cluster, election_timeout),
+            progress,
+            least_free,
+            old_data: None,
+            has_looked_for_old_data: false,
+            is_held: false,
+        }));
+        let is_new = matches!(std::mem::replace(&mut self.state, running), State::Placed);
+        // One that was stopped before it had received the members knows nobody to whom it could answer.
+        (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
+            0 => self.abandon(status),
+            _ => self.stop(
+                Fate::Outdated,
+                "it was stopped before it had received the members",
+            ),
+        })
+    }
+
+    /// Begins a round of a running node. Returns the addresses to ask.
+    pub fn keeper_questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
+        let State::Running(running) = &mut self.state else {
+            return Vec::new();
+        };
+        let mut asked = running.keeper.questions(status, wanted, now);
+        let is_short = running
+            .old_data
+            .as_ref()
+            .is_some_and(|old| old.rounds_in_the_way > 0);
+        if is_short || self.recovery.pending(running.cluster, wanted).is_some() {
+            asked.extend(wanted.members().iter().map(|member| member.address.clone()));
+            asked.sort();
+            asked.dedup();
+        }
+        asked
+    }
+
+    /// Ends a round of a running node, with the status after it.
+    pub fn keep(
+        &mut self,
+        status: &Status,
+        snapshots: &Snapshots,
+        wanted: &Wanted,
+        answers: &Answers,
+        now: Duration,
+    ) -> Care {
+        let mut care = Care::default();
+        let State::Running(running) = &mut self.state else {
+            return care;
+        };
+        let action = match self.recovery.stage(&self.name, running.cluster, wanted, answers) {
+            Stage::NotBegun => running.keeper.decide(status, wanted, answers, now),
+            Stage::Unknown | Stage::Done => {
+                running.is_held = true;
+                care.stop = Some("its list names a survivor, which may have begun a new cluster");
+                return care;
+            }
+        };
+        care.findings = running.keeper.findings(status, wanted, answers, now);
+        running.tend_old_data(&self.directory, status, snapshots, answers, &mut care);
+        match action {
+            None => {}
+            Some(Action::Change(target)) => care.change = Some(target),
+            Some(Action::Halted) => care.halted = Some(running.keeper.advice(status, wanted, answers)),
+            Some(Action::GiveUp(reason)) => care.stop = Some(self.stop(Fate::Outdated, reason)),
+            Some(Action::Abandon) => care.stop = Some(self.abandon(status)),
+            Some(Action::Recover) => {
+                let line = Recovery::new(&self.name, running.cluster, status.last);
+                care.stop =
+                    Some(self.stop(Fate::Survivor(line), "it is named as the survivor of its cluster"));
+            }
+        }
+        care
+    }
+
+    /// The keeper of the running node.
+    #[must_use]
+    pub fn keeper(&self) -> Option<&Keeper> {
+        let State::Running(running) = &self.state else {
+            return None;
+        };
+        Some(&running.keeper)
+    }
+
+    /// True if a node that has stopped by itself is to be followed by another. `is_removal` is true if it was stopped
+    /// by a [`Care`], or because the cluster has removed it.
+    pub fn comes_back(&mut self, is_removal: bool, wanted: &Wanted) -> bool {
+        let State::Running(running) = &self.state else {
+            return false;
+        };
+        let needs_id = wanted.named(&self.name).is_some() && (is_removal || running.progress.is_retired());
+        if needs_id && !running.is_held {
+            self.fate.get_or_insert(Fate::Outdated);
+        }
+        // Even a member that is no longer listed may have to vote until it is removed.
+        needs_id || running.is_held
+    }
+
+    fn abandon(&mut self, status: &Status) -> &'static str {
+        let (node, last) = (status.id, status.last);
+        assert!(last.index.0 == 0, "{node} would delete a log up to {last}");
+        self.stop(Fate::Abandoned, "its log is empty, and no leader can fill it")
+    }
+
+    fn stop(&mut self, fate: Fate, reason: &'static str) -> &'static str {
+        self.fate = Some(fate);
+        reason
+    }
+
+    /// Goes on as an applicant with a new id.
+    fn apply(&mut self, found: Former, inputs: &Inputs) {
+        let is_declared = found == Former::Nothing && inputs.expects_cluster;
+        let former = if is_declared { Former::Declared } else { found };
+        let mut applicant = Applicant::new(&self.name, inputs.fresh_id, former);
+        applicant.set_backup(inputs.backup.clone());
+        self.state = State::Applying(Box::new(Applying {
+            applicant,
+            found,
+            since: inputs.now,
+            line: inputs.wanted.recovery().cloned(),
+            wait: None,
+        }));
+    }
+
+    fn applying(&self) -> Option<&Applying> {
+        let State::Applying(applying) = &self.state else {
+            return None;
+        };
+        Some(applying)
+    }
+}
+
+impl Running {
+    fn tend_old_data(
+        &mut self,
+        directory: &Directory,
+        status: &Status,
+        snapshots: &Snapshots,
+        answers: &Answers,
+        care: &mut Care,
+    ) {
+        let knows_members = !status.configuration.is_unknown();
+        if !self.has_looked_for_old_data {
+            self.has_looked_for_old_data = knows_members;
+            self.old_data = Some(OldData::find(directory, self.cluster, status, self.least_free));
+        }
+        let Some(old_data) = &mut self.old_data else {
+            return;
+        };
+        match old_data.step(directory, status, snapshots, answers) {
+            Ok(false) if old_data.rounds_in_the_way > QUIET_ROUNDS => {
+                care.findings.push(Finding::new(
+                    status.id,
+                    Cause::SpaceLow,
+                    Effect::Warning,
+                    IN_THE_WAY.to_owned(),
+                ));
+            }
+            Ok(false) => {}
+            Ok(true) => care.has_deleted = self.old_data.take().is_some_and(|old| !old.is_empty()),
+            Err(error) => care.not_deleted = Some(error),
+        }
+    }
+}
+
+const IN_THE_WAY: &str = "may have no room for a new copy beside its old data in `set-aside`, which it keeps because fewer than two \
+                          other members have the data: give it more space, or move that folder to another disk";
+/// The rounds that the others get to answer that they have the data.
+const QUIET_ROUNDS: u32 = 12;
+/// The interval at which a damaged directory is opened again while no leader can replace it.
+const RETRY: Duration = Duration::from_secs(60);
+/// The same for a directory that was given up while the list names a survivor.
+const LOOK_AGAIN: Duration = Duration::from_secs(5);

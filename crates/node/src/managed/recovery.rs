@@ -1,0 +1,77 @@
+//! The meaning of a line `recover` for the members of the cluster that it names.
+//!
+//! The survivor may begin a new cluster at any time, and the old one's later writes would be missing there. So a member
+//! takes part only while the survivor answers with the data of the old cluster, until its log has grown beyond the line.
+
+use super::keeper::address_of;
+use super::{Answers, Former, Membership, Recovery, State, Wanted};
+use crate::codec::frame::ClusterId;
+
+/// Follows the line in a process's list.
+#[derive(Debug, Default)]
+pub(super) struct RecoveryWatch {
+    /// A line that can never take effect.
+    void: Option<Recovery>,
+}
+
+/// The state of a recovery after a round of questions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// There is no line, or the survivor still takes part in the old cluster.
+    NotBegun,
+    /// The survivor may have begun a new cluster.
+    Unknown,
+    Done,
+}
+
+impl RecoveryWatch {
+    /// The line that may still end this cluster.
+    pub(super) fn pending<'a>(&self, cluster: ClusterId, wanted: &'a Wanted) -> Option<&'a Recovery> {
+        let line = wanted.recovery()?;
+        (line.cluster == cluster && self.void.as_ref() != Some(line)).then_some(line)
+    }
+
+    /// Judges the answers of all listed addresses, for the member `name`.
+    pub(super) fn stage(
+        &mut self,
+        name: &str,
+        cluster: ClusterId,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Stage {
+        let Some(line) = self.pending(cluster, wanted) else {
+            return Stage::NotBegun;
+        };
+        match wanted.named(&line.survivor).and_then(|it| answers.of(it)) {
+            _ if has_survivor_begun(cluster, wanted, answers) => Stage::Done,
+            Some(State::Member(survivor)) => {
+                // Release 0.2.0 reports neither its list nor its durable index.
+                let is_durable = survivor.list_checksum.is_none() || survivor.durable_index > line.last.index;
+                if survivor.commit_index > line.last.index && is_durable {
+                    self.void = Some(line.clone());
+                }
+                Stage::NotBegun
+            }
+            // It asks for a new id, and its newest data is still of the old cluster.
+            Some(State::Vacant(it)) if it.former == Former::Cluster(cluster) => Stage::NotBegun,
+            Some(State::Vacant(_)) | None if line.survivor == name => Stage::NotBegun,
+            Some(State::Vacant(_)) | None => Stage::Unknown,
+        }
+    }
+}
+
+/// True if the list names a survivor of `cluster`, and that is a member of another cluster now.
+pub(super) fn has_survivor_begun(cluster: ClusterId, wanted: &Wanted, answers: &Answers) -> bool {
+    let recovery = wanted.recovery().filter(|recovery| recovery.cluster == cluster);
+    let Some(survivor) = recovery.and_then(|recovery| wanted.named(&recovery.survivor)) else {
+        return false;
+    };
+    // The survivor's own address says nothing if an old copy has been put back there. The new cluster lists it.
+    // So do the remains of any earlier cluster, but they have no leader.
+    let lists_survivor = |peer: &Membership| {
+        let is_there = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
+        peer.cluster != cluster && peer.has_leader && peer.members.members().into_iter().any(is_there)
+    };
+    matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != cluster)
+        || answers.members().any(lists_survivor)
+}

@@ -1,0 +1,145 @@
+//! One member: the parts that decide while a node runs, put together from its data directory.
+//!
+//! Each part is a state machine of its own, so that an owner can give each a thread, or drive all in one. The owner only
+//! carries their inputs and outputs. In a managed cluster, a [`Lifecycle`](crate::managed::Lifecycle) decides when a
+//! member is started and stopped.
+
+use std::sync::Arc;
+
+use quorate_raft::{Config, ConfigError, EntryId, MemberKind, Node};
+use quorate_wal::Disk;
+
+use crate::admission::Admission;
+use crate::apply::{Applier, ApplyFailure, Respond, SnapshotPolicy};
+use crate::machine::Machine;
+use crate::saver::Saver;
+use crate::storage::{Allowance, Damage, Housekeeper, LogHold, Opened, Storage, StorageError};
+use crate::transfer::Receiver;
+
+/// The parts of a node that has started. `A` takes the answers to queries.
+pub struct Member<M: Machine, A> {
+    /// The consensus core, for a [`Driver`](crate::Driver) with the owner's ports.
+    pub node: Node,
+    /// The log.
+    pub storage: Storage,
+    /// The machine, with the state of the newest snapshot.
+    pub applier: Applier<M, A>,
+    /// Writes the member's own snapshots.
+    pub saver: Saver,
+    /// Takes those of others.
+    pub receiver: Receiver,
+    /// Checks the handshakes of peers.
+    pub admission: Admission,
+}
+
+/// The settings of a [`Member`].
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The name of the directory in errors.
+    pub directory: String,
+    /// The settings of the core. Its kind counts only while the log does not name the node.
+    pub core: Config,
+    /// True if a list manages the members. Only the log then says whether the data is a witness's.
+    pub is_managed: bool,
+    /// See [`Node::with_learned_patience`].
+    pub learns_patience: bool,
+    /// The amount of log after which a snapshot is made.
+    pub snapshots: SnapshotPolicy,
+    /// The room for the log. `None` if nothing is to be given up when the disk is short of room.
+    pub allowance: Option<Allowance>,
+    /// The entries that a continuous backup still needs.
+    pub hold: Option<LogHold>,
+}
+
+impl Settings {
+    /// The settings of a member with the usual snapshots, a fixed election timeout, and no limits for its log.
+    #[must_use]
+    pub fn new(directory: String, core: Config) -> Self {
+        Self {
+            directory,
+            core,
+            is_managed: false,
+            learns_patience: false,
+            snapshots: SnapshotPolicy::default(),
+            allowance: None,
+            hold: None,
+        }
+    }
+}
+
+/// The reason why a member does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartFailure {
+    /// The state cannot be restored from the newest snapshot.
+    #[error(transparent)]
+    State(#[from] ApplyFailure),
+    /// The core refuses its settings, or the data.
+    #[error(transparent)]
+    Core(#[from] ConfigError),
+    /// The records about its peers cannot be read, or a managed member is not named in its log.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl StartFailure {
+    /// The damage that this failure reports, if it reports any.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        match self {
+            Self::State(failure) => failure.damage(),
+            Self::Storage(error) => error.damage(),
+            Self::Core(_) => None,
+        }
+    }
+}
+
+impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
+    /// Starts from the storage that was opened on `disk`. `machine` is in its initial state.
+    ///
+    /// # Errors
+    /// See [`StartFailure`].
+    pub fn start(
+        disk: &Arc<dyn Disk>,
+        (storage, opened): (Storage, Opened),
+        machine: M,
+        mut settings: Settings,
+    ) -> Result<Self, StartFailure> {
+        let (id, stored) = (settings.core.id, opened.stored);
+        let later = stored.configurations.iter().rev().map(|(_, members)| members);
+        let naming = later
+            .chain([&stored.snapshot.configuration])
+            .find(|it| it.is_member(id));
+        match naming.map(|members| members.kind(id)) {
+            Some(kind) => settings.core.kind = kind,
+            None if settings.is_managed && stored.last != EntryId::ZERO => {
+                let (directory, reason) = (settings.directory, "its log does not name it".to_owned());
+                return Err(StorageError::Outdated { directory, reason }.into());
+            }
+            None => {}
+        }
+        let restore = match settings.core.kind {
+            MemberKind::Full => Applier::new,
+            MemberKind::Witness => Applier::new_witness,
+        };
+        let mut applier = restore(machine, storage.snapshots(), &stored.snapshot, settings.snapshots)?;
+        applier.replay_first(opened.committed);
+        let node =
+            Node::restarted(settings.core, stored, opened.committed)?.with_unique_commands(M::is_unique);
+        let housekeeper = |allowance| {
+            Housekeeper::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
+        };
+        let progress = storage.progress_file();
+        Ok(Self {
+            node: if settings.learns_patience {
+                node.with_learned_patience()
+            } else {
+                node
+            },
+            applier,
+            saver: Saver::new(storage.snapshots(), settings.allowance.map(housekeeper)),
+            admission: Admission::open(disk, &settings.directory, opened.identity, &progress)?,
+            receiver: Receiver::new(id, storage.snapshots()).with_progress(progress),
+            storage,
+        })
+    }
+}

@@ -1,0 +1,283 @@
+//! The way from the start of a managed process to a running node. The library and the server differ only in their
+//! [`Launcher`].
+
+use std::error::Error;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_node::managed::{Directory, Next, Place};
+use quorate_raft::{MemberKind, NodeId};
+
+use super::{Managed, blocking};
+use crate::archive::ArchiveConfig;
+use crate::backup::{Entries, Succession, save_directory};
+use crate::codec::MemberContext;
+use crate::config::{Config, Start};
+use crate::error::StartError;
+use crate::machine::Machine;
+use crate::replica::Replica;
+use crate::storage::predecessor::Predecessor;
+use crate::storage::{self, Remedy};
+use crate::threads::random;
+use crate::transport::Questioner;
+
+/// A program's part in a managed start. This is for `quorate-server`, and may change in any release.
+pub trait Launcher {
+    /// A running node.
+    type Node;
+    /// The error of a start.
+    type Error: From<StartError>;
+
+    /// The settings of a process without a node: its peer port, its certificates and its backup.
+    fn prepare(&mut self) -> impl Future<Output = Result<Config, Self::Error>> + Send;
+
+    /// Starts a node and its [keeper](Managed::start_keeper), in a place or else from the directory. Returns `None` if
+    /// the data has gone.
+    fn launch(
+        &mut self,
+        place: Option<(Place, Start)>,
+    ) -> impl Future<Output = Result<Option<Self::Node>, Self::Error>> + Send;
+
+    /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
+    fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, Self::Error>;
+
+    /// The library's error in an error, if there is one.
+    fn cause(error: &Self::Error) -> Option<&StartError>;
+
+    /// The error of a survivor whose job has failed.
+    fn recovery_failed(problem: String) -> Self::Error;
+}
+
+/// The data from which a new cluster is made.
+pub enum Origin {
+    /// The survivor's.
+    OldData {
+        /// Its directory.
+        from: PathBuf,
+        /// A path for a backup of it.
+        file: PathBuf,
+        /// Its cluster, whose continuous backup the new one may continue.
+        predecessor: Option<Predecessor>,
+    },
+    /// The latest state in the continuous backup.
+    Backup(Box<ArchiveConfig>, Progress),
+}
+
+/// Work for a thread that may block.
+pub type Job = Box<dyn FnOnce() -> Result<(), Box<dyn Error + Send + Sync>> + Send>;
+/// Takes the bytes that a restore has read, and all bytes.
+pub type Progress = Box<dyn Fn(u64, u64) -> ControlFlow<()> + Send>;
+
+impl Managed {
+    /// Carries out the decisions of the process until a node runs.
+    #[doc(hidden)]
+    pub async fn run<L: Launcher>(&self, data_dir: &Path, launcher: &mut L) -> Result<L::Node, L::Error> {
+        loop {
+            let error = match self.try_start(data_dir, launcher).await {
+                Ok(Some(node)) => return Ok(node),
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            let Some(damage) = L::cause(&error).and_then(StartError::damage) else {
+                return Err(error);
+            };
+            let (wanted, same) = (self.wanted(), damage.clone());
+            let heals = self.decide(data_dir, move |it| Ok(it.on_damage(&same, &wanted)));
+            match (heals.await?, damage.remedy) {
+                (false, _) => return Err(error),
+                (true, Remedy::DeleteFile { .. }) => {
+                    tracing::warn!("{}; the file was deleted", damage.problem)
+                }
+                (true, Remedy::ReplaceMember) => {
+                    tracing::warn!(problem = %damage.problem, "its data cannot be used, so this member asks for a new id");
+                }
+            }
+        }
+    }
+
+    /// Makes one attempt. Returns `None` if the next one has something new to try.
+    async fn try_start<L: Launcher>(
+        &self,
+        data_dir: &Path,
+        launcher: &mut L,
+    ) -> Result<Option<L::Node>, L::Error> {
+        let wanted = self.wanted();
+        let next = self.decide(data_dir, move |it| it.start(&wanted)).await?;
+        if next == Some(Next::Open) {
+            return launcher.launch(None).await;
+        }
+        let config = launcher.prepare().await?;
+        let (questioner, archive) = (Questioner::new(config.tls.clone()), config.archive.clone());
+        // The node needs the peer port next, so `config` ends here.
+        let next = self.wait(next, config, &questioner).await?;
+        let is_wanted = Arc::new(());
+        let origin = match next {
+            Next::Retry => return Ok(None),
+            Next::Open => return launcher.launch(None).await,
+            Next::Begin(place) => return launcher.launch(Some((place, Start::Bootstrap))).await,
+            Next::Join(place) => {
+                let id = format!("{:016x}", place.node.0);
+                tracing::info!(%id, "the cluster has given this member a new id; it votes once it has caught up. Any old data is in the folder `set-aside`");
+                return launcher.launch(Some((place, Start::Join))).await;
+            }
+            Next::Recover(cluster) => {
+                tracing::warn!(from = %data_dir.display(), "{RECOVERS}");
+                *self.shared.waiting.lock() = Some(RECOVERS.into());
+                Origin::OldData {
+                    from: data_dir.to_owned(),
+                    file: data_dir.join(Directory::SCRATCH).join("backup"),
+                    predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
+                }
+            }
+            Next::Restore => {
+                tracing::warn!("no member has data, so this one restores the backup");
+                let progress = self.shared.progress(&is_wanted);
+                let origin = archive.map(|archive| Origin::Backup(Box::new(archive), progress));
+                origin.expect("only a backup in the settings is restorable")
+            }
+        };
+        let is_restore = matches!(origin, Origin::Backup(..));
+        let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
+        let made = blocking(job).await.map_err(|error| error.to_string());
+        self.end_recovery(data_dir, made.is_ok(), &questioner).await?;
+        match made {
+            Err(problem) if is_restore => self.shared.note_failed_restore(&problem),
+            made => made.map_err(L::recovery_failed)?,
+        }
+        Ok(None)
+    }
+
+    async fn end_recovery(
+        &self,
+        data_dir: &Path,
+        is_made: bool,
+        questioner: &Questioner,
+    ) -> Result<(), StartError> {
+        let wanted = self.shared.list.refreshed().await;
+        let answers = questioner.ask(wanted.others(&self.shared.name)).await;
+        let is_used = self
+            .decide(data_dir, move |it| it.end_recovery(is_made, &wanted, &answers))
+            .await;
+        *self.shared.waiting.lock() = None;
+        match (is_made, is_used?) {
+            (true, true) => tracing::info!("the new cluster has its data; the other members join this one"),
+            (true, false) => tracing::warn!(
+                "the result is not used, because another member has data again, or the list or the directory has changed"
+            ),
+            (false, _) => {}
+        }
+        Ok(())
+    }
+}
+
+/// The launcher of a program with its own machine.
+pub(super) struct Library<'a, F> {
+    pub(super) managed: &'a Managed,
+    pub(super) config: &'a Config,
+    pub(super) machine: F,
+}
+
+impl<F> Library<'_, F> {
+    /// The settings with the listed address, and without any members.
+    fn config(&self) -> Result<Config, StartError> {
+        let (mut config, name) = (self.config.clone(), &self.managed.shared.name);
+        config.listen = config.listen.or(self.address());
+        if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
+            let setting = "the list of members";
+            let problem = format!("it does not have the name {name}: add it, or set `Config::listen`");
+            return Err(StartError::Config { setting, problem });
+        }
+        (config.peers, config.names, config.witnesses) = Default::default();
+        config.is_managed = true;
+        Ok(config)
+    }
+
+    fn address(&self) -> Option<String> {
+        Some(
+            self.managed
+                .wanted()
+                .named(&self.managed.shared.name)?
+                .address
+                .clone(),
+        )
+    }
+}
+
+impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_, F> {
+    type Node = Replica<M>;
+    type Error = StartError;
+
+    async fn prepare(&mut self) -> Result<Config, StartError> {
+        self.config()
+    }
+
+    async fn launch(&mut self, place: Option<(Place, Start)>) -> Result<Option<Replica<M>>, StartError> {
+        let (mut config, machine) = (self.config()?, self.machine.clone());
+        if let Some((place, start)) = place {
+            describe(&mut config, &place, start);
+        } else {
+            storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
+            let Some(owner) = storage::owner(&config.data_dir)? else {
+                return Ok(None);
+            };
+            (config.cluster, config.node, config.start) = (owner.cluster, owner.node, Start::Join);
+        }
+        let replica = blocking(move || Replica::start(config, machine())).await?;
+        self.managed.start_keeper(&replica, self.config.tls.clone());
+        Ok(Some(replica))
+    }
+
+    fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
+        let (node, machine) = (NodeId(random()?.max(1)), self.machine.clone());
+        let peers = self.address().map(|address| (node.0, address));
+        let mut alone = self.config()?.peers(peers).data_dir(into).cluster(random()?);
+        (alone.node, alone.start) = (node, Start::Bootstrap);
+        alone.names.insert(node, self.managed.shared.name.clone());
+        Ok(Box::new(move || match origin {
+            Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
+            Origin::OldData {
+                from,
+                file,
+                predecessor,
+            } => {
+                save_directory(from, machine(), Entries::All, &file)?;
+                let succession = Succession {
+                    predecessor,
+                    ..Succession::default()
+                };
+                Ok(alone.restore_as(&file, succession).map(drop)?)
+            }
+        }))
+    }
+
+    fn cause(error: &StartError) -> Option<&StartError> {
+        Some(error)
+    }
+
+    fn recovery_failed(problem: String) -> StartError {
+        let (setting, problem) = (
+            "the survivor",
+            format!("no cluster can be made of its data: {problem}"),
+        );
+        StartError::Config { setting, problem }
+    }
+}
+
+/// Sets the ids and the members of a place.
+fn describe(config: &mut Config, place: &Place, start: Start) {
+    (config.cluster, config.node, config.start) = (place.cluster, place.node, start);
+    for node in place.members.members() {
+        let info = place.members.info(node);
+        let MemberContext { name, addresses } = MemberContext::of(&info);
+        config
+            .peers
+            .extend(addresses.into_iter().next().map(|address| (node, address)));
+        config.names.insert(node, name);
+        config
+            .witnesses
+            .extend((info.kind == MemberKind::Witness).then_some(node));
+    }
+}
+
+const RECOVERS: &str = "this member is the survivor, and makes a new cluster of its data";

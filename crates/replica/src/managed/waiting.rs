@@ -1,0 +1,89 @@
+//! The rounds of a process that runs no node: it asks the others, and answers on its peer port.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_connections::LogThrottle;
+use quorate_node::managed::{Inputs, Next, ROUND};
+use quorate_raft::NodeId;
+
+use super::Managed;
+use super::restoring::follow_backup;
+use crate::config::{Config, Start};
+use crate::error::StartError;
+use crate::threads::random;
+use crate::transport::{self, Questioner, Waiting};
+
+impl Managed {
+    /// Listens on the peer port of `config` until the next step is decided, unless it is already.
+    pub(super) async fn wait(
+        &self,
+        next: Option<Next>,
+        config: Config,
+        questioner: &Questioner,
+    ) -> Result<Next, StartError> {
+        if let Some(next) = next {
+            return Ok(next);
+        }
+        let (shared, begun) = (&self.shared, Instant::now());
+        tracing::info!("{} asks the listed members for its place", shared.name);
+        let backup = follow_backup(&config, shared)?;
+        let port = Arc::new(Waiting {
+            standing: None.into(),
+            caller: None.into(),
+        });
+        let mut answering =
+            transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?;
+        let said = LogThrottle::once_in(Duration::from_secs(60));
+        let next = loop {
+            let inputs = Inputs {
+                wanted: shared.list.refreshed().await,
+                now: begun.elapsed(),
+                // 0 means "none" in etcd's messages.
+                fresh_id: NodeId(random()?.max(1)),
+                backup: backup.borrow().clone(),
+                expects_cluster: config.start == Start::Join,
+            };
+            let (asking, same) = (inputs.clone(), Arc::clone(&port));
+            let questions = self.decide(&config.data_dir, move |it| {
+                let questions = it.questions(&asking);
+                *same.standing.lock() = it.standing(&asking.wanted);
+                Ok(questions)
+            });
+            let answers = questioner.ask(questions.await?).await;
+            let (inputs, port) = (
+                Inputs {
+                    fresh_id: NodeId(random()?.max(1)),
+                    ..inputs
+                },
+                Arc::clone(&port),
+            );
+            let decided = self.decide(&config.data_dir, move |it| {
+                port.caller
+                    .lock()
+                    .take()
+                    .inspect(|cluster| it.note_call(*cluster));
+                let next = it.decide(&inputs, &answers)?;
+                *port.standing.lock() = it.standing(&inputs.wanted);
+                Ok((next, it.waiting(&inputs.wanted)))
+            });
+            match decided.await? {
+                (Some(next), _) => break next,
+                (None, Some(text)) => {
+                    if begun.elapsed() >= QUIET && said.is_due(text.clone(), Instant::now()) {
+                        tracing::warn!("{text}");
+                    }
+                    *shared.waiting.lock() = Some(text.into());
+                }
+                (None, None) => {}
+            }
+            tokio::time::sleep(ROUND).await;
+        };
+        answering.shutdown().await;
+        *shared.waiting.lock() = None;
+        Ok(next)
+    }
+}
+
+/// The time for which a wait is not worth a line in the log.
+const QUIET: Duration = Duration::from_secs(3);

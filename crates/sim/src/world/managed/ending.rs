@@ -1,0 +1,434 @@
+//! The time after the faults: the cluster must reach the wanted members, if need be with the help of a person.
+//!
+//! The person does only what the logs ask for: name a survivor when the cluster cannot go on, take back a line or a list
+//! that has turned out wrong, and choose one of two clusters.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::managed::{Backup, Next, Recovery, Wait};
+use quorate_node::storage::KnownPeers;
+use quorate_raft::{EntryId, Index, MemberKind, RoleKind, Stage, Status};
+use quorate_wal::Folder;
+
+use super::faults::Askers;
+use super::volume::{Condition, Data};
+use super::{Checked, Event, HealingMark, World, letter, machine, name_in, name_of};
+use crate::liveness::ServiceRule;
+use crate::schedule::Time;
+
+#[derive(Default)]
+pub(super) struct Ending {
+    /// The end of the faults, or the last deed of the person.
+    pub(super) since: Time,
+    /// The cluster that could go on when the last effects of the faults had passed.
+    intact: Option<ClusterId>,
+    /// The last time since then at which it had a leader.
+    led: Option<Time>,
+    /// The index of the wanted members, and the time since which they have been in place.
+    healed: Option<(Index, Time)>,
+    /// The number of the person's deeds.
+    deeds: u32,
+}
+
+impl World {
+    pub(super) fn review(&mut self) -> Checked {
+        self.later(Duration::from_secs(1), Event::Review);
+        self.settle_names();
+        let (now, subject) = (self.now(), self.subject());
+        let waited = now.since(self.managed.ending.since);
+        if waited < AFTERMATH {
+            return Ok(());
+        }
+        let intact = subject.filter(|cluster| self.can_go_on(*cluster, |host| self.is_found(host)));
+        self.managed.ending.intact = self.managed.ending.intact.or(intact);
+        let has_stopped = self
+            .managed
+            .ending
+            .led
+            .is_some_and(|led| now.since(led) > ELECTION)
+            && self.subject_leader().is_none();
+        if self.clear_other_clusters(subject)
+            || self.managed.ending.intact.is_none() && self.consider_recovery()
+            || has_stopped && self.take_back_line(subject)
+            || waited >= LIMIT / 2
+                && (self.take_back_line(subject)
+                    || self.take_back_list(intact)
+                    || intact.is_none() && self.stop_callers())
+        {
+            let deeds = self.managed.ending.deeds + 1;
+            self.managed.ending = Ending {
+                since: now,
+                deeds,
+                ..Ending::default()
+            };
+            return ServiceRule::MembersHeal
+                .require(deeds <= MOST_DEEDS, || "the person's deeds do not help".into());
+        }
+        let (has_leader, ending) = (self.subject_leader().is_some(), &mut self.managed.ending);
+        ending.led = ending.led.filter(|_| !has_leader).or(has_leader.then_some(now));
+        let without = ending.led.map_or(Duration::ZERO, |led| now.since(led));
+        ServiceRule::RepairsStopNobody.require(without <= ELECTION || intact.is_none(), || {
+            format!("nobody has led for {without:?}")
+        })?;
+        let lack = match self.wanted_members() {
+            Ok(index) => {
+                let healed = &mut self.managed.ending.healed;
+                healed.take_if(|(known, _)| *known != index);
+                let since = healed.get_or_insert((index, now)).1;
+                if now.since(since) >= STEADY {
+                    self.audit_keyspaces(self.listed_hosts().map(machine).collect())?;
+                    self.end(HealingMark::Healed);
+                }
+                return ServiceRule::NoTurns
+                    .require(waited <= LIMIT + STEADY, || "the members keep changing".into());
+            }
+            Err(lack) => lack,
+        };
+        self.managed.ending.healed = None;
+        self.note(|| format!("the cluster lacks something: {lack}"));
+        if self.managed.ending.intact.is_none() && waited >= LIMIT / 2 && self.needs_backup(subject) {
+            self.end(HealingMark::Waiting);
+        } else {
+            ServiceRule::MembersHeal.require(waited < LIMIT, || format!("after {waited:?}, {lack}"))?;
+        }
+        Ok(())
+    }
+
+    /// Lets each name lead to one process at all hosts: to the one that votes, or else to that with the newer log.
+    ///
+    /// A change of the members can need both twins. Then the names lead to both until there is a leader.
+    fn settle_names(&mut self) {
+        let subject = self.subject();
+        let sound = |host: usize| {
+            self.host(host)
+                .volume
+                .data()
+                .filter(|data| Some(data.cluster) == subject && data.condition == Condition::Sound)
+        };
+        let newest = self.hosts().filter_map(sound).max_by_key(|data| data.last);
+        let votes = |data: &Data| newest.is_some_and(|newest| newest.members.voters().contains(&data.node));
+        let rank = |host: usize| sound(host).map(|data| (votes(data), data.last));
+        let mut twins = self.managed.person.twins.clone();
+        for (name, (twin, askers)) in &mut twins {
+            *askers = Askers::These(if rank(*twin) > rank(*name) { u64::MAX } else { 0 });
+        }
+        self.managed.person.twins = twins;
+        let needs_both = |cluster| {
+            self.can_go_on(cluster, |_| true) && !self.can_go_on(cluster, |host| self.is_found(host))
+        };
+        if self.subject_leader().is_none() && subject.is_some_and(needs_both) {
+            self.managed
+                .person
+                .twins
+                .values_mut()
+                .for_each(|(_, askers)| *askers = Askers::AnySometimes);
+        }
+    }
+
+    /// True if the name of a host leads to it, at all hosts.
+    fn is_found(&self, host: usize) -> bool {
+        match self.managed.person.twins.get(&self.host(host).name) {
+            None => true,
+            Some((twin, Askers::These(0))) => host != *twin,
+            Some((twin, Askers::These(u64::MAX))) => host == *twin,
+            Some(_) => false,
+        }
+    }
+
+    /// The hosts to which the newest list leads.
+    fn listed_hosts(&self) -> impl Iterator<Item = usize> {
+        self.hosts().filter(|host| {
+            self.is_found(*host) && self.managed.person.listed.contains(&self.host(*host).name)
+        })
+    }
+
+    /// The newest cluster that can go on, or else the newest of which there is any data.
+    fn subject(&self) -> Option<ClusterId> {
+        let clusters = || self.managed.ledger.clusters.iter().map(|history| history.id);
+        let has_data = |cluster: &ClusterId| {
+            self.hosts()
+                .flat_map(|host| self.host(host).volume.all())
+                .any(|data| data.cluster == *cluster)
+        };
+        clusters()
+            .rfind(|cluster| self.can_go_on(*cluster, |_| true))
+            .or(clusters().rfind(has_data))
+    }
+
+    /// The running, listed member with the newest log of a cluster, and the end of that log.
+    fn survivor(&self, cluster: ClusterId) -> Option<(EntryId, usize)> {
+        let last = |host: usize| {
+            let data = self.node(host).and(self.host(host).volume.data())?;
+            let is_usable = data.condition == Condition::Sound && data.kind == MemberKind::Full;
+            (is_usable && data.cluster == cluster && data.last != EntryId::ZERO).then_some((data.last, host))
+        };
+        self.listed_hosts().filter_map(last).max()
+    }
+
+    /// True if the survivor in a line is making a new cluster, or runs with the log that the line names.
+    fn is_at_work(&self, line: &Recovery) -> bool {
+        let is_ready = |host: usize| self.node(host).is_some_and(|node| node.view().last == line.last);
+        let mut named = self
+            .listed_hosts()
+            .filter(|host| self.host(*host).name == name_in(&line.survivor));
+        line.last != EntryId::ZERO
+            && named.any(|host| is_ready(host) || matches!(self.host(host).next, Some(Next::Recover(_))))
+    }
+
+    /// Copies the line from the log of the survivor into the list, if the cluster cannot go on. True if the list changes.
+    pub(super) fn consider_recovery(&mut self) -> bool {
+        let is_lost =
+            |cluster: &ClusterId| !self.can_go_on(*cluster, |_| true) && self.subject_leader().is_none();
+        let lost = self.subject().filter(is_lost);
+        let Some((cluster, (last, host))) = lost.and_then(|cluster| Some((cluster, self.survivor(cluster)?)))
+        else {
+            return false;
+        };
+        let (own, person, are_over) = (self.host(host), &self.managed.person, self.are_faults_over());
+        // While lists are late, names divided and disks away, a second line or a twin could make a second survivor.
+        let named = person.recovery.as_ref().filter(|named| named.cluster == cluster);
+        let is_away = self.hosts().any(|it| self.host(it).unmounted.is_some());
+        let is_rash = !are_over && (named.is_some() || is_away || person.twins.contains_key(&own.name));
+        let has_logged = own
+            .peers
+            .as_ref()
+            .is_some_and(|peers| peers.halted_at == Some(last));
+        if is_rash || !has_logged || named.is_some_and(|line| self.is_at_work(line)) {
+            return false;
+        }
+        let line = Recovery::new(letter(own.name), cluster, last);
+        if own
+            .volume
+            .data()
+            .is_some_and(|data| data.members.has_quorum(|node| self.runs(node)))
+        {
+            self.reach(HealingMark::WitnessAhead);
+        }
+        self.managed.person.recovery = Some(line);
+        self.publish(if are_over {
+            Duration::ZERO
+        } else {
+            self.profile.strike_lasts
+        });
+        true
+    }
+
+    /// Deletes a line whose survivor has lost its data, and for which the others wait. True if there was one.
+    fn take_back_line(&mut self, subject: Option<ClusterId>) -> bool {
+        let is_held = |host: usize| {
+            self.node(host).is_none()
+                && self
+                    .host(host)
+                    .volume
+                    .data()
+                    .is_some_and(|data| data.condition < Condition::Refused)
+        };
+        let line = self
+            .managed
+            .person
+            .recovery
+            .as_ref()
+            .filter(|line| Some(line.cluster) == subject);
+        let is_survivor = |host: usize, line: &Recovery| {
+            let is_usable = |data: &Data| data.cluster == line.cluster && data.condition < Condition::Refused;
+            self.host(host).name == name_in(&line.survivor)
+                && self.host(host).volume.data().is_some_and(is_usable)
+        };
+        let is_vain = line.is_some_and(|line| !self.listed_hosts().any(|host| is_survivor(host, line)))
+            && self.hosts().any(is_held);
+        if is_vain {
+            self.managed.person.recovery = None;
+            self.publish(Duration::ZERO);
+        }
+        is_vain
+    }
+
+    /// Lists the members of a cluster again if the list leads to none of them: applicants ask only listed addresses.
+    fn take_back_list(&mut self, intact: Option<ClusterId>) -> bool {
+        let with_data = self.hosts().filter_map(|host| self.host(host).volume.data());
+        let newest = with_data
+            .filter(|data| Some(data.cluster) == intact && data.condition == Condition::Sound)
+            .max_by_key(|data| data.last);
+        let Some(members) = newest.map(|data| data.members.clone()) else {
+            return false;
+        };
+        let is_member = |host: usize| {
+            self.cluster_of(host) == intact
+                && self.node(host).is_some_and(|it| members.is_member(it.view().id))
+        };
+        if self.listed_hosts().any(is_member) {
+            return false;
+        }
+        let listed = &mut self.managed.person.listed;
+        listed.extend(members.members().into_iter().map(|node| name_of(&members, node)));
+        if listed.len() == 2 {
+            listed.extend(0..3);
+        }
+        self.reach(HealingMark::ListTakenBack);
+        self.publish(Duration::ZERO);
+        true
+    }
+
+    /// Gives up the unlisted remains of a lost cluster, if their calls keep the listed ones waiting. True if they do.
+    fn stop_callers(&mut self) -> bool {
+        let listed = Vec::from_iter(self.listed_hosts());
+        let is_expected = listed
+            .iter()
+            .any(|host| matches!(self.wait_of(*host), Some(Wait::Expected(_))));
+        let callers = self
+            .hosts()
+            .filter(|host| is_expected && !listed.contains(host) && self.node(*host).is_some());
+        for host in Vec::from_iter(callers) {
+            self.empty(host);
+        }
+        is_expected
+    }
+
+    fn empty(&mut self, host: usize) {
+        self.tell(host, || "is emptied, because its data is of another cluster");
+        self.crash(host, Duration::ZERO);
+        self.swap_disk(host, Default::default());
+    }
+
+    /// Empties the disks with data of other clusters than the chosen one, once health reports any. True if there were some.
+    fn clear_other_clusters(&mut self, subject: Option<ClusterId>) -> bool {
+        let Some(chosen) = self
+            .managed
+            .ending
+            .intact
+            .or(subject.filter(|cluster| self.survivor(*cluster).is_some()))
+        else {
+            return false;
+        };
+        let recovered = self
+            .managed
+            .person
+            .list()
+            .recovery()
+            .map(|recovery| recovery.cluster);
+        let reports = |host: usize| {
+            self.host(host)
+                .peers
+                .as_ref()
+                .is_some_and(|it| it.reports_other_cluster)
+        };
+        let is_other = |host: &usize| {
+            let newest = self.host(*host).volume.all().next_back();
+            let goes_on = self.node(*host).is_some_and(|node| node.view().leader.is_some()) || reports(*host);
+            newest.is_some_and(|data| data.cluster != chosen && (Some(data.cluster) != recovered || goes_on))
+        };
+        let is_reported = self.hosts().any(reports);
+        let others = Vec::from_iter(self.hosts().filter(|host| is_reported && is_other(host)));
+        for host in &others {
+            self.reach(HealingMark::HistoryChosen);
+            self.empty(*host);
+        }
+        !others.is_empty()
+    }
+
+    /// True if there has been a cluster, no survivor can be named for it, and no restore may begin by itself.
+    fn needs_backup(&self, subject: Option<ClusterId>) -> bool {
+        // A first member that runs and has no entry must give way to a new cluster, once the others answer.
+        let is_blank = |data: &Data| {
+            let mut names = data
+                .members
+                .voters()
+                .iter()
+                .map(|node| name_of(&data.members, *node));
+            let are_listed =
+                !data.members.is_unknown() && names.all(|name| self.managed.person.listed.contains(&name));
+            data.condition == Condition::Sound
+                && data.last == EntryId::ZERO
+                && are_listed
+                && self.runs(data.node)
+        };
+        let has_past = |host: usize| !self.host(host).volume.all().all(is_blank);
+        let is_forbidden = match self.managed.bucket.contents() {
+            Backup::Restorable => false,
+            Backup::Kept => true,
+            Backup::Absent | Backup::Unknown(_) => self.says_existing(),
+        };
+        let has_survivor = subject.and_then(|cluster| self.survivor(cluster)).is_some();
+        !has_survivor && (is_forbidden || self.listed_hosts().any(has_past))
+    }
+
+    /// The status of the subject's leader with the highest term.
+    fn subject_leader(&self) -> Option<(ClusterId, Status)> {
+        let cluster = self.subject()?;
+        let members = self
+            .hosts()
+            .filter(|host| self.cluster_of(*host) == Some(cluster));
+        let leaders = members
+            .filter_map(|host| self.node(host))
+            .filter(|node| node.role() == RoleKind::Leader);
+        Some((
+            cluster,
+            leaders.max_by_key(|node| node.view().term)?.driver.status(),
+        ))
+    }
+
+    /// The index of the last change if the wanted members vote and have all acknowledged writes, or else what lacks.
+    pub(super) fn wanted_members(&self) -> Result<Index, String> {
+        let (cluster, status) = self.subject_leader().ok_or("there is no leader")?;
+        let (members, ledger) = (&status.configuration, &self.managed.ledger);
+        let names = BTreeSet::from_iter(members.voters().iter().map(|node| name_of(members, *node)));
+        let is_settled =
+            matches!(members.stage(), Stage::Settled) && status.configuration_index <= status.commit_index;
+        if !is_settled || names != self.managed.person.listed || members.members().len() != names.len() {
+            return Err(format!("the members are {members}"));
+        }
+        // The last write may still be on its way.
+        let write = ledger
+            .of(cluster)
+            .acknowledged
+            .iter()
+            .nth_back(1)
+            .copied()
+            .unwrap_or_default();
+        for node in members.voters() {
+            let host = ledger.drawn_by[node];
+            let is_whole = self.node(host).is_some_and(|it| {
+                (it.view().id, it.view().leader) == (*node, Some(status.id))
+                    && it.apply.applier.applied().index >= write.index
+            });
+            if !is_whole {
+                return Err(format!(
+                    "{} ({node}) does not follow, or lacks acknowledged writes",
+                    machine(host)
+                ));
+            }
+            // Data with a damaged identity stays unless its peers show whose it is.
+            let has_met_member = |data: &Data| {
+                let folder = Folder::of(
+                    &self.servers[&machine(host)].shared_disk(),
+                    data.path.clone().unwrap_or_default(),
+                );
+                KnownPeers::open(folder, "").is_ok_and(|peers| {
+                    members
+                        .members()
+                        .iter()
+                        .any(|it| peers.incarnation_of(*it).is_some())
+                })
+            };
+            let is_spare = |data: &Data| {
+                data.cluster == cluster && (data.condition != Condition::Nameless || has_met_member(data))
+            };
+            if self.host(host).volume.aside().any(is_spare) {
+                return Err(format!("{} still keeps old data", machine(host)));
+            }
+        }
+        Ok(ledger.of(cluster).changed)
+    }
+}
+
+/// The time in which late packets arrive, and leaders notice who is gone.
+const AFTERMATH: Duration = Duration::from_secs(3);
+/// The time within which the cluster must have the wanted members.
+const LIMIT: Duration = Duration::from_secs(30);
+/// The time for which it must then keep them, which is longer than a keeper's patience.
+const STEADY: Duration = Duration::from_secs(6);
+/// The time in which a leader that has left is replaced.
+const ELECTION: Duration = Duration::from_secs(5);
+const MOST_DEEDS: u32 = 8;
