@@ -53,6 +53,7 @@ fn the_seeds_that_have_found_bugs_end_well() {
             "the remains of an earlier cluster passed for the survivor's",
         ),
         (46_464, "a node that joined recorded the start of a copy"),
+        (54_883, "a witness deleted a full copy on its own evidence"),
     ] {
         let is_healed = run(seed, 0).marks.of_healing().any(|mark| mark == ("healed", 1));
         assert!(is_healed, "{seed}: {bug}");

@@ -378,11 +378,11 @@ impl Lifecycle {
             return Vec::new();
         };
         let mut asked = running.keeper.questions(status, wanted, now);
-        let is_short = running
+        let needs_answers = running
             .old_data
             .as_ref()
-            .is_some_and(|old| old.rounds_in_the_way > 0);
-        if is_short || self.recovery.pending(running.cluster, wanted).is_some() {
+            .is_some_and(|old| !old.is_empty() && old.relies_on_others(status));
+        if needs_answers || self.recovery.pending(running.cluster, wanted).is_some() {
             asked.extend(wanted.members().iter().map(|member| member.address.clone()));
             asked.sort();
             asked.dedup();

@@ -4,7 +4,7 @@
 //!
 //! 1. The new id votes, has applied all that the old one can have had, and has read each record of a snapshot of its
 //!    own. A repair is only in memory until a snapshot has it.
-//! 2. The disk has no room for both, and two other voters keep the data and know of no damage in it.
+//! 2. The disk has no room for both, or the new id is a witness. Two other voters keep the data and know of no damage in it.
 
 use std::path::PathBuf;
 
@@ -46,6 +46,11 @@ impl OldData {
         }
     }
 
+    /// True if the answers of the others can be the evidence. A witness keeps no copy, and its old data may be a full one.
+    pub(super) fn relies_on_others(&self, status: &Status) -> bool {
+        self.rounds_in_the_way > 0 || is_witness(status)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.folders.is_empty()
     }
@@ -66,9 +71,12 @@ impl OldData {
         let own = snapshots.records().filter(|_| !self.folders.is_empty());
         let own = own.map(|records| records.segments());
         let is_repaired = own.as_ref().is_none_or(|own| self.repair(directory, own));
-        let is_needless =
-            has_caught_up(status) && is_repaired && own.is_none_or(|own| self.read(snapshots, &own))
-                || self.rounds_in_the_way > 0 && self.whole_voters(status, answers) >= 2;
+        let is_needless = !is_witness(status)
+            && has_caught_up(status)
+            && is_repaired
+            && own.is_none_or(|own| self.read(snapshots, &own))
+            || self.is_empty() && has_caught_up(status)
+            || self.relies_on_others(status) && self.whole_voters(status, answers) >= 2;
         if is_needless {
             self.records = None;
             directory.forget(&self.folders)?;
@@ -153,6 +161,10 @@ pub fn is_whole(snapshots: &Snapshots) -> bool {
     snapshots
         .records()
         .is_none_or(|records| records.segments().usage().damaged_records == 0)
+}
+
+fn is_witness(status: &Status) -> bool {
+    status.configuration.kind(status.id) == MemberKind::Witness
 }
 
 /// True if the member votes, and has stored and applied the entry that says so.

@@ -331,7 +331,7 @@ impl World {
                 return Ok(());
             }
         }
-        // Others may lose their disks at any time, even during the round. So only a full disk lets it rely on them.
+        // Others may lose their disks at any time, even during the round. So only a full disk or a witness relies on them.
         let began = self.host(host).round.began;
         let lately_lost = self
             .managed
@@ -349,13 +349,21 @@ impl World {
             .chain(lately_lost.map(|(_, data)| data))
             .filter(|it| has_it(it))
             .count();
+        let is_witness = self
+            .host(host)
+            .volume
+            .data()
+            .is_some_and(|own| own.kind == MemberKind::Witness);
         self.reach(HealingMark::RoomMade);
-        ServiceRule::LastCopyStays.require(self.servers[&machine(host)].is_full && copies >= 2, || {
-            format!(
-                "{} deletes old data with the acknowledged write {write}, which its directory lacks",
-                machine(host)
-            )
-        })
+        ServiceRule::LastCopyStays.require(
+            (self.servers[&machine(host)].is_full || is_witness) && copies >= 2,
+            || {
+                format!(
+                    "{} deletes old data with the acknowledged write {write}, which its directory lacks",
+                    machine(host)
+                )
+            },
+        )
     }
 
     /// Follows and judges a turn of a managed node.
