@@ -281,6 +281,30 @@ def old_majority(trial: Trial) -> None:
     trial.cluster.settle()
 
 
+def old_majority_without_line(trial: Trial) -> None:
+    """The lost members return with files that lack the line. They wait, also through a restart of the survivor."""
+    (survivor, *lost), _ = trial.begin()
+    old_text = trial.cluster.text
+    for node in lost:
+        node.kill()
+    recover_from(trial, survivor)
+    trial.writer.progress()
+    old_cluster, old_revision = next(iter(trial.writer.revisions.items()))
+    for node in lost:
+        node.write_file(old_text)
+    trial.start(lost)
+    trial.cluster.pause(WATCH_SECONDS)
+    survivor.kill()
+    trial.cluster.pause(2 * WATCH_SECONDS)
+    if trial.writer.revisions[old_cluster] != old_revision:
+        raise Failure("the old cluster has acknowledged writes that the new one lacks")
+    trial.cluster.start(survivor)
+    for node in lost:
+        wait_for_log(trial, node, "copy its line `recover` into this list")
+        node.write_file(trial.cluster.text)
+    trial.cluster.settle()
+
+
 def survivor_put_back(trial: Trial) -> None:
     """The survivor of a recovery returns to its earlier disk, with the line: first alone, then beside the others."""
     (survivor, *others), _ = trial.begin()

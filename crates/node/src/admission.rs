@@ -3,6 +3,7 @@
 //!
 //! - Nothing is recorded about a stranger, nor about a caller that does not answer at its member's address.
 //! - A peer's directory is on the disk before anything that it says is believed.
+//! - A survivor tells the members of its old cluster that it has recovered. Those that have no leader then stop.
 //!
 //! Left out: sockets and certificates. The owner does what each [`Need`] asks for, and calls again.
 
@@ -12,9 +13,10 @@ use std::sync::Arc;
 use quorate_raft::{NodeId, RoleKind, Status};
 use quorate_wal::Disk;
 
-use crate::codec::frame::{self, Hello};
+use crate::codec::frame::{self, ClusterId, Hello};
 use crate::codec::{Incarnation, Refusal, StartRecord, StreamKind, Welcome};
 use crate::roster::Roster;
+use crate::storage::predecessor::Predecessor;
 use crate::storage::{
     AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
 };
@@ -30,6 +32,11 @@ pub struct Admission {
     pub starts: PeerStarts,
     /// The peers that say that this node was removed.
     removed_by: BTreeSet<NodeId>,
+    /// The cluster of which this node is the survivor.
+    recovered: Option<ClusterId>,
+    has_leader: bool,
+    /// True if this node had a leader when a survivor first refused it.
+    has_gone_on: bool,
 }
 
 /// The reason why a peer is not admitted, or not yet.
@@ -70,12 +77,16 @@ impl Admission {
         progress: &ProgressFile,
     ) -> Result<Self, StorageError> {
         let within = |error: StorageError| error.within(directory);
+        let predecessor = Predecessor::read(disk.as_ref()).map_err(within)?;
         Ok(Self {
             identity,
             start: progress.start(),
             known: KnownPeers::open(Arc::clone(disk), directory).map_err(within)?,
             starts: PeerStarts::open(Arc::clone(disk), directory).map_err(within)?,
             removed_by: BTreeSet::new(),
+            recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
+            has_leader: false,
+            has_gone_on: false,
         })
     }
 
@@ -104,8 +115,12 @@ impl Admission {
         roster: &Roster,
         found: Option<AtAddress>,
     ) -> Result<Welcome, Objection> {
-        self.check_direction(hello)
-            .map_err(|reason| Objection::Misdirected(Refusal::because(reason)))?;
+        self.check_direction(hello).map_err(|reason| {
+            Objection::Misdirected(Refusal {
+                recovered: self.recovered == Some(hello.cluster),
+                ..Refusal::because(reason)
+            })
+        })?;
         let peer = hello.from;
         if !roster.admits(peer) {
             let removed = self.known.is_known(peer, hello.incarnation);
@@ -158,8 +173,17 @@ impl Admission {
         roster.was_removed(|node| self.removed_by.contains(&node))
     }
 
-    /// Records the committed entries that followers have acknowledged to this node as their leader.
+    /// Notes that a survivor of this node's cluster has answered at a peer's address. True if this node must stop.
+    ///
+    /// Beside a leader there are two histories already, and one process must not decide which of them ends.
+    pub fn on_recovered(&mut self) -> bool {
+        self.has_gone_on |= self.has_leader;
+        !self.has_gone_on
+    }
+
+    /// Notes whether there is a leader, and the committed entries that followers have acknowledged to this node as theirs.
     pub fn note_status(&mut self, status: &Status) {
+        self.has_leader = status.leader.is_some();
         for (peer, progress) in status.progress.iter().filter(|_| status.role == RoleKind::Leader) {
             self.starts
                 .acknowledged(*peer, progress.match_index.min(status.commit_index));

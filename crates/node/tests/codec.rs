@@ -171,9 +171,8 @@ fn frames_new_in_version_2() -> Vec<Frame> {
         Frame::Ping { number: 300 },
         Frame::Pong { number: 300 },
         Frame::Refusal(Refusal {
-            reason: "you are no member".to_owned(),
             removed: true,
-            outdated: false,
+            ..Refusal::because("you are no member")
         }),
     ]
 }
@@ -250,11 +249,7 @@ fn frames_of_version_1() -> Vec<Frame> {
             incarnation,
             start: None,
         }),
-        Frame::Refusal(Refusal {
-            reason: "you are of cluster 1".to_owned(),
-            removed: false,
-            outdated: false,
-        }),
+        Frame::Refusal(Refusal::because("you are of cluster 1")),
         Frame::SnapshotOffer(SnapshotOffer {
             announcement: envelope(Message::InstallSnapshot(meta())),
             chunks: 3,
@@ -464,6 +459,7 @@ fn a_refusal_says_whether_the_node_was_removed() {
         reason: "you are no member".to_owned(),
         removed,
         outdated: removed,
+        recovered: removed,
     };
     for removed in [false, true] {
         let frame = Frame::Refusal(refusal(removed));
@@ -475,6 +471,7 @@ fn a_refusal_says_whether_the_node_was_removed() {
         with[HEADER_BYTES..][..before.len() - HEADER_BYTES],
         before[HEADER_BYTES..]
     );
+    assert_eq!(with[before.len()..], [0x10, 1, 0x18, 1, 0x20, 1]);
 }
 
 /// A released format never changes: what one version writes, every later one reads.

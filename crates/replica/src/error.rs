@@ -27,6 +27,11 @@ pub enum Stopped {
     /// The path of its data directory has come to lead to other data, as after a late mount. Start it again.
     #[error("the node stopped: {0}")]
     DirectoryReplaced(Arc<str>),
+    /// The member at this address was named as the survivor of the node's cluster, and has begun a new one.
+    #[error(
+        "the node stopped: the member at {0} was named as the survivor of its cluster, and has begun a new one. Give this node the same list of members, with the line `recover`"
+    )]
+    Recovered(Arc<str>),
     /// It has not stopped: the query of a [`Replica::read_local`](crate::Replica::read_local) has panicked.
     #[error("`query` panicked; the node goes on")]
     QueryPanicked,

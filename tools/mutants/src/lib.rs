@@ -192,6 +192,7 @@ mutants! {
     M140 Membership "A member that has refused a leader takes a snapshot after a restart.";
     M141 Keyspace "A start removes segments before the name of the newest snapshot is durable.";
     M142 Healing "A member moves to whichever listed address a copy of its directory answers at.";
+    M143 Healing "A member without a leader goes on although the survivor of its cluster has refused it.";
 }
 
 impl fmt::Display for Mutant {

@@ -343,10 +343,9 @@ impl Keeper {
         wanted.members().iter().any(|member| {
             let is_own = member.name == self.name;
             match answers.0.get(&member.address).map(|standing| &standing.state) {
-                Some(State::Member(peer)) => peer.cluster != self.cluster || is_own && peer.node != status.id,
-                Some(State::Vacant(it)) => {
-                    is_own || matches!(it.former, Former::Cluster(of) if of != self.cluster)
-                }
+                Some(state) if state.has_other_data(self.cluster) => true,
+                Some(State::Member(peer)) => is_own && peer.node != status.id,
+                Some(State::Vacant(_)) => is_own,
                 None => false,
             }
         })

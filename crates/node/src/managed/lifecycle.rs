@@ -16,20 +16,20 @@ use std::time::Duration;
 
 use quorate_raft::{NodeId, Status, Target};
 
-use super::old_data::OldData;
+use super::old_data::{Examination, OldData};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
     Action, Answers, Applicant, Backup, Directory, Former, Keeper, Place, Recovery, Standing, Step, Wait,
     Wanted,
 };
 use crate::codec::frame::ClusterId;
-use crate::health::{Cause, Effect, Finding};
-use crate::storage::{Damage, ProgressFile, Remedy, Snapshots, StorageError};
+use crate::health::Finding;
+use crate::storage::{Damage, ProgressFile, Remedy, StorageError};
 
 /// One process of a cluster that manages its members. It outlives the nodes that it starts.
 pub struct Lifecycle {
     name: String,
-    directory: Directory,
+    directory: Arc<Directory>,
     /// The reason why the data in the directory must not be used, if there is one.
     fate: Option<Fate>,
     recovery: RecoveryWatch,
@@ -51,7 +51,7 @@ enum Fate {
 enum State {
     /// No node runs, and [`Lifecycle::start`] comes next.
     Stopped,
-    /// It has usable data of this cluster, and must first ask the survivor that its list names.
+    /// It has usable data of this cluster, and must first ask the survivor that its list names, or that has refused it.
     Held(ClusterId),
     /// It has no usable data, and the past in the directory is this.
     Unplaced(Former),
@@ -75,10 +75,7 @@ struct Running {
     cluster: ClusterId,
     keeper: Keeper,
     progress: ProgressFile,
-    least_free: u64,
-    /// `None` until the members are known, and once it is deleted.
-    old_data: Option<OldData>,
-    has_looked_for_old_data: bool,
+    old_data: OldData,
     /// True if it was stopped only until the survivor answers.
     is_held: bool,
 }
@@ -115,8 +112,19 @@ pub enum Next {
     Retry,
 }
 
+/// The reason why a node has stopped by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// A [`Care`] has stopped it, or the cluster has removed it.
+    Removed,
+    /// The survivor of its cluster has answered at this address.
+    Recovered(String),
+    /// It has failed, or its directory was retired.
+    Failed,
+}
+
 /// The result of a running member's round.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Care {
     /// The members to ask for, on the condition that they are still those of the status.
     pub change: Option<Target>,
@@ -126,6 +134,8 @@ pub struct Care {
     pub halted: Option<String>,
     /// The findings for health.
     pub findings: Vec<Finding>,
+    /// The work on the old data, for a thread that may hang. [`Lifecycle::on_examined`] takes it back.
+    pub examination: Option<Examination>,
     /// True if old data was deleted in this round.
     pub has_deleted: bool,
     /// The error with which old data could not be deleted.
@@ -138,7 +148,7 @@ impl Lifecycle {
     pub fn new(name: &str, directory: Directory) -> Self {
         Self {
             name: name.to_owned(),
-            directory,
+            directory: Arc::new(directory),
             fate: None,
             recovery: RecoveryWatch::default(),
             state: State::Stopped,
@@ -147,7 +157,7 @@ impl Lifecycle {
 
     /// Takes the directory to which the path leads now, in the place of another. No node may run.
     pub fn mount(&mut self, directory: Directory) {
-        (self.directory, self.fate) = (directory, None);
+        (self.directory, self.fate) = (Arc::new(directory), None);
         // An applicant whose volume was unmounted remembers that it had data, and so begins no empty cluster.
         if !matches!(self.state, State::Applying(_)) || self.directory.former() != Former::Nothing {
             self.state = State::Stopped;
@@ -172,7 +182,10 @@ impl Lifecycle {
             self.state = State::Recovering(Some(line));
             return Ok(Some(Next::Recover(cluster)));
         }
-        self.state = match cluster.filter(|it| self.recovery.pending(*it, wanted).is_some()) {
+        let is_held = |it: &ClusterId| {
+            self.recovery.pending(*it, wanted).is_some() || self.recovery.survivor_of(*it).is_some()
+        };
+        self.state = match cluster.filter(is_held) {
             _ if self.fate.is_some() || !self.directory.has_data() => {
                 State::Unplaced(self.directory.former())
             }
@@ -188,7 +201,10 @@ impl Lifecycle {
             self.apply(found, inputs);
         }
         let State::Applying(applying) = &mut self.state else {
-            return inputs.wanted.others(&self.name);
+            let mut asked = inputs.wanted.others(&self.name);
+            let survivor = self.recovery.survivor.iter().map(|(_, address)| address.clone());
+            asked.extend(Vec::from_iter(survivor.filter(|it| !asked.contains(it))));
+            return asked;
         };
         applying.applicant.set_backup(inputs.backup.clone());
         applying.applicant.questions(&inputs.wanted)
@@ -285,6 +301,15 @@ impl Lifecycle {
     #[must_use]
     pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
         let name = &self.name;
+        if let State::Held(cluster) = self.state
+            && let Some(address) = self.recovery.survivor_of(cluster)
+        {
+            return Some(format!(
+                "{name} waits, because the member at {address} was named as the survivor of the cluster {cluster}, and has \
+                 begun a new one. To join that, copy its line `recover` into this list. To go on with the old cluster \
+                 instead, start that member with an empty directory"
+            ));
+        }
         if let (State::Held(_), Some(line)) = (&self.state, wanted.recovery()) {
             return Some(format!(
                 "{name} waits, because its list has the line `{line}`, and {0} may have begun a new cluster: start {0}. \
@@ -356,11 +381,11 @@ impl Lifecycle {
             cluster,
             keeper: Keeper::new(&self.name, cluster, election_timeout),
             progress,
-            least_free,
-            old_data: None,
-            has_looked_for_old_data: false,
+            old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free),
             is_held: false,
         }));
+        // A directory that was given up does not take the knowledge of its survivor into the next one.
+        self.recovery.survivor = None;
         let is_new = matches!(std::mem::replace(&mut self.state, running), State::Placed);
         // One that was stopped before it had received the members knows nobody to whom it could answer.
         (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
@@ -378,11 +403,8 @@ impl Lifecycle {
             return Vec::new();
         };
         let mut asked = running.keeper.questions(status, wanted, now);
-        let needs_answers = running
-            .old_data
-            .as_ref()
-            .is_some_and(|old| !old.is_empty() && old.relies_on_others(status));
-        if needs_answers || self.recovery.pending(running.cluster, wanted).is_some() {
+        if running.old_data.needs_answers(status) || self.recovery.pending(running.cluster, wanted).is_some()
+        {
             asked.extend(wanted.members().iter().map(|member| member.address.clone()));
             asked.sort();
             asked.dedup();
@@ -391,14 +413,7 @@ impl Lifecycle {
     }
 
     /// Ends a round of a running node, with the status after it.
-    pub fn keep(
-        &mut self,
-        status: &Status,
-        snapshots: &Snapshots,
-        wanted: &Wanted,
-        answers: &Answers,
-        now: Duration,
-    ) -> Care {
+    pub fn keep(&mut self, status: &Status, wanted: &Wanted, answers: &Answers, now: Duration) -> Care {
         let mut care = Care::default();
         let State::Running(running) = &mut self.state else {
             return care;
@@ -412,7 +427,7 @@ impl Lifecycle {
             }
         };
         care.findings = running.keeper.findings(status, wanted, answers, now);
-        running.tend_old_data(&self.directory, status, snapshots, answers, &mut care);
+        running.old_data.tend(status, answers, &mut care);
         match action {
             None => {}
             Some(Action::Change(target)) => care.change = Some(target),
@@ -428,6 +443,13 @@ impl Lifecycle {
         care
     }
 
+    /// Takes back the [work](Care::examination) that the running node has handed out.
+    pub fn on_examined(&mut self, examination: Examination) {
+        if let State::Running(running) = &mut self.state {
+            running.old_data.on_examined(examination);
+        }
+    }
+
     /// The keeper of the running node.
     #[must_use]
     pub fn keeper(&self) -> Option<&Keeper> {
@@ -437,13 +459,17 @@ impl Lifecycle {
         Some(&running.keeper)
     }
 
-    /// True if a node that has stopped by itself is to be followed by another. `is_removal` is true if it was stopped
-    /// by a [`Care`], or because the cluster has removed it.
-    pub fn comes_back(&mut self, is_removal: bool, wanted: &Wanted) -> bool {
+    /// True if a node that has stopped by itself is to be followed by another.
+    pub fn comes_back(&mut self, stop: Stop, wanted: &Wanted) -> bool {
         let State::Running(running) = &self.state else {
             return false;
         };
-        let needs_id = wanted.named(&self.name).is_some() && (is_removal || running.progress.is_retired());
+        if let Stop::Recovered(address) = stop {
+            self.recovery.survivor = Some((running.cluster, address));
+            return true;
+        }
+        let needs_id =
+            wanted.named(&self.name).is_some() && (stop == Stop::Removed || running.progress.is_retired());
         if needs_id && !running.is_held {
             self.fate.get_or_insert(Fate::Outdated);
         }
@@ -485,43 +511,6 @@ impl Lifecycle {
     }
 }
 
-impl Running {
-    fn tend_old_data(
-        &mut self,
-        directory: &Directory,
-        status: &Status,
-        snapshots: &Snapshots,
-        answers: &Answers,
-        care: &mut Care,
-    ) {
-        let knows_members = !status.configuration.is_unknown();
-        if !self.has_looked_for_old_data {
-            self.has_looked_for_old_data = knows_members;
-            self.old_data = Some(OldData::find(directory, self.cluster, status, self.least_free));
-        }
-        let Some(old_data) = &mut self.old_data else {
-            return;
-        };
-        match old_data.step(directory, status, snapshots, answers) {
-            Ok(false) if old_data.rounds_in_the_way > QUIET_ROUNDS => {
-                care.findings.push(Finding::new(
-                    status.id,
-                    Cause::SpaceLow,
-                    Effect::Warning,
-                    IN_THE_WAY.to_owned(),
-                ));
-            }
-            Ok(false) => {}
-            Ok(true) => care.has_deleted = self.old_data.take().is_some_and(|old| !old.is_empty()),
-            Err(error) => care.not_deleted = Some(error),
-        }
-    }
-}
-
-const IN_THE_WAY: &str = "may have no room for a new copy beside its old data in `set-aside`, which it keeps because fewer than two \
-                          other members have the data: give it more space, or move that folder to another disk";
-/// The rounds that the others get to answer that they have the data.
-const QUIET_ROUNDS: u32 = 12;
 /// The interval at which a damaged directory is opened again while no leader can replace it.
 const RETRY: Duration = Duration::from_secs(60);
 /// The same for a directory that was given up while the list names a survivor.

@@ -32,8 +32,8 @@ use std::time::Duration;
 pub use applicant::{Applicant, Backup, Place, Step, Wait};
 pub use directory::{Directory, Lock};
 pub use keeper::{Action, Keeper};
-pub use lifecycle::{Care, Inputs, Lifecycle, Next};
-pub use old_data::is_whole;
+pub use lifecycle::{Care, Inputs, Lifecycle, Next, Stop};
+pub use old_data::{Examination, is_whole};
 pub use standing::{Answers, Former, Membership, QUESTION, Standing, State, Vacancy};
 pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
 

@@ -5,91 +5,168 @@
 //! 1. The new id votes, has applied all that the old one can have had, and has read each record of a snapshot of its
 //!    own. A repair is only in memory until a snapshot has it.
 //! 2. The disk has no room for both, or the new id is a witness. Two other voters keep the data and know of no damage in it.
+//!
+//! All reading is in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use quorate_raft::{MemberKind, Status};
 use quorate_segments::{Position, Segments};
 
-use super::{Answers, Directory, Membership};
+use super::{Answers, Care, Directory, Membership};
 use crate::codec::frame::ClusterId;
-use crate::storage::{Snapshots, StorageError};
+use crate::health::{Cause, Effect, Finding};
+use crate::storage::Snapshots;
 
-/// The earlier directories that are a part of the cluster's history.
+/// The decision about the earlier directories that are a part of the cluster's history.
 pub(super) struct OldData {
     cluster: ClusterId,
+    /// `None` while the owner has it, and once the data is deleted.
+    examination: Option<Examination>,
+    /// The rounds for which the owner has had it.
+    rounds_away: Option<u32>,
+    /// True if the last examination has found such directories.
+    exists: bool,
+    /// The last examinations in a row in which the disk lacked the room for the rest of their copy.
+    rounds_in_the_way: u32,
+}
+
+/// The reading of the old data and the new, a part in each round. It deletes nothing.
+pub struct Examination {
+    directory: Arc<Directory>,
+    cluster: ClusterId,
+    least_free: u64,
     folders: Vec<PathBuf>,
+    /// True once the folders were looked for while the members were known.
+    has_found_all: bool,
     /// The free bytes that a copy of them needs, with the room for a node's work.
     wanted_free: u64,
-    /// The last rounds in a row in which the disk lacked the room for the rest of that copy.
-    pub(super) rounds_in_the_way: u32,
     /// Their records, once any was needed.
     records: Option<Vec<Segments>>,
     /// The records of the member's own snapshot, while they are being read.
     saved: Option<Segments>,
     /// The first of these that has not been read yet.
     unread: Position,
+    is_in_the_way: bool,
+    /// True if the last step has found the first kind of evidence.
+    is_replaced: bool,
 }
 
 impl OldData {
-    pub(super) fn find(directory: &Directory, cluster: ClusterId, status: &Status, least_free: u64) -> Self {
-        let folders = directory.spare(cluster, &status.configuration);
-        let bytes = folders.iter().map(|folder| directory.bytes_of(folder)).max();
-        Self {
+    pub(super) fn new(directory: Arc<Directory>, cluster: ClusterId, least_free: u64) -> Self {
+        let examination = Examination {
+            directory,
             cluster,
-            folders,
-            wanted_free: bytes.map_or(0, |bytes| bytes + least_free),
-            rounds_in_the_way: 0,
+            least_free,
+            folders: Vec::new(),
+            has_found_all: false,
+            wanted_free: 0,
             records: None,
             saved: None,
             unread: Position::START,
+            is_in_the_way: false,
+            is_replaced: false,
+        };
+        Self {
+            cluster,
+            examination: Some(examination),
+            rounds_away: None,
+            exists: false,
+            rounds_in_the_way: 0,
         }
     }
 
     /// True if the answers of the others can be the evidence. A witness keeps no copy, and its old data may be a full one.
-    pub(super) fn relies_on_others(&self, status: &Status) -> bool {
-        self.rounds_in_the_way > 0 || is_witness(status)
+    pub(super) fn needs_answers(&self, status: &Status) -> bool {
+        self.exists && (self.rounds_in_the_way > 0 || is_witness(status))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.folders.is_empty()
+    /// Ends a round: deletes the data if there is evidence, and otherwise hands out the next step of the examination.
+    pub(super) fn tend(&mut self, status: &Status, answers: &Answers, care: &mut Care) {
+        if let Some(mut examined) = self.examination.take() {
+            let is_elsewhere = self.needs_answers(status) && self.whole_voters(status, answers) >= 2;
+            if examined.is_replaced || is_elsewhere {
+                examined.records = None;
+                care.not_deleted = examined.directory.forget(&examined.folders).err();
+                if care.not_deleted.is_none() {
+                    care.has_deleted = std::mem::take(&mut self.exists);
+                    return;
+                }
+            }
+            (care.examination, self.rounds_away) = (Some(examined), Some(0));
+        }
+        self.rounds_away = self.rounds_away.map(|rounds| rounds.saturating_add(1));
+        let warning =
+            |cause, detail: &str| Finding::new(status.id, cause, Effect::Warning, detail.to_owned());
+        if self.rounds_away > Some(HUNG_ROUNDS) {
+            care.findings.push(warning(Cause::DiskHung, HUNG));
+        } else if self.exists && self.rounds_in_the_way > QUIET_ROUNDS {
+            care.findings.push(warning(Cause::SpaceLow, IN_THE_WAY));
+        }
     }
 
-    /// Does the work of one round. Returns true once the old data is deleted.
-    pub(super) fn step(
-        &mut self,
-        directory: &Directory,
-        status: &Status,
-        snapshots: &Snapshots,
-        answers: &Answers,
-    ) -> Result<bool, StorageError> {
-        let is_short = |free| free < self.wanted_free && free + directory.bytes_in_use() < self.wanted_free;
-        self.rounds_in_the_way = match snapshots.free().is_ok_and(is_short) {
+    pub(super) fn on_examined(&mut self, examined: Examination) {
+        self.rounds_in_the_way = match examined.is_in_the_way {
             true => self.rounds_in_the_way.saturating_add(1),
             false => 0,
         };
-        let own = snapshots.records().filter(|_| !self.folders.is_empty());
-        let own = own.map(|records| records.segments());
-        let is_repaired = own.as_ref().is_none_or(|own| self.repair(directory, own));
-        let is_needless = !is_witness(status)
+        self.exists = !examined.folders.is_empty();
+        (self.examination, self.rounds_away) = (Some(examined), None);
+    }
+
+    /// The number of other voters with data that have committed this member's new id, and so all that its old one had.
+    fn whole_voters(&self, status: &Status, answers: &Answers) -> usize {
+        let counts = |peer: &&Membership| {
+            let is_full_voter =
+                peer.members.is_voter(peer.node) && peer.members.kind(peer.node) == MemberKind::Full;
+            let is_current = peer.members.is_member(status.id) && peer.durable_index >= peer.commit_index;
+            peer.cluster == self.cluster
+                && peer.node != status.id
+                && is_full_voter
+                && is_current
+                && peer.is_whole
+        };
+        let nodes = answers.members().filter(counts).map(|peer| peer.node);
+        std::collections::BTreeSet::from_iter(nodes).len()
+    }
+}
+
+impl Examination {
+    /// Does the work of one round.
+    pub fn step(&mut self, status: &Status, snapshots: &Snapshots) {
+        if !self.has_found_all {
+            self.has_found_all = !status.configuration.is_unknown();
+            self.folders = self.directory.spare(self.cluster, &status.configuration);
+            let bytes = self
+                .folders
+                .iter()
+                .map(|folder| self.directory.bytes_of(folder))
+                .max();
+            self.wanted_free = bytes.map_or(0, |bytes| bytes + self.least_free);
+            self.records = None;
+        }
+        if self.folders.is_empty() {
+            self.is_replaced = has_caught_up(status);
+            return;
+        }
+        let is_short =
+            |free| free < self.wanted_free && free + self.directory.bytes_in_use() < self.wanted_free;
+        self.is_in_the_way = snapshots.free().is_ok_and(is_short);
+        let own = snapshots.records().map(|records| records.segments());
+        let is_repaired = own.as_ref().is_none_or(|own| self.repair(own));
+        self.is_replaced = !is_witness(status)
             && has_caught_up(status)
             && is_repaired
-            && own.is_none_or(|own| self.read(snapshots, &own))
-            || self.is_empty() && has_caught_up(status)
-            || self.relies_on_others(status) && self.whole_voters(status, answers) >= 2;
-        if is_needless {
-            self.records = None;
-            directory.forget(&self.folders)?;
-        }
-        Ok(is_needless)
+            && own.is_none_or(|own| self.read(snapshots, &own));
     }
 
     /// Repairs the known damage. True if there was none.
-    fn repair(&mut self, directory: &Directory, own: &Segments) -> bool {
+    fn repair(&mut self, own: &Segments) -> bool {
         let damages = own.damages();
         for damage in &damages {
             let open = |folder: &PathBuf| {
-                let snapshots = Snapshots::of(directory.folder(folder));
+                let snapshots = Snapshots::of(self.directory.folder(folder));
                 let mut ids = snapshots.ids().ok()?.into_iter().rev();
                 ids.find_map(|id| snapshots.salvage_segments(id).ok()?)
             };
@@ -137,22 +214,6 @@ impl OldData {
         }
         is_whole
     }
-
-    /// The number of other voters with data that have committed this member's new id, and so all that its old one had.
-    fn whole_voters(&self, status: &Status, answers: &Answers) -> usize {
-        let counts = |peer: &&Membership| {
-            let is_full_voter =
-                peer.members.is_voter(peer.node) && peer.members.kind(peer.node) == MemberKind::Full;
-            let is_current = peer.members.is_member(status.id) && peer.durable_index >= peer.commit_index;
-            peer.cluster == self.cluster
-                && peer.node != status.id
-                && is_full_voter
-                && is_current
-                && peer.is_whole
-        };
-        let nodes = answers.members().filter(counts).map(|peer| peer.node);
-        std::collections::BTreeSet::from_iter(nodes).len()
-    }
 }
 
 /// True if a node knows of no damaged record.
@@ -175,5 +236,13 @@ fn has_caught_up(status: &Status) -> bool {
         && status.configuration.is_voter(status.id)
 }
 
+const IN_THE_WAY: &str = "may have no room for a new copy beside its old data in `set-aside`, which it keeps because fewer than two \
+                          other members have the data: give it more space, or move that folder to another disk";
+const HUNG: &str =
+    "waits for a read of its data or of the folder `set-aside`, and keeps that folder meanwhile";
+/// The rounds that the others get to answer that they have the data.
+const QUIET_ROUNDS: u32 = 12;
+/// The rounds after which a step of the examination counts as hung: at least 30 seconds.
+const HUNG_ROUNDS: u32 = 120;
 /// The bytes of records that are read in one round.
 const READ_BYTES: usize = 16 << 20;

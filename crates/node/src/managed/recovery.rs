@@ -2,6 +2,7 @@
 //!
 //! The survivor may begin a new cluster at any time, and the old one's later writes would be missing there. So a member
 //! takes part only while the survivor answers with the data of the old cluster, until its log has grown beyond the line.
+//! A member whose list lacks the line learns of the recovery from the survivor's refusal, and waits for a person.
 
 use super::keeper::address_of;
 use super::{Answers, Former, Membership, Recovery, State, Wanted};
@@ -12,6 +13,8 @@ use crate::codec::frame::ClusterId;
 pub(super) struct RecoveryWatch {
     /// A line that can never take effect.
     void: Option<Recovery>,
+    /// A cluster, and the address at which its survivor has refused this member.
+    pub(super) survivor: Option<(ClusterId, String)>,
 }
 
 /// The state of a recovery after a round of questions.
@@ -31,6 +34,12 @@ impl RecoveryWatch {
         (line.cluster == cluster && self.void.as_ref() != Some(line)).then_some(line)
     }
 
+    /// The address at which a survivor of this cluster has answered.
+    pub(super) fn survivor_of(&self, cluster: ClusterId) -> Option<&String> {
+        let (of, address) = self.survivor.as_ref()?;
+        (*of == cluster).then_some(address)
+    }
+
     /// Judges the answers of all listed addresses, for the member `name`.
     pub(super) fn stage(
         &mut self,
@@ -39,11 +48,20 @@ impl RecoveryWatch {
         wanted: &Wanted,
         answers: &Answers,
     ) -> Stage {
+        // Its silence proves nothing. Only a process without its data shows that the new cluster was given up.
+        self.survivor.take_if(|(of, address)| {
+            answers
+                .0
+                .get(address)
+                .is_some_and(|it| !it.state.has_other_data(*of))
+        });
+        let is_known = self.survivor_of(cluster).is_some();
         let Some(line) = self.pending(cluster, wanted) else {
-            return Stage::NotBegun;
+            return if is_known { Stage::Unknown } else { Stage::NotBegun };
         };
         match wanted.named(&line.survivor).and_then(|it| answers.of(it)) {
             _ if has_survivor_begun(cluster, wanted, answers) => Stage::Done,
+            _ if is_known => Stage::Unknown,
             Some(State::Member(survivor)) => {
                 // Release 0.2.0 reports neither its list nor its durable index.
                 let is_durable = survivor.list_checksum.is_none() || survivor.durable_index > line.last.index;

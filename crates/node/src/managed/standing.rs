@@ -33,6 +33,16 @@ pub enum State {
     Member(Box<Membership>),
 }
 
+impl State {
+    /// True if the process has the data of another cluster than this one.
+    pub(super) fn has_other_data(&self, cluster: ClusterId) -> bool {
+        match self {
+            Self::Member(it) => it.cluster != cluster,
+            Self::Vacant(it) => matches!(it.former, Former::Cluster(of) if of != cluster),
+        }
+    }
+}
+
 /// The account of a process that waits for a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vacancy {

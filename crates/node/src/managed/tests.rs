@@ -98,8 +98,8 @@ fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dial
     assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), Step::Begin(_))));
 }
 
-#[test]
-fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
+/// The status of a member of three that has no leader.
+fn status() -> Status {
     let config = Config {
         id: NodeId(1),
         group: GroupId(0),
@@ -112,10 +112,15 @@ fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
         limits: Limits::default(),
     };
     let members = Configuration::new([1, 2, 3].map(NodeId), []).unwrap();
-    let status = Status {
+    Status {
         last: EntryId::new(Index(12), Term(3)),
         ..Node::new(config, Stored::new(members)).unwrap().status()
-    };
+    }
+}
+
+#[test]
+fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
+    let status = status();
     for (line, expected) in [
         ("a 8 12@3", Action::Recover),
         ("b 8 12@3", Action::Halted),
@@ -129,6 +134,30 @@ fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
             |second| keeper.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
         assert_eq!([0, 4, 5].map(decide), [None, None, Some(expected)], "{line}");
     }
+}
+
+#[test]
+fn an_examination_that_hangs_is_named_and_not_begun_twice() {
+    let (status, disk) = (status(), MemDisk::new());
+    let mut old_data = old_data::OldData::new(Arc::new(directory(&disk)), ClusterId(8), 0);
+    let round = |old_data: &mut old_data::OldData| {
+        let mut care = Care::default();
+        old_data.tend(&status, &Answers::default(), &mut care);
+        (
+            care.examination,
+            Vec::from_iter(care.findings.iter().map(|it| it.cause)),
+        )
+    };
+    let (hung, _) = round(&mut old_data);
+    let rounds = Vec::from_iter((0..200).map(|_| round(&mut old_data)));
+    assert!(rounds.iter().all(|(examination, _)| examination.is_none()));
+    assert_eq!(
+        (&rounds[100].1[..], &rounds[199].1[..]),
+        (&[][..], &[crate::health::Cause::DiskHung][..])
+    );
+    old_data.on_examined(hung.unwrap());
+    let (next, causes) = round(&mut old_data);
+    assert!(next.is_some() && causes.is_empty());
 }
 
 /// Runs a process through a restore, during which this data appears. Returns whether the result is used.

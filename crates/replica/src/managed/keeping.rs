@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Care, Lifecycle, ROUND, Standing, is_whole};
+use quorate_node::managed::{Care, Examination, Lifecycle, ROUND, Standing, is_whole};
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
@@ -99,10 +99,7 @@ impl<M: Machine> Keeping<M> {
             let answers = questioner.ask(questions.await?).await;
             let kept = self.with(move |own, it, status| {
                 own.is_whole.store(is_whole(&own.snapshots), Ordering::Relaxed);
-                own.carry_out(
-                    it.keep(status, &own.snapshots, &wanted, &answers, origin.elapsed()),
-                    status,
-                );
+                own.carry_out(it.keep(status, &wanted, &answers, origin.elapsed()), status);
                 it.keeper().map(|keeper| keeper.moved().clone())
             });
             let found = kept.await??;
@@ -117,7 +114,7 @@ impl<M: Machine> Keeping<M> {
     /// Calls the lifecycle on a thread that may wait for a disk, unless the node has stopped.
     async fn with<T: Send + 'static>(
         self: &Arc<Self>,
-        call: impl FnOnce(&Self, &mut Lifecycle, &Status) -> T + Send + 'static,
+        call: impl FnOnce(&Arc<Self>, &mut Lifecycle, &Status) -> T + Send + 'static,
     ) -> Option<T> {
         let own = Arc::clone(self);
         let called = blocking(move || {
@@ -129,7 +126,27 @@ impl<M: Machine> Keeping<M> {
         called.await
     }
 
-    fn carry_out(&self, care: Care, status: &Status) {
+    /// Does a step of the examination on a thread of its own, for which neither a round nor the end of the node waits.
+    fn examine(self: &Arc<Self>, mut examination: Examination) {
+        let own = Arc::clone(self);
+        let work = move || {
+            let status = Arc::clone(&own.status.borrow());
+            examination.step(&status, &own.snapshots);
+            let mut slot = own.shared.lifecycle.lock();
+            if let Some((lifecycle, _)) = slot.as_mut().filter(|_| own.stop_signal.reason().is_none()) {
+                lifecycle.on_examined(examination);
+            }
+        };
+        // Without a thread the old data stays until the next start, and health says so.
+        let _ = std::thread::Builder::new()
+            .name("quorate-old".to_owned())
+            .spawn(work);
+    }
+
+    fn carry_out(self: &Arc<Self>, care: Care, status: &Status) {
+        if let Some(examination) = care.examination {
+            self.examine(examination);
+        }
         self.health.set("list", care.findings);
         let halted = care
             .halted

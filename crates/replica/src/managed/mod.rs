@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_node::managed::{Directory, Lifecycle};
+use quorate_node::managed::{Directory, Lifecycle, Stop};
 use quorate_wal::{DirId, OsDisk};
 
 #[doc(hidden)]
@@ -130,7 +130,7 @@ impl Managed {
     }
 
     /// True if a node has stopped for a reason that the next [`Self::start`] gets past: it needs a new id, its volume
-    /// was mounted late, or its list names a survivor.
+    /// was mounted late, or a survivor may have begun a new cluster.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // A round may wait for a disk that hangs, and the caller must not. The next start finds the reason again.
@@ -138,10 +138,16 @@ impl Managed {
             let is_listed = self.wanted().named(&self.shared.name).is_some();
             return stopped.is_directory_replaced() || is_listed && *stopped != Stopped::Shutdown;
         };
-        let lifecycle = lifecycle.as_mut().filter(|_| *stopped != Stopped::Shutdown);
-        stopped.is_directory_replaced()
-            || lifecycle
-                .is_some_and(|(lifecycle, _)| lifecycle.comes_back(stopped.is_removal(), &self.wanted()))
+        let stop = match stopped {
+            Stopped::Shutdown => return false,
+            Stopped::DirectoryReplaced(_) => return true,
+            Stopped::Removed(_) => Stop::Removed,
+            Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
+            Stopped::Failed(_) | Stopped::QueryPanicked => Stop::Failed,
+        };
+        lifecycle
+            .as_mut()
+            .is_some_and(|(lifecycle, _)| lifecycle.comes_back(stop, &self.wanted()))
     }
 
     /// Calls the lifecycle on a thread that may wait for a disk, with the directory to which `data_dir` leads now.

@@ -58,8 +58,8 @@ impl<M: Machine> Deliver for InboxDelivery<M> {
         self.inbox.complete_quietly(DriverInput::PeerBusy(peer));
     }
 
-    fn removed(&self, why: &str) {
-        self.stop_signal.seal(Stopped::Removed(why.into()));
+    fn leave(&self, why: Stopped) {
+        self.stop_signal.seal(why);
     }
 
     fn fail(&self, why: &dyn std::fmt::Display) {

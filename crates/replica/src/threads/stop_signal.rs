@@ -36,6 +36,9 @@ impl<M: Machine> StopSignal<M> {
                     tracing::error!(%why, "the node stops")
                 }
                 Stopped::Removed(why) => tracing::warn!(%why, "the node stops"),
+                Stopped::Recovered(survivor) => {
+                    tracing::warn!(%survivor, "the node stops, because a survivor has begun a new cluster")
+                }
             }
             self.inbox.stop();
         }

@@ -111,6 +111,11 @@ impl ConnectionError {
         }
     }
 
+    /// True if the peer says that it is the survivor of this node's cluster.
+    pub(super) fn says_recovered(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.recovered)
+    }
+
     /// True if the peer says that this node was a member and was removed.
     pub(super) fn says_removed(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.removed)

@@ -13,6 +13,7 @@ use super::roster::Contact;
 use super::send_queue::SendQueue;
 use super::{TransportContext, sending};
 use crate::codec::StreamKind;
+use crate::error::Stopped;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
 ///
@@ -47,15 +48,19 @@ pub(super) async fn keep_sending(
         if error.is_refused() {
             shared.deliver.peer_gone(to);
         }
-        // The attempt is over. If the peer knows that this node's data directory is an older copy, it has said so
-        // by now.
-        shared.start_checks.tried(to);
         if let Some(reason) = error.says_outdated() {
             shared.retire(&peer, reason);
         }
         if error.says_removed() {
             shared.note_removal(to);
         }
+        if error.says_recovered() && shared.admission().on_recovered() {
+            shared
+                .deliver
+                .leave(Stopped::Recovered(contact.address.as_str().into()));
+        }
+        // The attempt is over. If the peer knows a reason why this node must not vote, it has said so by now.
+        shared.start_checks.tried(to);
         // A peer that is down would otherwise be logged at each attempt.
         let reason = (Some(to), error.to_string());
         if shared.is_managed && is_part_of_healing(&shared, to, step, down_since) {

@@ -59,7 +59,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use crate::codec::{Incarnation, Refusal};
 use crate::config::{Config, Host, Observer};
-use crate::error::StartError;
+use crate::error::{StartError, Stopped};
 use crate::storage::{Identity, KnownPeers, Snapshots};
 use crate::tls::Security;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
@@ -88,8 +88,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
     fn peer_gone(&self, peer: NodeId);
     /// Messages to or from a peer wait behind large ones.
     fn peer_busy(&self, peer: NodeId);
-    /// This node was removed from the group.
-    fn removed(&self, why: &str);
+    /// This node has no place in the group any more.
+    fn leave(&self, why: Stopped);
     /// The node cannot go on.
     fn fail(&self, why: &dyn std::fmt::Display);
 }
@@ -247,7 +247,7 @@ impl TransportContext {
     /// Notes that a peer refuses this node as removed. Ends the node if most of the other voters do.
     fn note_removal(&self, peer: NodeId) {
         if self.admission().on_removed(peer, &self.roster()) {
-            self.deliver.removed(REMOVED);
+            self.deliver.leave(Stopped::Removed(REMOVED.into()));
         }
     }
 

@@ -23,7 +23,7 @@ use super::connection::ConnectionError;
 use super::{Deliver, Memory, PeerListener, Transport, TransportContext, bulk};
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::config::Config;
-use crate::error::StartError;
+use crate::error::{StartError, Stopped};
 use crate::storage::SnapshotRepair;
 
 /// Asks the other members until one has sent a snapshot, or patience ends. Blocks meanwhile.
@@ -210,7 +210,7 @@ impl Deliver for Failure {
     fn snapshot_wanted(&self) {}
     fn peer_gone(&self, _: NodeId) {}
     fn peer_busy(&self, _: NodeId) {}
-    fn removed(&self, why: &str) {
+    fn leave(&self, why: Stopped) {
         self.fail(&why);
     }
     fn fail(&self, why: &dyn Display) {

@@ -71,16 +71,19 @@ pub struct Refusal {
     pub removed: bool,
     /// True if the dialer's directory is an older copy, or has lost the end of its log.
     pub outdated: bool,
+    /// True if a person has declared the dialer's cluster lost, and the refusing node is its survivor.
+    pub recovered: bool,
 }
 
 impl Refusal {
-    /// A refusal that does not say that the dialer was removed or has an older copy.
+    /// A refusal that has no consequence for the dialer.
     #[must_use]
     pub fn because(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
             removed: false,
             outdated: false,
+            recovered: false,
         }
     }
 }
@@ -150,6 +153,8 @@ pub(super) struct WireRefusal {
     removed: bool,
     #[prost(bool, tag = "3")]
     outdated: bool,
+    #[prost(bool, tag = "4")]
+    recovered: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -185,6 +190,7 @@ impl From<&Refusal> for WireRefusal {
             reason: refusal.reason.clone(),
             removed: refusal.removed,
             outdated: refusal.outdated,
+            recovered: refusal.recovered,
         }
     }
 }
@@ -195,6 +201,7 @@ impl From<WireRefusal> for Refusal {
             reason: wire.reason,
             removed: wire.removed,
             outdated: wire.outdated,
+            recovered: wire.recovered,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_node::apply::{Applier, ApplyTask};
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Backup, Directory, Next};
+use quorate_node::storage::predecessor::{self, Predecessor};
 use quorate_node::storage::{RESTORED, bootstrap};
 use quorate_node::{Sessions, SnapshotPolicy};
 use quorate_raft::{Configuration, MemberKind, NodeId};
@@ -170,7 +171,7 @@ impl World {
             (ClusterId(self.draw_id()), NodeId(self.draw_id())),
             MemberKind::Full,
         );
-        let made = self.write_cluster(host, (&disk, &mut old), &mut new);
+        let made = self.write_cluster(host, next, (&disk, &mut old), &mut new);
         self.tell(host, || {
             format!(
                 "makes {} of {} up to {}: {made:?}",
@@ -188,6 +189,7 @@ impl World {
     fn write_cluster(
         &mut self,
         host: usize,
+        next: &Next,
         (disk, old): (&MemDisk, &mut Data),
         new: &mut Data,
     ) -> Result<(), Box<dyn Error>> {
@@ -228,7 +230,14 @@ impl World {
         (new.last, new.members) = (RESTORED, Arc::new(options.configuration.clone()));
         let folder = Folder::of(&server.shared_disk(), Directory::NEW_DATA);
         folder.create_dir("".as_ref())?;
-        Ok(bootstrap(&folder, options, &[], &mut chunks)?)
+        let (cluster, end) = (old.cluster, (*next == Next::Restore).then_some((1, 1)));
+        let text = Predecessor { cluster, end }.format();
+        Ok(bootstrap(
+            &folder,
+            options,
+            &[(predecessor::FILE, text.as_bytes())],
+            &mut chunks,
+        )?)
     }
 }
 

@@ -431,6 +431,13 @@ impl World {
         if own.is_copy {
             return Ok(());
         }
+        let knows_recovery = own.peers.as_ref().is_some_and(|it| it.was_led == Some(false));
+        ServiceRule::OneCluster.require(!(knows_recovery && status.leader.is_some()), || {
+            format!(
+                "{} has met the survivor of its cluster, and then gets a leader",
+                machine(host)
+            )
+        })?;
         let is_old = self.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));

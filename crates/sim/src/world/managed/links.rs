@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_node::admission::{Admission, Need, Objection};
 use quorate_node::codec::StreamKind;
+use quorate_node::managed::{Examination, Stop};
 use quorate_node::roster::Roster;
 use quorate_node::storage::AtAddress;
 use quorate_raft::{Configuration, EntryId, Envelope, Message, NodeId, Status};
@@ -28,6 +29,10 @@ pub(super) struct Peers {
     pub(super) reports_other_cluster: bool,
     /// The time since which its own log says that it is removed.
     pub(super) removed_since: Option<Time>,
+    /// The work on its old data, while its disk stalls.
+    pub(super) examination: Option<Examination>,
+    /// Whether it had a leader when a survivor of its cluster first refused it.
+    pub(super) was_led: Option<bool>,
     moved: BTreeMap<NodeId, String>,
 }
 
@@ -46,6 +51,8 @@ impl Peers {
             halted_at: None,
             reports_other_cluster: false,
             removed_since: None,
+            examination: None,
+            was_led: None,
             moved: BTreeMap::new(),
         }
     }
@@ -222,7 +229,20 @@ impl World {
                     .zip(self.managed.hosts[host].peers.as_ref())
                     .filter(|_| refusal.removed);
                 if own.is_some_and(|(node, peers)| node.admission.on_removed(to, &peers.roster)) {
-                    return self.leave(host, "most voters say that it was removed", true);
+                    return self.leave(host, "most voters say that it was removed", Stop::Removed);
+                }
+            }
+            Objection::Misdirected(refusal) if refusal.recovered => {
+                let node = self.running(machine(host));
+                let status = node.driver.status();
+                node.admission.note_status(&status);
+                let must_stop = node.admission.on_recovered();
+                let peers = self.host_mut(host).peers.as_mut().expect("the node runs");
+                peers.was_led.get_or_insert(status.leader.is_some());
+                if must_stop {
+                    let stop = Stop::Recovered(peers.roster.contacts()[&to].address.clone());
+                    self.reach(HealingMark::SurvivorMet);
+                    return self.leave(host, "a survivor has begun a new cluster", stop);
                 }
             }
             Objection::Unproven(_) if self.host(host).is_copy => self.reach(HealingMark::CopyRefused),
@@ -238,7 +258,11 @@ impl World {
                 self.reach(HealingMark::Retired);
                 // A disk that refuses this makes the process exit, and the next start is refused again.
                 let _ = self.running(machine(host)).progress.retire(&proof.to_string());
-                return self.leave(host, "a peer knows that its directory is an old copy", false);
+                return self.leave(
+                    host,
+                    "a peer knows that its directory is an old copy",
+                    Stop::Failed,
+                );
             }
             Objection::Need(_)
             | Objection::Misdirected(_)

@@ -47,6 +47,7 @@ marks! {
     RoomMade "room-made" "Old data was deleted early, because two other voters had it.";
     RepairedFromOldData "repaired-from-old-data" "A member got a snapshot that lacked records, and took them from its old data.";
     RashLine "rash-line" "The person named a survivor while the others were only switched off.";
+    SurvivorMet "survivor-met" "A member without a leader stopped, because a survivor of its cluster refused it.";
     RecoveryDropped "recovery-dropped" "A recovery or a restore failed, or its result was not used.";
     BackupUnread "backup-unread" "Empty processes waited because the backup could not be read.";
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";

@@ -20,7 +20,7 @@ impl World {
             3..10 => self.mistype(host, lasts, rng),
             10 => self.mount_late(host, lasts),
             12..14 if self.seed % 7 == 3 => self.start_on_copy(host, lasts, rng),
-            11 => self.recover_rashly(host, lasts),
+            11 => self.recover_rashly(host, lasts, rng),
             _ => {}
         }
     }
@@ -163,8 +163,8 @@ impl World {
         self.later(lasts, Event::Undo(host));
     }
 
-    /// Names a host as the survivor while the others are only switched off. The line stays.
-    fn recover_rashly(&mut self, host: usize, lasts: Duration) {
+    /// Names a host as the survivor while the others are only switched off. The line stays, and may reach them late.
+    fn recover_rashly(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
         let (own, person) = (self.host(host), &self.managed.person);
         let data = own
             .volume
@@ -179,10 +179,17 @@ impl World {
         self.reach(HealingMark::RashLine);
         (self.managed.ledger.rash_line, self.managed.person.recovery) = (Some(line.clone()), Some(line));
         self.managed.person.edition += 1;
+        let (edition, list) = (self.managed.person.edition, self.managed.person.list());
+        let (off, is_late) = (lasts + Duration::from_secs(4), rng.below(3) == 0);
         for other in Vec::from_iter(self.hosts()) {
-            self.on_list(other, self.managed.person.edition, self.managed.person.list());
+            if other != host && is_late {
+                self.note_list(other);
+                self.later(2 * off, Event::List(other, edition, Arc::clone(&list)));
+            } else {
+                self.on_list(other, edition, Arc::clone(&list));
+            }
             if other != host {
-                self.crash(other, lasts + Duration::from_secs(4));
+                self.crash(other, off);
             }
         }
     }

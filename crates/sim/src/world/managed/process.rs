@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
 use quorate_node::managed::{
-    Answers, Care, Directory, Inputs, Lifecycle, Next, Place, ROUND, Standing, State, Wait, Wanted,
+    Answers, Care, Directory, Inputs, Lifecycle, Next, Place, ROUND, Standing, State, Stop, Wait, Wanted,
 };
 use quorate_node::storage::{Allowance, Damage, StorageError, identity};
 use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status};
@@ -83,8 +83,8 @@ impl World {
         Directory::new(disk, machine(host).to_string(), Box::new(|| Ok(Box::new(()))))
     }
 
-    /// Stops a node by its own decision. `is_removal` is as for [`Lifecycle::comes_back`].
-    pub(super) fn leave(&mut self, host: usize, reason: &str, is_removal: bool) -> Checked {
+    /// Stops a node by its own decision.
+    pub(super) fn leave(&mut self, host: usize, reason: &str, stop: Stop) -> Checked {
         self.tell(host, || format!("stops: {reason}"));
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
@@ -92,7 +92,7 @@ impl World {
         if own
             .lifecycle
             .as_mut()
-            .is_some_and(|it| it.comes_back(is_removal, &own.list))
+            .is_some_and(|it| it.comes_back(stop, &own.list))
         {
             self.plan(host, Next::Retry);
         } else if own.lifecycle.take().is_some() && own.is_listed() {
@@ -213,7 +213,7 @@ impl World {
         let lifecycle = own.lifecycle.as_mut().expect("the process runs");
         if let Some(reason) = lifecycle.on_started((cluster, &status), progress, timeout, least_free) {
             own.volume.data_mut().map(Data::refuse);
-            return self.leave(host, reason, true);
+            return self.leave(host, reason, Stop::Removed);
         }
         if status.configuration.has_quorum(|it| it == status.id) {
             self.note_part_taken(host);
@@ -390,13 +390,19 @@ impl World {
     fn keep(&mut self, host: usize, list: &Wanted, answers: &Answers) -> Checked {
         let node = self.running(machine(host));
         let (status, snapshots, now) = (node.driver.status(), node.snapshots.clone(), self.now());
+        let is_stalled = self.servers[&machine(host)].stalled_until > now;
         let own = self.host_mut(host);
         let (lifecycle, peers) = own
             .lifecycle
             .as_mut()
             .zip(own.peers.as_mut())
             .expect("the node runs");
-        let care = lifecycle.keep(&status, &snapshots, list, answers, now.since(Time::START));
+        let mut care = lifecycle.keep(&status, list, answers, now.since(Time::START));
+        peers.examination = peers.examination.take().or(care.examination.take());
+        if let Some(mut examination) = peers.examination.take_if(|_| !is_stalled) {
+            examination.step(&status, &snapshots);
+            lifecycle.on_examined(examination);
+        }
         peers.set_moved(lifecycle.keeper().expect("the node runs").moved());
         let is_removed = status.removed && status.role != RoleKind::Leader;
         peers.removed_since = is_removed.then(|| peers.removed_since.unwrap_or(now));
@@ -424,7 +430,7 @@ impl World {
             .or(has_left.then_some("its log says that it was removed"))
         {
             self.reach(HealingMark::GivenUp);
-            return self.leave(host, reason, true);
+            return self.leave(host, reason, Stop::Removed);
         }
         let Some(target) = care.change else { return Ok(()) };
         self.lie_in_wait(host);
