@@ -2,6 +2,7 @@
 
 use super::failure::Failure;
 use bytes::Bytes;
+use quorate_etcd_api::etcdserverpb::RangeRequest;
 use std::ffi::OsString;
 use std::num::{IntErrorKind, ParseIntError};
 use std::os::unix::ffi::OsStringExt;
@@ -46,6 +47,15 @@ impl Keys {
             range_end: ZERO,
         }
     }
+
+    /// The request that reads these keys.
+    pub(super) fn request(self) -> RangeRequest {
+        RangeRequest {
+            key: self.key,
+            range_end: self.range_end,
+            ..RangeRequest::default()
+        }
+    }
 }
 
 /// The first key after all that begin with `prefix`; a zero byte if there is none.
@@ -72,6 +82,16 @@ pub(super) fn bytes(argument: &OsString) -> Bytes {
 /// An argument as text. Bytes that are not UTF-8 are replaced.
 pub(super) fn text(argument: &OsString) -> String {
     argument.to_string_lossy().into_owned()
+}
+
+/// The arguments of a command that takes `N` of them, as texts.
+///
+/// # Errors
+///
+/// With `message` if there are more or fewer.
+pub(super) fn exactly<const N: usize>(words: &[OsString], message: &str) -> Result<[String; N], Failure> {
+    let words: &[OsString; N] = words.try_into().map_err(|_| Failure::arguments(message))?;
+    Ok(words.each_ref().map(text))
 }
 
 /// Parses a signed number.

@@ -10,17 +10,17 @@ use super::failure::{self, Failure, code};
 use super::flags::Global;
 use crate::endpoint::{Target, Tls, cause, staggered, target, wait_until_served, without_user};
 use crate::login::{AuthenticatedChannel, Token};
-use crate::output;
+use crate::{output, terminal};
 use futures::StreamExt;
 use futures::future::join_all;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::AuthenticateRequest;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
+use quorate_etcd_api::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -58,6 +58,23 @@ pub(super) enum Credentials {
     },
     /// A token that was made elsewhere. It is sent as it is.
     Token(AsciiMetadataValue),
+}
+
+impl Credentials {
+    /// The credentials of a user given as `NAME` or `NAME:PASSWORD`, or `None` without one. A password that is not
+    /// given is asked for with `question`.
+    pub(super) fn of_user(user: &str, password: &str, question: &str) -> Result<Option<Self>, Failure> {
+        let (name, password) = match (user, password) {
+            ("", _) => return Ok(None),
+            (user, "") => match user.split_once(':') {
+                Some((name, password)) => (name, password.to_string()),
+                None => (user, terminal::secret(question)?),
+            },
+            (user, password) => (user, password.to_string()),
+        };
+        let name = name.to_string();
+        Ok(Some(Self::Password { name, password }))
+    }
 }
 
 #[derive(Default)]
@@ -193,6 +210,12 @@ impl Client {
             .await
     }
 
+    /// Reads keys. It fails as [`Self::ask`] does.
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        let range = async |service| kv(service).range(request.clone()).await;
+        self.ask(Idempotency::Idempotent, range).await
+    }
+
     /// Like [`Self::ask`], with another time limit.
     ///
     /// # Errors
@@ -241,7 +264,7 @@ impl Client {
                 // Log in again, but only once: a token that is refused right after its login stays refused.
                 is_token_new = true;
                 self.forget_token();
-            } else if status.code() == Code::Unavailable || failure::is_of_connection(&status) {
+            } else if failure::is_unavailable(&status) {
                 self.leave(&status);
                 match effect {
                     Idempotency::Idempotent => sleep(PAUSE).await,

@@ -126,6 +126,11 @@ pub(super) fn is_of_connection(status: &Status) -> bool {
     status.source().is_some()
 }
 
+/// True if the endpoint cannot serve a request now, while another one may.
+pub(super) fn is_unavailable(status: &Status) -> bool {
+    status.code() == Code::Unavailable || is_of_connection(status)
+}
+
 /// The name of a code in Go.
 fn name(code: Code) -> String {
     match code == Code::Cancelled {

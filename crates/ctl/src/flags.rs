@@ -9,7 +9,6 @@ use super::connection::Credentials;
 use super::discovery;
 use super::failure::{Failure, code};
 use super::print::{Format, Printer};
-use super::terminal;
 use crate::duration;
 use crate::endpoint::{Tls, without_user};
 use crate::{authorities, list, output};
@@ -249,18 +248,7 @@ impl Global {
                 .map_err(|_| Failure::arguments("--auth-jwt-token has characters that no token can have"))?;
             return Ok(Some(Credentials::Token(token)));
         }
-        let (name, password) = match (self.user.as_str(), self.password.as_str()) {
-            ("", _) => return Ok(None),
-            (user, "") => match user.split_once(':') {
-                Some((name, password)) => (name, password.to_string()),
-                None => (user, terminal::secret("Password: ")?),
-            },
-            (user, password) => (user, password.to_string()),
-        };
-        Ok(Some(Credentials::Password {
-            name: name.to_string(),
-            password,
-        }))
+        Credentials::of_user(&self.user, &self.password, "Password: ")
     }
 
     /// The TLS settings for gRPC.
@@ -323,7 +311,7 @@ pub(super) struct TlsFiles {
 }
 
 impl TlsFiles {
-    fn is_any(&self) -> bool {
+    pub(super) fn is_any(&self) -> bool {
         self.authorities.is_some() || self.certificate.is_some() || self.key.is_some()
     }
 

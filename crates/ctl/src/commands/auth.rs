@@ -85,14 +85,13 @@ impl Report for AuthStatusResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         text.field("Enabled", self.enabled);
         text.field("AuthRevision", self.auth_revision);
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .flag("enabled", self.enabled)
             .number("authRevision", self.auth_revision)
             .end()
@@ -190,30 +189,24 @@ impl User {
         match self {
             Self::Add(add) => add.run(client, printer).await,
             Self::Delete { words } => {
-                let name = only(words, "user delete command requires user name as its argument")?;
+                let [name] = args::exactly(words, "user delete command requires user name as its argument")?;
                 let request = AuthUserDeleteRequest { name: name.clone() };
                 let delete = async |service| auth(service).user_delete(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, delete).await?;
-                done(
-                    printer,
-                    &response,
-                    response.header.as_ref(),
-                    format!("User {name} deleted"),
-                )
+                let line = format!("User {name} deleted");
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::Get { words, detail } => {
-                let name = only(words, "user get command requires user name as its argument")?;
+                let [name] = args::exactly(words, "user get command requires user name as its argument")?;
                 get(client, printer, name, *detail).await
             }
             Self::List { words } => {
-                if !words.is_empty() {
-                    return Err(Failure::arguments("user list command requires no arguments"));
-                }
+                let [] = args::exactly(words, "user list command requires no arguments")?;
                 let list = async |service| auth(service).user_list(AuthUserListRequest {}).await;
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
             }
             Self::Passwd { words, interactive } => {
-                let name = only(words, "user passwd command requires user name as its argument")?;
+                let [name] = args::exactly(words, "user passwd command requires user name as its argument")?;
                 let password = new_password(&name, *interactive)?;
                 let request = AuthUserChangePasswordRequest {
                     name,
@@ -222,75 +215,34 @@ impl User {
                 };
                 let change = async |service| auth(service).user_change_password(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, change).await?;
-                done(
-                    printer,
-                    &response,
-                    response.header.as_ref(),
-                    "Password updated".to_string(),
-                )
+                let line = "Password updated".to_string();
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::GrantRole { words } => {
                 let message = "user grant command requires user name and role name as its argument";
-                let (user, role) = pair(words, message)?;
+                let [user, role] = args::exactly(words, message)?;
                 let line = format!("Role {role} is granted to user {user}");
                 let request = AuthUserGrantRoleRequest { user, role };
                 let grant = async |service| auth(service).user_grant_role(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, grant).await?;
-                done(printer, &response, response.header.as_ref(), line)
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::RevokeRole { words } => {
                 let message = "user revoke-role requires user name and role name as its argument";
-                let (name, role) = pair(words, message)?;
+                let [name, role] = args::exactly(words, message)?;
                 let line = format!("Role {role} is revoked from user {name}");
                 let request = AuthUserRevokeRoleRequest { name, role };
                 let revoke = async |service| auth(service).user_revoke_role(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, revoke).await?;
-                done(printer, &response, response.header.as_ref(), line)
+                printer.print(&Done::new(&response, response.header, line))
             }
         }
     }
 }
 
-/// Prints an answer that only has a header.
-///
-/// # Errors
-///
-/// As [`Printer::print`].
-pub(super) fn done<M: Message>(
-    printer: Printer,
-    message: &M,
-    header: Option<&quorate_etcd_api::etcdserverpb::ResponseHeader>,
-    line: String,
-) -> Result<(), Failure> {
-    printer.print(&Done {
-        header,
-        message,
-        line,
-    })
-}
-
-/// Returns the only argument.
-///
-/// # Errors
-///
-/// With `message` if there is not exactly one.
-pub(super) fn only(words: &[OsString], message: &str) -> Result<String, Failure> {
-    match words {
-        [word] => Ok(args::text(word)),
-        _ => Err(Failure::arguments(message)),
-    }
-}
-
-fn pair(words: &[OsString], message: &str) -> Result<(String, String), Failure> {
-    match words {
-        [first, second] => Ok((args::text(first), args::text(second))),
-        _ => Err(Failure::arguments(message)),
-    }
-}
-
 impl Add {
     async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
-        let word = only(&self.words, "user add command requires user name as its argument")?;
+        let [word] = args::exactly(&self.words, "user add command requires user name as its argument")?;
         let (name, password) = match (word.split_once(':'), self.new_user_password.as_str()) {
             _ if self.no_password => (word.clone(), String::new()),
             (_, given @ ("" | _)) if !given.is_empty() => (word.clone(), given.to_string()),
@@ -310,12 +262,8 @@ impl Add {
         };
         let add = async |service| auth(service).user_add(request.clone()).await;
         let response = client.ask(Idempotency::NotIdempotent, add).await?;
-        done(
-            printer,
-            &response,
-            response.header.as_ref(),
-            format!("User {name} created"),
-        )
+        let line = format!("User {name} created");
+        printer.print(&Done::new(&response, response.header, line))
     }
 }
 
@@ -370,15 +318,14 @@ impl Report for UserRoles<'_> {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.response.header.as_ref());
+        text.header(self.response.header);
         for role in &self.response.roles {
             text.quoted("Role", role.as_bytes());
         }
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.response.header.as_ref())
+        Object::with_header(self.response.header)
             .list("roles", self.response.roles.iter().map(|role| json::text(role)))
             .end()
     }
@@ -394,15 +341,14 @@ impl Report for AuthUserListResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         for user in &self.users {
             text.quoted("User", user.as_bytes());
         }
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .list("users", self.users.iter().map(|user| json::text(user)))
             .end()
     }

@@ -42,12 +42,8 @@ pub(crate) struct Perf {
     /// Prefix of the keys to write
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-perf/")]
     prefix: String,
-    /// Compact the history when the check is done
-    #[arg(long)]
-    auto_compact: bool,
-    /// Defragment all endpoints when the check is done
-    #[arg(long)]
-    auto_defrag: bool,
+    #[command(flatten)]
+    cleanup: Cleanup,
 }
 
 /// The load of a check.
@@ -76,33 +72,13 @@ impl Check {
 
 impl Perf {
     async fn run(&self, client: &Client) -> Result<(), Failure> {
-        let load = match self.load.to_lowercase().as_str() {
-            "s" | "small" => Load {
-                rate: 150,
-                clients: 50,
-            },
-            "m" | "medium" => Load {
-                rate: 1000,
-                clients: 200,
-            },
-            "l" | "large" => Load {
-                rate: 8000,
-                clients: 500,
-            },
-            "xl" | "xlarge" => Load {
-                rate: 15_000,
-                clients: 1000,
-            },
-            other => {
-                let message = format!("unknown load option {other}");
-                return Err(Failure::with(code::BAD_FEATURE, message));
-            }
-        };
+        let loads = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
+        let load = by_size(&self.load, loads.map(|(rate, clients)| Load { rate, clients }))?;
         refuse_existing(client, &self.prefix).await?;
         let started = Instant::now();
         let outcome = measure(client, load, &self.prefix).await;
         let took = started.elapsed();
-        self.cleaning().clean_up(client).await?;
+        self.cleanup.run(client, &self.prefix).await?;
         let (text, is_good) = verdict(load, &outcome, took);
         output::print(&text)?;
         match is_good {
@@ -110,12 +86,23 @@ impl Perf {
             false => Err(Failure::Silent(code::ERROR)),
         }
     }
+}
 
-    fn cleaning(&self) -> Cleanup<'_> {
-        Cleanup {
-            prefix: &self.prefix,
-            steps: steps(self.auto_compact, self.auto_defrag),
-        }
+/// The load that `--load` names, out of a small, a medium, a large and a very large one.
+///
+/// # Errors
+///
+/// If it names none of them.
+pub(super) fn by_size<T>(name: &str, [small, medium, large, very_large]: [T; 4]) -> Result<T, Failure> {
+    match name.to_lowercase().as_str() {
+        "s" | "small" => Ok(small),
+        "m" | "medium" => Ok(medium),
+        "l" | "large" => Ok(large),
+        "xl" | "xlarge" => Ok(very_large),
+        other => Err(Failure::with(
+            code::BAD_FEATURE,
+            format!("unknown load option {other}"),
+        )),
     }
 }
 
@@ -125,15 +112,11 @@ impl Perf {
 ///
 /// If there is such a key.
 pub(super) async fn refuse_existing(client: &Client, prefix: &str) -> Result<(), Failure> {
-    let Keys { key, range_end } = Keys::prefixed(prefix.to_owned());
     let request = RangeRequest {
-        key,
-        range_end,
         limit: 1,
-        ..RangeRequest::default()
+        ..Keys::prefixed(prefix.to_owned()).request()
     };
-    let range = async |service| kv(service).range(request.clone()).await;
-    match client.ask(Idempotency::Idempotent, range).await?.kvs.is_empty() {
+    match client.range(request).await?.kvs.is_empty() {
         true => Ok(()),
         false => Err(Failure::with(
             code::INVALID_INPUT,
@@ -142,51 +125,34 @@ pub(super) async fn refuse_existing(client: &Client, prefix: &str) -> Result<(),
     }
 }
 
-/// The cleanup after a check: its keys are deleted, then `steps` follow.
-pub(super) struct Cleanup<'a> {
-    pub(super) prefix: &'a str,
-    pub(super) steps: Vec<Step>,
+/// The cleanup after a check: its keys are deleted, then the steps that these flags ask for follow.
+#[derive(Args)]
+pub(super) struct Cleanup {
+    /// Compact the history when the check is done
+    #[arg(long)]
+    auto_compact: bool,
+    /// Defragment all endpoints when the check is done
+    #[arg(long)]
+    auto_defrag: bool,
 }
 
-/// An optional step of [`Cleanup`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Compacts the history.
-    Compact,
-    /// Defragments all endpoints.
-    Defragment,
-}
-
-/// The steps that flags ask for.
-pub(super) fn steps(compact: bool, defragment: bool) -> Vec<Step> {
-    let asked = [(compact, Step::Compact), (defragment, Step::Defragment)];
-    asked
-        .into_iter()
-        .filter_map(|(is_asked, step)| is_asked.then_some(step))
-        .collect()
-}
-
-impl Cleanup<'_> {
-    /// Cleans up.
+impl Cleanup {
+    /// Cleans up after a check that has written keys with this prefix.
     ///
     /// # Errors
     ///
     /// If the server refuses a part of it.
-    pub(super) async fn clean_up(self, client: &Client) -> Result<(), Failure> {
-        let deleted = delete(client, self.prefix).await?;
-        for step in self.steps {
-            match step {
-                Step::Compact => {
-                    let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
-                    compact(client, revision, true).await?;
-                    output::print(&format!("Compacted with revision {revision}\n"))?;
-                }
-                Step::Defragment => {
-                    for endpoint in client.endpoints() {
-                        defragment(&client.at(vec![endpoint.clone()])?).await?;
-                        output::print(&format!("Defragmented {endpoint:?}\n"))?;
-                    }
-                }
+    pub(super) async fn run(&self, client: &Client, prefix: &str) -> Result<(), Failure> {
+        let deleted = delete(client, prefix).await?;
+        if self.auto_compact {
+            let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
+            compact(client, revision, true).await?;
+            output::print(&format!("Compacted with revision {revision}\n"))?;
+        }
+        if self.auto_defrag {
+            for endpoint in client.endpoints() {
+                defragment(&client.at(vec![endpoint.clone()])?).await?;
+                output::print(&format!("Defragmented {endpoint:?}\n"))?;
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! The result is the growth of the process's resident memory, which the endpoint's own metrics report.
 
-use super::check::{Cleanup, refuse_existing, steps};
+use super::check::{Cleanup, by_size, refuse_existing};
 use crate::connection::{Client, Idempotency, kv};
 use crate::endpoint;
 use crate::failure::{Failure, code};
@@ -30,26 +30,14 @@ pub(crate) struct Datascale {
     /// Prefix of the keys to write
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-datascale/")]
     prefix: String,
-    /// Compact the history when the check is done
-    #[arg(long)]
-    auto_compact: bool,
-    /// Defragment all endpoints when the check is done
-    #[arg(long)]
-    auto_defrag: bool,
+    #[command(flatten)]
+    cleanup: Cleanup,
 }
 
 impl Datascale {
     pub(super) async fn run(&self, flags: &Global, client: &Client) -> Result<(), Failure> {
-        let (keys, clients) = match self.load.to_lowercase().as_str() {
-            "s" | "small" => (10_000_u64, 50),
-            "m" | "medium" => (100_000, 200),
-            "l" | "large" => (1_000_000, 500),
-            "xl" | "xlarge" => (3_000_000, 1000),
-            other => {
-                let message = format!("unknown load option {other}");
-                return Err(Failure::with(code::BAD_FEATURE, message));
-            }
-        };
+        let loads = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
+        let (keys, clients) = by_size(&self.load, loads)?;
         refuse_existing(client, &self.prefix).await?;
         let before = self.memory(flags, "before").await?;
         output::print(&format!(
@@ -57,11 +45,7 @@ impl Datascale {
         ))?;
         let failures = self.write(client, keys, clients).await;
         let after = self.memory(flags, "after").await?;
-        let cleaning = Cleanup {
-            prefix: &self.prefix,
-            steps: steps(self.auto_compact, self.auto_defrag),
-        };
-        cleaning.clean_up(client).await?;
+        self.cleanup.run(client, &self.prefix).await?;
         if failures.is_empty() {
             let used = (after - before) / f64::from(1 << 20);
             let verdict = format!("PASS: Approximate system memory used : {used:.2} MB.\n");

@@ -1,10 +1,10 @@
 //! `elect`: campaigns, then leads until it is interrupted; or shows who leads.
 
 use super::kv::Range;
-use super::queue::{Interrupts, Session, prefix, read};
+use super::queue::{Interrupts, Session, prefix};
 use super::watch::Changes;
 use crate::args::{self, Keys};
-use crate::connection::{Client, Idempotency, kv};
+use crate::connection::Client;
 use crate::failure::Failure;
 use crate::print::Printer;
 use bytes::Bytes;
@@ -57,7 +57,7 @@ async fn campaign(
     let lead = async {
         tokio::select! {
             head = session.enter_queue(name.as_bytes(), args::bytes(proposal)) => {
-                let response = read(client, head?.key).await?;
+                let response = client.range(Keys::one(head?.key).request()).await?;
                 if response.kvs.is_empty() {
                     return Err(Failure::error("no leader"));
                 }
@@ -145,17 +145,13 @@ async fn follow(
 }
 
 async fn first(client: &Client, prefix: &[u8]) -> Result<RangeResponse, Failure> {
-    let Keys { key, range_end } = Keys::prefixed(prefix.to_vec());
     let request = RangeRequest {
-        key,
-        range_end,
         limit: 1,
         sort_order: SortOrder::Ascend.into(),
         sort_target: SortTarget::Create.into(),
-        ..RangeRequest::default()
+        ..Keys::prefixed(prefix.to_vec()).request()
     };
-    let range = async |service| kv(service).range(request.clone()).await;
-    client.ask(Idempotency::Idempotent, range).await
+    client.range(request).await
 }
 
 /// Waits for the first candidate after the revision `at`, at which there was none. `None` if the watch is

@@ -1,7 +1,8 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
 use super::member;
-use crate::connection::{Client, Idempotency, kv, maintenance};
+use crate::args::Keys;
+use crate::connection::{Client, Idempotency, maintenance};
 use crate::failure::{Failure, code};
 use crate::flags::Global;
 use crate::print::json::{self, Object};
@@ -13,8 +14,7 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, RangeRequest, StatusRequest,
-    StatusResponse,
+    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, StatusRequest, StatusResponse,
 };
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
@@ -201,12 +201,7 @@ async fn health(client: &Client, endpoints: Vec<String>, printer: Printer) -> Re
 
 async fn examine(client: &Client, endpoint: String) -> Health {
     let started = Instant::now();
-    let request = RangeRequest {
-        key: "health".into(),
-        ..RangeRequest::default()
-    };
-    let range = async |service| kv(service).range(request.clone()).await;
-    let answer = client.ask(Idempotency::Idempotent, range).await;
+    let answer = client.range(Keys::one("health").request()).await;
     let took = started.elapsed();
     let mut warnings = Vec::new();
     let error = match answer {
@@ -286,10 +281,6 @@ impl Report for Healths {
         }))
     }
 
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
-    }
-
     fn table(&self) -> Option<Table> {
         let row = |health: &Health| {
             vec![
@@ -365,7 +356,7 @@ impl Report for Statuses {
 
     fn fields(&self, text: &mut Text) {
         for (endpoint, status) in &self.0 {
-            text.header(status.header.as_ref());
+            text.header(status.header);
             text.quoted("Version", status.version.as_bytes());
             text.field("DBSize", status.db_size);
             text.field("Leader", status.leader);
@@ -381,8 +372,7 @@ impl Report for Statuses {
 
     fn json(&self, _: bool) -> String {
         json::list(self.0.iter().map(|(endpoint, status)| {
-            let status = Object::new()
-                .header("header", status.header.as_ref())
+            let status = Object::with_header(status.header)
                 .text("version", &status.version)
                 .number("dbSize", status.db_size)
                 .number("leader", status.leader)
@@ -397,10 +387,6 @@ impl Report for Statuses {
                 .always("Status", status.end())
                 .end()
         }))
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
     }
 
     fn table(&self) -> Option<Table> {
@@ -437,7 +423,7 @@ impl Report for Hashes {
 
     fn fields(&self, text: &mut Text) {
         for (endpoint, hash) in &self.0 {
-            text.header(hash.header.as_ref());
+            text.header(hash.header);
             text.quoted("Endpoint", endpoint.as_bytes());
             text.field("Hash", hash.hash);
             text.line("");
@@ -446,8 +432,7 @@ impl Report for Hashes {
 
     fn json(&self, _: bool) -> String {
         json::list(self.0.iter().map(|(endpoint, hash)| {
-            let hash = Object::new()
-                .header("header", hash.header.as_ref())
+            let hash = Object::with_header(hash.header)
                 .number("hash", hash.hash)
                 .number("compact_revision", hash.compact_revision);
             Object::new()
@@ -455,10 +440,6 @@ impl Report for Hashes {
                 .always("HashKV", hash.end())
                 .end()
         }))
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        None
     }
 
     fn table(&self) -> Option<Table> {

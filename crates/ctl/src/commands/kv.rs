@@ -207,10 +207,7 @@ impl Get {
         }
         printer.has_no_table()?;
         let response = match self.stream {
-            false => {
-                let get = async |service| kv(service).range(request.clone()).await;
-                client.ask(Idempotency::Idempotent, get).await?
-            }
+            false => client.range(request).await?,
             true => {
                 let get = async |service| in_parts(service, request.clone()).await;
                 client.ask(Idempotency::Idempotent, get).await?
@@ -335,10 +332,8 @@ pub(crate) struct Compaction {
 
 impl Compaction {
     pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
-        let [revision] = self.words.as_slice() else {
-            return Err(Failure::arguments("compaction command needs 1 argument"));
-        };
-        let revision = args::signed(&args::text(revision), 10).map_err(Failure::error)?;
+        let [revision] = args::exactly(&self.words, "compaction command needs 1 argument")?;
+        let revision = args::signed(&revision, 10).map_err(Failure::error)?;
         compact(client, revision, self.physical).await?;
         Ok(output::print(&format!("compacted revision {revision}\n"))?)
     }
@@ -375,15 +370,14 @@ impl Report for PutResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         if let Some(kv) = &self.prev_kv {
             text.key_value_fields("Prev", kv);
         }
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .maybe("prev_kv", self.prev_kv.as_ref().map(json::key_value))
             .end()
     }
@@ -420,7 +414,7 @@ impl Report for Range<'_> {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.response.header.as_ref());
+        text.header(self.response.header);
         for kv in &self.response.kvs {
             text.key_value_fields("", kv);
         }
@@ -429,8 +423,7 @@ impl Report for Range<'_> {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.response.header.as_ref())
+        Object::with_header(self.response.header)
             .list("kvs", self.response.kvs.iter().map(json::key_value))
             .flag("more", self.response.more)
             .number("count", self.response.count)
@@ -449,7 +442,7 @@ impl Report for DeleteRangeResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         text.field("Deleted", self.deleted);
         for kv in &self.prev_kvs {
             text.key_value_fields("Prev", kv);
@@ -457,8 +450,7 @@ impl Report for DeleteRangeResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .number("deleted", self.deleted)
             .list("prev_kvs", self.prev_kvs.iter().map(json::key_value))
             .end()

@@ -12,7 +12,7 @@ use prost::Message;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
@@ -73,35 +73,22 @@ impl Lease {
         printer.has_no_table()?;
         match self {
             Self::Grant { words } => {
-                let [ttl] = words.as_slice() else {
-                    return Err(Failure::arguments("lease grant command needs TTL argument"));
-                };
-                let ttl = args::signed(&args::text(ttl), 10);
+                let [ttl] = args::exactly(words, "lease grant command needs TTL argument")?;
+                let ttl = args::signed(&ttl, 10);
                 let ttl = ttl.map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
                 printer.print(&grant(client, ttl).await?)
             }
             Self::Revoke { words } => {
-                let [id] = words.as_slice() else {
-                    return Err(Failure::arguments("lease revoke command needs 1 argument"));
-                };
-                let id = lease_id(id)?;
+                let id = lease_id(words, "lease revoke command needs 1 argument")?;
                 let revoke = async |service| lease(service).lease_revoke(LeaseRevokeRequest { id }).await;
                 let response = client.ask(Idempotency::NotIdempotent, revoke).await;
                 let wrap = |text: &str| format!("failed to revoke lease ({text})");
                 let response = response.map_err(|failure| failure.within(wrap))?;
-                printer.print(&Done {
-                    header: response.header.as_ref(),
-                    message: &response,
-                    line: format!("lease {id:016x} revoked"),
-                })
+                let line = format!("lease {id:016x} revoked");
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::Timetolive { words, keys } => {
-                let [id] = words.as_slice() else {
-                    return Err(Failure::arguments(
-                        "lease timetolive command needs lease ID as argument",
-                    ));
-                };
-                let id = lease_id(id)?;
+                let id = lease_id(words, "lease timetolive command needs lease ID as argument")?;
                 let request = LeaseTimeToLiveRequest { id, keys: *keys };
                 let ask = async |service| lease(service).lease_time_to_live(request).await;
                 let response = client.ask(Idempotency::Idempotent, ask).await?;
@@ -115,12 +102,7 @@ impl Lease {
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
             }
             Self::KeepAlive { words, once } => {
-                let [id] = words.as_slice() else {
-                    return Err(Failure::arguments(
-                        "lease keep-alive command needs lease ID as argument",
-                    ));
-                };
-                let id = lease_id(id)?;
+                let id = lease_id(words, "lease keep-alive command needs lease ID as argument")?;
                 match once {
                     true => keep_alive_once(client, id, printer).await,
                     false => {
@@ -133,8 +115,10 @@ impl Lease {
     }
 }
 
-fn lease_id(word: &OsString) -> Result<i64, Failure> {
-    args::lease(&args::text(word), "lease ID arg")
+/// The lease that the only argument names. `message` is the error for another number of arguments.
+fn lease_id(words: &[OsString], message: &str) -> Result<i64, Failure> {
+    let [id] = args::exactly(words, message)?;
+    args::lease(&id, "lease ID arg")
 }
 
 /// Creates a lease.
@@ -214,14 +198,6 @@ async fn renew(client: &Client, id: i64, limit: Duration) -> Result<LeaseKeepAli
     client.ask_within(limit, Idempotency::Idempotent, renew).await
 }
 
-/// A JSON object that begins with the fields of a header.
-fn flat(header: Option<&ResponseHeader>) -> Object {
-    match header {
-        Some(header) => Object::new().header_fields(header),
-        None => Object::new(),
-    }
-}
-
 impl Report for LeaseGrantResponse {
     fn simple(&self, text: &mut Text) {
         text.line(format_args!(
@@ -231,13 +207,13 @@ impl Report for LeaseGrantResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         text.field("ID", self.id);
         text.field("TTL", self.ttl);
     }
 
     fn json(&self, _: bool) -> String {
-        flat(self.header.as_ref())
+        Object::with_header_fields(self.header)
             .always("ID", self.id)
             .always("TTL", self.ttl)
             .always("Error", json::text(&self.error))
@@ -258,13 +234,13 @@ impl Report for LeaseKeepAliveResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         text.field("ID", self.id);
         text.field("TTL", self.ttl);
     }
 
     fn json(&self, _: bool) -> String {
-        flat(self.header.as_ref())
+        Object::with_header_fields(self.header)
             .always("ID", self.id)
             .always("TTL", self.ttl)
             .end()
@@ -304,7 +280,7 @@ impl Report for TimeToLive<'_> {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.response.header.as_ref());
+        text.header(self.response.header);
         text.field("ID", self.response.id);
         text.field("TTL", self.response.ttl);
         text.field("GrantedTTL", self.response.granted_ttl);
@@ -318,7 +294,7 @@ impl Report for TimeToLive<'_> {
             [] => "null".to_string(),
             keys => json::list(keys.iter().map(|key| json::base64(key))),
         };
-        flat(self.response.header.as_ref())
+        Object::with_header_fields(self.response.header)
             .always("id", self.response.id)
             .always("ttl", self.response.ttl)
             .always("granted-ttl", self.response.granted_ttl)
@@ -340,7 +316,7 @@ impl Report for LeaseLeasesResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         for lease in &self.leases {
             text.field("ID", lease.id);
         }
@@ -348,7 +324,7 @@ impl Report for LeaseLeasesResponse {
 
     fn json(&self, _: bool) -> String {
         let lease = |id: i64| Object::new().always("id", id).end();
-        flat(self.header.as_ref())
+        Object::with_header_fields(self.header)
             .always(
                 "leases",
                 json::list(self.leases.iter().map(|status| lease(status.id))),

@@ -1,8 +1,9 @@
 //! `lock`: holds a lock until it is interrupted, or while a command runs.
 
 use super::kv::Range;
-use super::queue::{Head, Interrupts, Session, read};
+use super::queue::{Head, Interrupts, Session};
 use super::watch::{exit_text, start_text};
+use crate::args::Keys;
 use crate::connection::Client;
 use crate::failure::{Failure, code};
 use crate::output;
@@ -60,7 +61,7 @@ impl Lock {
 }
 
 async fn show(client: &Client, printer: Printer, head: Head) -> Result<(), Failure> {
-    let response = read(client, head.key).await?;
+    let response = client.range(Keys::one(head.key).request()).await?;
     match response.kvs.is_empty() {
         true => Err(Failure::error("lock lost on init")),
         false => printer.print(&Range::from(&response)),

@@ -7,7 +7,7 @@ use crate::failure::{Failure, code};
 use crate::output;
 use crate::print::json::Object;
 use crate::print::text::Text;
-use crate::print::{Printer, Report};
+use crate::print::{Done, Printer, Report};
 use clap::{Args, Subcommand};
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
@@ -44,10 +44,7 @@ impl Alarms {
             Self::List { words } => (words, "list"),
             Self::Disarm { words } => (words, "disarm"),
         };
-        if !words.is_empty() {
-            let message = format!("alarm {name} command accepts no arguments");
-            return Err(Failure::arguments(message));
-        }
+        let [] = args::exactly(words, &format!("alarm {name} command accepts no arguments"))?;
         printer.has_no_table()?;
         let alarms = alarms(client).await?;
         match self {
@@ -99,7 +96,7 @@ impl Report for AlarmResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         for alarm in &self.alarms {
             text.field("MemberID", alarm.member_id);
             text.field("AlarmType", alarm_name(alarm));
@@ -114,8 +111,7 @@ impl Report for AlarmResponse {
                 .number("alarm", alarm.alarm)
                 .end()
         };
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .list("alarms", self.alarms.iter().map(alarm))
             .end()
     }
@@ -204,10 +200,8 @@ pub(crate) struct MoveLeader {
 
 impl MoveLeader {
     pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
-        let [target] = self.words.as_slice() else {
-            return Err(Failure::arguments("move-leader command needs 1 argument"));
-        };
-        let target_id = args::unsigned(&args::text(target), 16).map_err(Failure::arguments)?;
+        let [target] = args::exactly(&self.words, "move-leader command needs 1 argument")?;
+        let target_id = args::unsigned(&target, 16).map_err(Failure::arguments)?;
         let mut leader = None;
         for endpoint in client.endpoints() {
             let one = client.at(vec![endpoint])?;
@@ -278,10 +272,7 @@ impl Downgrade {
         };
         let downgrade = async |service| maintenance(service).downgrade(request.clone()).await;
         let response = client.ask(Idempotency::NotIdempotent, downgrade).await?;
-        printer.print(&crate::print::Done {
-            header: response.header.as_ref(),
-            message: &response,
-            line: format!("Downgrade {name} success, cluster version {}", response.version),
-        })
+        let line = format!("Downgrade {name} success, cluster version {}", response.version);
+        printer.print(&Done::new(&response, response.header, line))
     }
 }

@@ -84,42 +84,39 @@ impl Members {
                 let id = member_id(words)?;
                 let remove = async |service| cluster(service).member_remove(MemberRemoveRequest { id }).await;
                 let response = client.ask(Idempotency::NotIdempotent, remove).await?;
-                printer.print(&Changed::new(
+                let done = Done::new(
                     &response,
-                    response.header.as_ref(),
-                    &response.members,
-                    |at| format!("Member {id:16x} removed from cluster {at:16x}"),
-                ))
+                    response.header,
+                    changed(id, "removed from", response.header),
+                );
+                printer.print(&done.with_members(&response.members))
             }
             Self::Update { words, peer_urls } => {
                 let id = member_id(words)?;
-                if peer_urls.is_empty() {
-                    return Err(Failure::arguments("member peer urls not provided"));
-                }
                 let request = MemberUpdateRequest {
                     id,
                     peer_ur_ls: checked(peer_urls)?,
                 };
                 let update = async |service| cluster(service).member_update(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, update).await?;
-                printer.print(&Changed::new(
+                let done = Done::new(
                     &response,
-                    response.header.as_ref(),
-                    &response.members,
-                    |at| format!("Member {id:16x} updated in cluster {at:16x}"),
-                ))
+                    response.header,
+                    changed(id, "updated in", response.header),
+                );
+                printer.print(&done.with_members(&response.members))
             }
             Self::Promote { words } => {
                 let id = member_id(words)?;
                 let promote =
                     async |service| cluster(service).member_promote(MemberPromoteRequest { id }).await;
                 let response = client.ask(Idempotency::NotIdempotent, promote).await?;
-                printer.print(&Changed::new(
+                let done = Done::new(
                     &response,
-                    response.header.as_ref(),
-                    &response.members,
-                    |at| format!("Member {id:16x} promoted in cluster {at:16x}"),
-                ))
+                    response.header,
+                    changed(id, "promoted in", response.header),
+                );
+                printer.print(&done.with_members(&response.members))
             }
         }
     }
@@ -139,16 +136,23 @@ pub(super) async fn list(client: &Client, linearizable: bool) -> Result<MemberLi
     client.ask(Idempotency::Idempotent, list).await
 }
 
+/// The line for a change of a member. `how` stands between the member and its cluster, such as `added to`.
+fn changed(id: u64, how: &str, header: Option<ResponseHeader>) -> String {
+    let cluster = header.map_or(0, |header| header.cluster_id);
+    format!("Member {id:16x} {how} cluster {cluster:16x}")
+}
+
 fn member_id(words: &[OsString]) -> Result<u64, Failure> {
-    let [id] = words else {
-        return Err(Failure::arguments("member ID is not provided"));
-    };
-    let id = args::unsigned(&args::text(id), 16);
+    let [id] = args::exactly(words, "member ID is not provided")?;
+    let id = args::unsigned(&id, 16);
     id.map_err(|error| Failure::arguments(format!("bad member ID arg ({error}), expecting ID in Hex")))
 }
 
-/// Splits lists of peer URLs, and checks that their schemes are ones that peers use.
+/// Splits lists of peer URLs, and checks that there are some, with schemes that peers use.
 fn checked(urls: &[String]) -> Result<Vec<String>, Failure> {
+    if urls.is_empty() {
+        return Err(Failure::arguments("member peer urls not provided"));
+    }
     let urls = list::urls(urls);
     let schemes = ["http://", "https://", "unix://", "unixs://"];
     let is_bad = |url: &&String| !schemes.iter().any(|scheme| url.starts_with(scheme));
@@ -167,9 +171,6 @@ impl Add {
             [name] => args::text(name),
             _ => return Err(Failure::arguments("too many arguments")),
         };
-        if self.peer_urls.is_empty() {
-            return Err(Failure::arguments("member peer urls not provided"));
-        }
         let peer_urls = checked(&self.peer_urls)?;
         let request = MemberAddRequest {
             peer_ur_ls: peer_urls.clone(),
@@ -210,12 +211,11 @@ struct Added<'a>(&'a MemberAddResponse);
 impl Report for Added<'_> {
     fn simple(&self, text: &mut Text) {
         let id = self.0.member.as_ref().map_or(0, |member| member.id);
-        let cluster = self.0.header.as_ref().map_or(0, |header| header.cluster_id);
-        text.line(format_args!("Member {id:16x} added to cluster {cluster:16x}"));
+        text.line(changed(id, "added to", self.0.header));
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.0.header.as_ref());
+        text.header(self.0.header);
         if let Some(member) = &self.0.member {
             text.field("ID", member.id);
             text.field("IsLearner", member.is_learner);
@@ -226,8 +226,7 @@ impl Report for Added<'_> {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.0.header.as_ref())
+        Object::with_header(self.0.header)
             .maybe("member", self.0.member.as_ref().map(json::member))
             .list("members", self.0.members.iter().map(json::member))
             .end()
@@ -235,52 +234,6 @@ impl Report for Added<'_> {
 
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.0.encode_to_vec())
-    }
-}
-
-/// The answer to a change, and the members after it.
-struct Changed<'a, M> {
-    done: Done<'a, M>,
-    members: &'a [Member],
-}
-
-impl<'a, M> Changed<'a, M> {
-    fn new(
-        message: &'a M,
-        header: Option<&'a ResponseHeader>,
-        members: &'a [Member],
-        line: impl FnOnce(u64) -> String,
-    ) -> Self {
-        let cluster = header.map_or(0, |header| header.cluster_id);
-        Self {
-            done: Done {
-                header,
-                message,
-                line: line(cluster),
-            },
-            members,
-        }
-    }
-}
-
-impl<M: Message> Report for Changed<'_, M> {
-    fn simple(&self, text: &mut Text) {
-        self.done.simple(text);
-    }
-
-    fn fields(&self, text: &mut Text) {
-        self.done.fields(text);
-    }
-
-    fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.done.header)
-            .list("members", self.members.iter().map(json::member))
-            .end()
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        self.done.protobuf()
     }
 }
 
@@ -310,7 +263,7 @@ impl Report for MemberListResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         for member in &self.members {
             text.field("ID", member.id);
             text.quoted("Name", member.name.as_bytes());
@@ -329,8 +282,7 @@ impl Report for MemberListResponse {
 
     fn json(&self, hex: bool) -> String {
         if !hex {
-            return Object::new()
-                .header("header", self.header.as_ref())
+            return Object::with_header(self.header)
                 .list("members", self.members.iter().map(json::member))
                 .end();
         }

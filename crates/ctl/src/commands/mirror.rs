@@ -1,19 +1,16 @@
 //! `make-mirror`: copies keys to another cluster, and then every change of them.
 
 use super::watch::Changes;
-use crate::args::Keys;
+use crate::args::{self, Keys};
 use crate::connection::{Client, Credentials, Idempotency, kv as kv_client};
 use crate::endpoint::Tls;
 use crate::failure::Failure;
 use crate::flags::TlsFiles;
 use crate::output;
-use crate::terminal;
 use bytes::Bytes;
 use clap::Args;
 use quorate_etcd_api::etcdserverpb::request_op::Request;
-use quorate_etcd_api::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-};
+use quorate_etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_etcd_api::mvccpb::Event;
 use quorate_etcd_api::mvccpb::event::EventType;
 use std::collections::BTreeSet;
@@ -60,24 +57,23 @@ pub(crate) struct MakeMirror {
 
 impl MakeMirror {
     pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
-        let [destination] = self.words.as_slice() else {
-            return Err(Failure::arguments("make-mirror takes one destination argument"));
-        };
+        let [destination] = args::exactly(&self.words, "make-mirror takes one destination argument")?;
         if self.no_dest_prefix && !self.dest_prefix.is_empty() {
             return Err(Failure::arguments(
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one.",
             ));
         }
-        let destination = crate::args::text(destination);
         let tls = self.tls(&destination)?;
+        let credentials =
+            Credentials::of_user(&self.dest_user, &self.dest_password, "Destination Password: ")?;
         let mirror = Mirror {
             source: client,
-            target: client.for_other_cluster(destination, tls, self.credentials()?)?,
-            prefix: crate::args::bytes(&self.prefix),
+            target: client.for_other_cluster(destination, tls, credentials)?,
+            prefix: args::bytes(&self.prefix),
             target_prefix: match (self.no_dest_prefix, self.dest_prefix.is_empty()) {
                 (true, _) => Bytes::new(),
-                (false, true) => crate::args::bytes(&self.prefix),
-                (false, false) => crate::args::bytes(&self.dest_prefix),
+                (false, true) => args::bytes(&self.prefix),
+                (false, false) => args::bytes(&self.dest_prefix),
             },
             copied: AtomicU64::new(0),
         };
@@ -93,8 +89,7 @@ impl MakeMirror {
             certificate: self.dest_cert.clone(),
             key: self.dest_key.clone(),
         };
-        let is_named = self.dest_cacert.is_some() || self.dest_cert.is_some() || self.dest_key.is_some();
-        let is_default = is_named || !self.dest_insecure_transport;
+        let is_default = files.is_any() || !self.dest_insecure_transport;
         let connector = match is_default || destination.starts_with("https://") {
             true => files.connector(false, b"h2")?,
             false => None,
@@ -104,20 +99,6 @@ impl MakeMirror {
             is_default,
             name: None,
         })
-    }
-
-    fn credentials(&self) -> Result<Option<Credentials>, Failure> {
-        let (name, password) = match (self.dest_user.split_once(':'), self.dest_password.as_str()) {
-            _ if self.dest_user.is_empty() => return Ok(None),
-            (Some((name, password)), "") => (name, password.to_string()),
-            (None, "") => (
-                self.dest_user.as_str(),
-                terminal::secret("Destination Password: ")?,
-            ),
-            (_, password) => (self.dest_user.as_str(), password.to_string()),
-        };
-        let name = name.to_string();
-        Ok(Some(Credentials::Password { name, password }))
     }
 }
 
@@ -157,14 +138,16 @@ impl Mirror<'_> {
 
     /// Copies all keys, and returns the revision at which they were read.
     async fn copy_all(&self) -> Result<i64, Failure> {
-        let Keys { mut key, range_end } = Keys::prefixed(self.prefix.clone());
-        let mut revision = 0;
+        let mut request = RangeRequest {
+            limit: PAGE,
+            ..Keys::prefixed(self.prefix.clone()).request()
+        };
         loop {
-            let page = self.page(key.clone(), range_end.clone(), revision).await?;
+            let page = self.source.range(request.clone()).await?;
             // All pages are read at the revision of the first, so that together they are one state of the
             // source.
-            if revision == 0 {
-                revision = page.header.as_ref().map_or(0, |header| header.revision);
+            if request.revision == 0 {
+                request.revision = page.header.map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
                 let request = PutRequest {
@@ -178,22 +161,10 @@ impl Mirror<'_> {
                 self.copied.fetch_add(1, Ordering::Relaxed);
             }
             match page.kvs.last() {
-                Some(last) if page.more => key = [last.key.as_ref(), b"\0"].concat().into(),
-                Some(_) | None => return Ok(revision),
+                Some(last) if page.more => request.key = [last.key.as_ref(), b"\0"].concat().into(),
+                Some(_) | None => return Ok(request.revision),
             }
         }
-    }
-
-    async fn page(&self, key: Bytes, range_end: Bytes, revision: i64) -> Result<RangeResponse, Failure> {
-        let request = RangeRequest {
-            key,
-            range_end,
-            revision,
-            limit: PAGE,
-            ..RangeRequest::default()
-        };
-        let range = async |service| kv_client(service).range(request.clone()).await;
-        self.source.ask(Idempotency::Idempotent, range).await
     }
 
     /// Repeats events at the target: those of one revision in one transaction.

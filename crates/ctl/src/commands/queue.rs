@@ -119,12 +119,12 @@ impl<'a> Session<'a> {
         let txn = async |service| kv(service).txn(request.clone()).await;
         let entered = self.client.ask(Idempotency::Idempotent, txn).await?;
         let own = created(&entered).ok_or_else(|| Failure::error("the server's answer names no revision"))?;
-        let mut revision = revision_of(entered.header.as_ref().map(|header| header.revision));
+        let mut revision = entered.header.map_or(0, |header| header.revision);
         loop {
             // Each client waits only for the key just before its own, so that the end of one lock does not
             // wake all.
             let earlier = self.latest_before(&prefix, own).await?;
-            let at = revision_of(earlier.header.as_ref().map(|header| header.revision));
+            let at = earlier.header.map_or(0, |header| header.revision);
             revision = revision.max(at);
             match earlier.kvs.first() {
                 None => return Ok(Head { key, revision }),
@@ -134,19 +134,15 @@ impl<'a> Session<'a> {
     }
 
     async fn latest_before(&self, prefix: &[u8], own: i64) -> Result<RangeResponse, Failure> {
-        let Keys { key, range_end } = Keys::prefixed(prefix.to_vec());
         let request = RangeRequest {
-            key,
-            range_end,
             limit: 1,
             sort_order: SortOrder::Descend.into(),
             sort_target: SortTarget::Create.into(),
             max_create_revision: own - 1,
             keys_only: true,
-            ..RangeRequest::default()
+            ..Keys::prefixed(prefix.to_vec()).request()
         };
-        let range = async |service| kv(service).range(request.clone()).await;
-        self.client.ask(Idempotency::Idempotent, range).await
+        self.client.range(request).await
     }
 }
 
@@ -160,10 +156,6 @@ pub(super) struct Head {
 /// The prefix of the keys of a queue.
 pub(super) fn prefix(queue: &[u8]) -> Vec<u8> {
     [queue, b"/"].concat()
-}
-
-fn revision_of(header: Option<i64>) -> i64 {
-    header.unwrap_or_default()
 }
 
 /// The transaction that creates a key, or reads it if it exists.
@@ -187,10 +179,7 @@ fn enter(key: Bytes, value: Bytes, lease: i64) -> TxnRequest {
             lease,
             ..PutRequest::default()
         })),
-        failure: operation(Request::RequestRange(RangeRequest {
-            key,
-            ..RangeRequest::default()
-        })),
+        failure: operation(Request::RequestRange(Keys::one(key).request())),
     }
 }
 
@@ -215,18 +204,4 @@ async fn gone(client: &Client, key: Bytes, revision: i64) -> Result<(), Failure>
         }
     }
     Ok(())
-}
-
-/// Reads our key at the head of its queue.
-///
-/// # Errors
-///
-/// If it cannot be read.
-pub(super) async fn read(client: &Client, key: Bytes) -> Result<RangeResponse, Failure> {
-    let request = RangeRequest {
-        key,
-        ..RangeRequest::default()
-    };
-    let range = async |service| kv(service).range(request.clone()).await;
-    client.ask(Idempotency::Idempotent, range).await
 }

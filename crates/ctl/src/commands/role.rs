@@ -1,12 +1,11 @@
 //! `role`: roles and their permissions.
 
-use super::auth::{done, only};
 use crate::args::{self, Keys, ZERO, prefix_end};
 use crate::connection::{Client, Idempotency, auth};
 use crate::failure::Failure;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
-use crate::print::{Printer, Report};
+use crate::print::{Done, Printer, Report};
 use clap::{Args, Subcommand};
 use prost::Message;
 use quorate_etcd_api::authpb::Permission;
@@ -119,31 +118,23 @@ impl Roles {
         printer.has_no_table()?;
         match self {
             Self::Add { words } => {
-                let name = only(words, "role add command requires role name as its argument")?;
+                let [name] = args::exactly(words, "role add command requires role name as its argument")?;
                 let request = AuthRoleAddRequest { name: name.clone() };
                 let add = async |service| auth(service).role_add(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, add).await?;
-                done(
-                    printer,
-                    &response,
-                    response.header.as_ref(),
-                    format!("Role {name} created"),
-                )
+                let line = format!("Role {name} created");
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::Delete { words } => {
-                let role = only(words, "role delete command requires role name as its argument")?;
+                let [role] = args::exactly(words, "role delete command requires role name as its argument")?;
                 let request = AuthRoleDeleteRequest { role: role.clone() };
                 let delete = async |service| auth(service).role_delete(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, delete).await?;
-                done(
-                    printer,
-                    &response,
-                    response.header.as_ref(),
-                    format!("Role {role} deleted"),
-                )
+                let line = format!("Role {role} deleted");
+                printer.print(&Done::new(&response, response.header, line))
             }
             Self::Get { words } => {
-                let name = only(words, "role get command requires role name as its argument")?;
+                let [name] = args::exactly(words, "role get command requires role name as its argument")?;
                 let response = get(client, name.clone()).await?;
                 printer.print(&Role {
                     name: &name,
@@ -151,9 +142,7 @@ impl Roles {
                 })
             }
             Self::List { words } => {
-                if !words.is_empty() {
-                    return Err(Failure::arguments("role list command requires no arguments"));
-                }
+                let [] = args::exactly(words, "role list command requires no arguments")?;
                 let list = async |service| auth(service).role_list(AuthRoleListRequest {}).await;
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
             }
@@ -208,12 +197,8 @@ async fn grant(
     };
     let grant = async |service| auth(service).role_grant_permission(request.clone()).await;
     let response = client.ask(Idempotency::NotIdempotent, grant).await?;
-    done(
-        printer,
-        &response,
-        response.header.as_ref(),
-        format!("Role {name} updated"),
-    )
+    let line = format!("Role {name} updated");
+    printer.print(&Done::new(&response, response.header, line))
 }
 
 async fn revoke(
@@ -248,7 +233,7 @@ async fn revoke(
     let revoke = async |service| auth(service).role_revoke_permission(request.clone()).await;
     let response = client.ask(Idempotency::NotIdempotent, revoke).await?;
     let line = format!("Permission of {what} is revoked from role {role}");
-    done(printer, &response, response.header.as_ref(), line)
+    printer.print(&Done::new(&response, response.header, line))
 }
 
 /// A role with its permissions.
@@ -286,7 +271,7 @@ impl Report for Role<'_> {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.response.header.as_ref());
+        text.header(self.response.header);
         for permission in &self.response.perm {
             // The space before the value is etcdctl's.
             text.field(
@@ -299,8 +284,7 @@ impl Report for Role<'_> {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.response.header.as_ref())
+        Object::with_header(self.response.header)
             .list("perm", self.response.perm.iter().map(json::permission))
             .end()
     }
@@ -316,7 +300,7 @@ impl Report for AuthRoleListResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         // All of them in one line, as etcdctl has it.
         let roles = self
             .roles
@@ -326,8 +310,7 @@ impl Report for AuthRoleListResponse {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .list("roles", self.roles.iter().map(|role| json::text(role)))
             .end()
     }

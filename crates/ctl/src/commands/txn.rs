@@ -46,9 +46,7 @@ pub(crate) struct Txn {
 
 impl Txn {
     pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
-        if !self.words.is_empty() {
-            return Err(Failure::arguments("txn command does not accept argument"));
-        }
+        let [] = args::exactly(&self.words, "txn command does not accept argument")?;
         printer.has_no_table()?;
         let request = self.read(&mut io::stdin().lock())?;
         let txn = async |service| kv(service).txn(request.clone()).await;
@@ -199,7 +197,7 @@ impl Report for TxnResponse {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.header.as_ref());
+        text.header(self.header);
         text.field("Succeeded", self.succeeded);
         for report in self.responses.iter().filter_map(report) {
             report.fields(text);
@@ -217,8 +215,7 @@ impl Report for TxnResponse {
             let inside = Object::new().always(name, report(response)?.json(false)).end();
             Some(Object::new().always("Response", inside).end())
         };
-        Object::new()
-            .header("header", self.header.as_ref())
+        Object::with_header(self.header)
             .flag("succeeded", self.succeeded)
             .list("responses", self.responses.iter().filter_map(response))
             .end()

@@ -8,7 +8,7 @@
 use crate::args::{self, Keys};
 use crate::connection::{Client, watch};
 use crate::definition::with_go_booleans_everywhere;
-use crate::failure::{Failure, code, is_of_connection};
+use crate::failure::{Failure, code, is_unavailable};
 use crate::print::json::{self, Object};
 use crate::print::text::{Text, quote};
 use crate::print::{Printer, Report};
@@ -32,7 +32,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 /// The arguments of `watch`.
 #[derive(Args)]
@@ -216,7 +216,7 @@ impl<'a> Session<'a> {
     async fn run(mut self) -> Result<(), Failure> {
         loop {
             match self.follow().await? {
-                status if status.code() == Code::Unavailable || is_of_connection(&status) => {
+                status if is_unavailable(&status) => {
                     self.client.leave(&status);
                     sleep(PAUSE).await;
                 }
@@ -387,7 +387,7 @@ impl Changes {
                 stream,
                 _requests: sender,
             })),
-            Err(status) if status.code() == Code::Unavailable || is_of_connection(&status) => {
+            Err(status) if is_unavailable(&status) => {
                 client.leave(&status);
                 sleep(PAUSE).await;
                 Ok(None)
@@ -480,7 +480,7 @@ impl Report for WatchOutput<'_> {
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.0.header.as_ref());
+        text.header(self.0.header);
         for event in &self.0.events {
             text.field("Type", kind(event));
             event
@@ -500,7 +500,7 @@ impl Report for WatchOutput<'_> {
                 .end()
         };
         Object::new()
-            .header("Header", self.0.header.as_ref())
+            .header("Header", self.0.header)
             .always("Events", json::list(self.0.events.iter().map(event)))
             .always("CompactRevision", self.0.compact_revision)
             .always("Canceled", self.0.canceled)

@@ -16,6 +16,21 @@ impl Object {
         Self(String::new())
     }
 
+    /// An object that begins with the header of a response, as most answers do.
+    pub(crate) fn with_header(header: Option<ResponseHeader>) -> Self {
+        Self::new().header("header", header)
+    }
+
+    /// An object that begins with the fields of a header.
+    pub(crate) fn with_header_fields(header: Option<ResponseHeader>) -> Self {
+        let header = header.unwrap_or_default();
+        Self::new()
+            .number("cluster_id", header.cluster_id)
+            .number("member_id", header.member_id)
+            .number("revision", header.revision)
+            .number("raft_term", header.raft_term)
+    }
+
     /// A member that is always there; `value` is JSON.
     pub(crate) fn always(mut self, name: &str, value: impl Display) -> Self {
         let comma = if self.0.is_empty() { "" } else { "," };
@@ -72,16 +87,8 @@ impl Object {
     }
 
     /// The header of a response as a member.
-    pub(crate) fn header(self, name: &str, header: Option<&ResponseHeader>) -> Self {
-        self.maybe(name, header.map(|header| Self::new().header_fields(header).end()))
-    }
-
-    /// The fields of a header among the members.
-    pub(crate) fn header_fields(self, header: &ResponseHeader) -> Self {
-        self.number("cluster_id", header.cluster_id)
-            .number("member_id", header.member_id)
-            .number("revision", header.revision)
-            .number("raft_term", header.raft_term)
+    pub(crate) fn header(self, name: &str, header: Option<ResponseHeader>) -> Self {
+        self.maybe(name, header.map(|_| Self::with_header_fields(header).end()))
     }
 
     /// The finished object as JSON.

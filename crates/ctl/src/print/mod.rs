@@ -11,7 +11,7 @@ use super::failure::{Failure, code};
 use crate::output;
 use clap::ValueEnum;
 use prost::Message;
-use quorate_etcd_api::etcdserverpb::ResponseHeader;
+use quorate_etcd_api::etcdserverpb::{Member, ResponseHeader};
 use table::Table;
 use text::Text;
 
@@ -51,7 +51,9 @@ pub(super) trait Report {
     fn json(&self, hex: bool) -> String;
 
     /// The answer in protobuf, or `None` if it is not one message.
-    fn protobuf(&self) -> Option<Vec<u8>>;
+    fn protobuf(&self) -> Option<Vec<u8>> {
+        None
+    }
 
     /// The answer as a table, or `None` if etcdctl has none for it.
     fn table(&self) -> Option<Table> {
@@ -108,14 +110,30 @@ fn unsupported(format: &str) -> Failure {
     )
 }
 
-/// An answer of which only the header is of interest, and the line that is printed for it.
+/// The answer to a change, and the line that is printed for it.
 pub(super) struct Done<'a, M> {
-    /// The header of the message.
-    pub(super) header: Option<&'a ResponseHeader>,
-    /// The answer.
-    pub(super) message: &'a M,
+    message: &'a M,
+    header: Option<ResponseHeader>,
     /// The lines, without a newline at the end.
-    pub(super) line: String,
+    line: String,
+    members: &'a [Member],
+}
+
+impl<'a, M> Done<'a, M> {
+    /// An answer of which only the header is of interest.
+    pub(super) fn new(message: &'a M, header: Option<ResponseHeader>, line: String) -> Self {
+        Self {
+            message,
+            header,
+            line,
+            members: &[],
+        }
+    }
+
+    /// The same answer with the members after the change, which its JSON lists.
+    pub(super) fn with_members(self, members: &'a [Member]) -> Self {
+        Self { members, ..self }
+    }
 }
 
 impl<M: Message> Report for Done<'_, M> {
@@ -128,7 +146,9 @@ impl<M: Message> Report for Done<'_, M> {
     }
 
     fn json(&self, _: bool) -> String {
-        json::Object::new().header("header", self.header).end()
+        json::Object::with_header(self.header)
+            .list("members", self.members.iter().map(json::member))
+            .end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

@@ -65,7 +65,7 @@ impl Text {
     }
 
     /// Adds the four fields of a header, if there is one.
-    pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) {
+    pub(crate) fn header(&mut self, header: Option<ResponseHeader>) {
         let Some(header) = header else { return };
         self.field("ClusterID", header.cluster_id);
         self.field("MemberID", header.member_id);

@@ -32,8 +32,7 @@ impl Store for Remote<'_> {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let read = async |service| kv(service).range(request.clone()).await;
-        self.0.ask(Idempotency::Idempotent, read).await.map_err(status)
+        self.0.range(request).await.map_err(status)
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
