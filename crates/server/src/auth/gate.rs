@@ -18,7 +18,7 @@ use quorate_kv::{AuthSwitch, Caller, Credentials, KeyRange, MemberId, UnixSecond
 use tonic::{Request, Status};
 
 use super::audit::{AuditedKeys, Record};
-use super::question::{AuthAnswer, AuthQuestion, OwnRight};
+use super::rights::OwnRight;
 use crate::connection::security::ClientName;
 use crate::dashboard::FromCtl;
 use crate::gateway::GATEWAY_MARK;
@@ -228,18 +228,14 @@ impl Node {
 
     /// Returns the caller if it has the right.
     async fn check_right(&self, caller: Caller, right: OwnRight) -> Result<Caller, Status> {
-        let query = Query::Auth(AuthQuestion::May(caller.clone(), right));
+        let query = Query::May(caller.clone(), right);
         // The state from before the start may have a user as root who has lost that role since.
         let answer = match right {
             OwnRight::Root if self.is_catching_up() => self.read(query).await?,
             OwnRight::Root | OwnRight::Login => self.read_local(query).await?,
         };
-        let AuthAnswer::May(may) = answer!(answer, Auth) else {
-            return Err(Status::internal(
-                "quorate: the answer belongs to another question",
-            ));
-        };
-        may.map(|()| caller).map_err(|error| translate::refused(&error))
+        answer!(answer, May).map_err(|error| translate::refused(&error))?;
+        Ok(caller)
     }
 
     /// Identifies the caller by its credentials, without checking its rights.

@@ -8,12 +8,12 @@
 mod attempts;
 mod audit;
 mod gate;
-mod question;
+mod rights;
 
 pub(crate) use attempts::LoginLimiter;
 pub(crate) use audit::{About, Ended, Record, Who, audit_login, is_audited};
 pub(crate) use gate::{Session, session};
-pub(crate) use question::{AuthAnswer, AuthQuestion, answer_auth, permit_leases};
 pub(crate) use quorate_auth::{
     AuthConfig, AuthTokenError, Passwords, ProvenPasswords, Token, Tokens, own_time,
 };
+pub(crate) use rights::{OwnRight, permit_leases, unwatchable};

@@ -11,15 +11,16 @@ use quorate_kv::{Action, Caller, Command, Error, LeaseId, Listing, Range, RangeR
 use super::deletions::deleted_ranges;
 use super::machine::{BackupView, KvMachine};
 use super::query::{Answer, DeferredWork, KeyspaceStats, LeaseView, Query};
-use crate::auth::{answer_auth, permit_leases};
+use crate::auth::{permit_leases, unwatchable};
 use crate::background::catch_up::{self, CatchUpStep};
 use crate::corruption::HASHED_AT_ONCE;
 use crate::metrics::RemovalStep;
 use crate::reply::{Origin, Unread};
+use crate::translate::int64;
 
 impl KvMachine {
     pub(super) fn answer(&mut self, query: Query) -> Answer {
-        let revision = self.keyspace.revision();
+        let (revision, auth) = (self.keyspace.revision(), self.keyspace.auth());
         match query {
             Query::Nothing => Answer::Nothing,
             Query::Range(caller, range) => Answer::Range(self.range(&caller, &range)),
@@ -45,7 +46,14 @@ impl KvMachine {
                 let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
                 Answer::Lease(permitted.map(|()| (revision, self.lease_view(id))))
             }
-            Query::Auth(question) => Answer::Auth(answer_auth(&self.keyspace, question)),
+            Query::Password(user) => Answer::Password((auth.status(), auth.password(&user).cloned())),
+            Query::May(caller, right) => Answer::May(self.keyspace.permit(&caller, right.action())),
+            Query::MayWatch(caller, keys) => Answer::May(self.keyspace.permit(&caller, Action::Read(&keys))),
+            Query::Unwatchable(user, keys) => Answer::Unwatchable(unwatchable(&self.keyspace, user, keys)),
+            Query::User(caller, user) => Answer::User(auth.user(&caller, &user)),
+            Query::Users(caller) => Answer::Users(auth.users(&caller)),
+            Query::Role(caller, role) => Answer::Role(auth.role(&caller, &role)),
+            Query::Roles(caller) => Answer::Roles(auth.roles(&caller)),
             Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
             Query::Alarms => Answer::Alarms(self.keyspace.alarms().collect()),
             Query::Shortage(alarm) => Answer::Shortage(self.keyspace.shortage(&alarm)),
@@ -130,7 +138,7 @@ impl KvMachine {
         let left = self.shared.leases.lock().remaining(id, self.shared.now())?;
         Some(LeaseView {
             granted_secs: lease.ttl_secs,
-            left_secs: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
+            left_secs: int64(left.as_secs()),
             keys: lease.keys.iter().cloned().collect(),
         })
     }
@@ -143,11 +151,11 @@ impl KvMachine {
         KeyspaceStats {
             revision: self.keyspace.revision(),
             compacted: self.keyspace.compacted(),
-            keys: count(size.keys),
-            total_bytes: count(EMPTY_BYTES + stored),
-            live_bytes: count(size.live_bytes),
-            history_bytes: count(stored.saturating_sub(size.live_bytes)),
-            index_bytes: count(self.keyspace.index_bytes()),
+            keys: int64(size.keys),
+            total_bytes: int64(EMPTY_BYTES + stored),
+            live_bytes: int64(size.live_bytes),
+            history_bytes: int64(stored.saturating_sub(size.live_bytes)),
+            index_bytes: int64(self.keyspace.index_bytes()),
             files: self.segments.as_ref().map(Segments::usage).unwrap_or_default(),
             alarms: self.keyspace.alarms().collect(),
         }
@@ -208,10 +216,6 @@ fn unread(listings: Vec<Listing>, reader: Reader) -> Option<Box<Unread>> {
         reader: Some(reader),
         origin: Origin::Read,
     }))
-}
-
-fn count(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 /// The approximate size of a keyspace without keys.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::segments::{Position, Usage};
 use quorate_kv::{
-    Alarm, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress, HashStep,
-    KeyRange, LeaseEpoch, LeaseId, LostVersion, Member, Page, PageRequest, Range, RangeResponse, ReadTxn,
-    Reader, Resource, Revision, TxnResponse,
+    Alarm, AuthStatus, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress,
+    HashStep, KeyRange, LeaseEpoch, LeaseId, LostVersion, Member, Page, PageRequest, PasswordHash,
+    Permission, Range, RangeResponse, ReadTxn, Reader, Resource, Revision, RoleName, TxnResponse, UserName,
 };
 
-use crate::auth::{AuthAnswer, AuthQuestion};
+use crate::auth::OwnRight;
 use crate::background::catch_up::CatchUpStep;
 use crate::keyspace::machine::BackupView;
 use crate::reply::Unread;
@@ -41,8 +41,22 @@ pub(crate) enum Query {
     Lease(LeaseId),
     /// Reads one lease with its keys, on behalf of a caller.
     LeaseWithKeys(Caller, LeaseId),
-    /// Asks about users, roles and rights.
-    Auth(AuthQuestion),
+    /// Reads the hash of a user's password. Only for logins.
+    Password(UserName),
+    /// Checks a right that is not about keys.
+    May(Caller, OwnRight),
+    /// Checks that a caller may watch keys. The answer is [`Answer::May`].
+    MayWatch(Caller, KeyRange),
+    /// Finds those of the keys that a user may no longer watch. `None` is a caller without a user.
+    Unwatchable(Option<UserName>, Vec<KeyRange>),
+    /// Lists the roles of a user.
+    User(Caller, UserName),
+    /// Lists all users.
+    Users(Caller),
+    /// Lists the permissions of a role.
+    Role(Caller, RoleName),
+    /// Lists all roles.
+    Roles(Caller),
     /// Lists the members that have published their entries.
     Members,
     /// Lists the active alarms.
@@ -82,7 +96,13 @@ pub(crate) enum Answer {
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
     ExpiredLeases(Vec<(LeaseId, LeaseEpoch)>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
-    Auth(AuthAnswer),
+    Password((AuthStatus, Option<PasswordHash>)),
+    May(Result<(), Error>),
+    Unwatchable(Vec<(KeyRange, Error)>),
+    User(Result<Vec<RoleName>, Error>),
+    Users(Result<Vec<UserName>, Error>),
+    Role(Result<Vec<Permission>, Error>),
+    Roles(Result<Vec<RoleName>, Error>),
     Members(Vec<Member>),
     Alarms(Vec<Alarm>),
     Shortage(Option<Resource>),

@@ -10,16 +10,15 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::auth_server::Auth as AuthRpc;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_kv::{
-    AuthCommand, AuthRevision, AuthSwitch, Caller, Command, Credentials, Error, KeyRange, Login,
-    PasswordHash, RoleName, UserName,
+    AuthCommand, AuthRevision, AuthSwitch, Caller, Command, Credentials, KeyRange, Login, PasswordHash,
+    RoleName, UserName,
 };
 use tonic::{Request, Response, Status};
 
-use crate::auth::{AuthAnswer, AuthQuestion, ProvenPasswords, Token, Tokens, audit_login, own_time, session};
+use crate::auth::{ProvenPasswords, Token, Tokens, audit_login, own_time, session};
 use crate::budget::account;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
-use crate::services::unexpected;
 use crate::translate;
 
 /// The gRPC service.
@@ -42,47 +41,20 @@ impl Auth {
         Ok(header)
     }
 
-    async fn ask(&self, question: AuthQuestion) -> Result<AuthAnswer, Status> {
-        Ok(answer!(self.node.read(Query::Auth(question)).await?, Auth))
-    }
-
-    /// As [`Self::ask`], on behalf of the caller of `request`. `part` selects the expected variant of the
-    /// answer.
-    async fn ask_as<T, A>(
-        &self,
-        request: &Request<T>,
-        question: impl Fn(Caller) -> AuthQuestion,
-        part: fn(AuthAnswer) -> Option<Result<A, Error>>,
-    ) -> Result<A, Status> {
-        let ask = |caller| {
-            let answer = self.ask(question(caller));
-            async move {
-                let part = part(answer.await?).ok_or_else(unexpected)?;
-                part.map_err(|error| translate::refused(&error))
-            }
-        };
-        session(request).act(&self.node, ask).await
-    }
-
     async fn users<T>(&self, request: &Request<T>) -> Result<Vec<UserName>, Status> {
-        let users = self.ask_as(request, AuthQuestion::Users, |answer| {
-            let AuthAnswer::Users(users) = answer else {
-                return None;
-            };
-            Some(users)
-        });
-        users.await
+        let read = |caller| async {
+            let answer = self.node.read(Query::Users(caller)).await?;
+            answer!(answer, Users).map_err(|error| translate::refused(&error))
+        };
+        session(request).act(&self.node, read).await
     }
 
     async fn roles_of<T>(&self, request: &Request<T>, user: UserName) -> Result<Vec<RoleName>, Status> {
-        let question = |caller| AuthQuestion::User(caller, user.clone());
-        let roles = self.ask_as(request, question, |answer| {
-            let AuthAnswer::User(roles) = answer else {
-                return None;
-            };
-            Some(roles)
-        });
-        roles.await
+        let read = |caller| async {
+            let answer = self.node.read(Query::User(caller, user.clone())).await?;
+            answer!(answer, User).map_err(|error| translate::refused(&error))
+        };
+        session(request).act(&self.node, read).await
     }
 
     /// Refuses callers without the role root, so that this error precedes that of an invalid name.
@@ -127,10 +99,7 @@ impl Auth {
             Err(_) => return Err(self.refusal_of_nobody().await?.into()),
         };
         for _ in 0..MAX_ATTEMPTS {
-            let AuthAnswer::Password(status, hash) = self.ask(AuthQuestion::Password(user.clone())).await?
-            else {
-                return Err(unexpected());
-            };
+            let (status, hash) = answer!(self.node.read(Query::Password(user.clone())).await?, Password);
             if status.switch == AuthSwitch::Off {
                 return Err(EtcdError::AuthNotEnabled.into());
             }
@@ -347,14 +316,11 @@ impl AuthRpc for Auth {
             self.must_be_root(&request).await?;
             return Err(EtcdError::RoleNotFound.into());
         };
-        let question = |caller| AuthQuestion::Role(caller, role.clone());
-        let permissions = self.ask_as(&request, question, |answer| {
-            let AuthAnswer::Role(permissions) = answer else {
-                return None;
-            };
-            Some(permissions)
-        });
-        let permissions = permissions.await?;
+        let read = |caller| async {
+            let answer = self.node.read(Query::Role(caller, role.clone())).await?;
+            answer!(answer, Role).map_err(|error| translate::refused(&error))
+        };
+        let permissions = session(&request).act(&self.node, read).await?;
         Ok(Response::new(AuthRoleGetResponse {
             header: Some(self.node.header_now()),
             perm: permissions.iter().map(translate::permission_response).collect(),
@@ -365,13 +331,11 @@ impl AuthRpc for Auth {
         &self,
         request: Request<AuthRoleListRequest>,
     ) -> Result<Response<AuthRoleListResponse>, Status> {
-        let roles = self.ask_as(&request, AuthQuestion::Roles, |answer| {
-            let AuthAnswer::Roles(roles) = answer else {
-                return None;
-            };
-            Some(roles)
-        });
-        let roles = roles.await?;
+        let read = |caller| async {
+            let answer = self.node.read(Query::Roles(caller)).await?;
+            answer!(answer, Roles).map_err(|error| translate::refused(&error))
+        };
+        let roles = session(&request).act(&self.node, read).await?;
         Ok(Response::new(AuthRoleListResponse {
             header: Some(self.node.header_now()),
             roles: names(&roles),

@@ -22,14 +22,14 @@ use quorate_kv::{AuthStatus, Caller, Event, KeyRange, StreamId, WatchId, WatchOu
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::auth::{AuthAnswer, AuthQuestion, Session, session};
+use crate::auth::{Session, session};
 use crate::budget::{Charge, Share, account};
 use crate::connection::security::ClientName;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::reply::Reply;
+use crate::services::StreamTermination;
 use crate::services::stream_watchers::{StreamWatchers, watcher_bytes};
-use crate::services::{StreamTermination, unexpected};
 use crate::translate;
 use crate::usage::{Client, WatchPosition};
 
@@ -285,10 +285,8 @@ impl Watching {
 
     /// Returns the caller if it may watch these keys.
     async fn check_watch(&self, caller: Caller, keys: &KeyRange) -> Result<Caller, Status> {
-        let question = AuthQuestion::MayWatch(caller.clone(), keys.clone());
-        let AuthAnswer::May(may) = self.ask(question).await? else {
-            return Err(unexpected());
-        };
+        let query = Query::MayWatch(caller.clone(), keys.clone());
+        let may = answer!(self.node.read_local(query).await?, May);
         may.map(|()| caller).map_err(|error| translate::refused(&error))
     }
 
@@ -328,10 +326,8 @@ impl Watching {
         // The ids of watchers that were just created are known only after this.
         self.fetch().await?;
         for (user, keys) in self.watched.by_user() {
-            let question = AuthQuestion::Unwatchable(user.clone(), keys);
-            let AuthAnswer::Unwatchable(unwatchable) = self.ask(question).await? else {
-                return Err(unexpected());
-            };
+            let query = Query::Unwatchable(user.clone(), keys);
+            let unwatchable = answer!(self.node.read_local(query).await?, Unwatchable);
             for (keys, error) in unwatchable {
                 let reason = translate::go_error(&translate::refused(&error));
                 for id in self.watched.deny(user.as_ref(), &keys, &reason) {
@@ -344,10 +340,6 @@ impl Watching {
         }
         self.fetch().await?;
         Ok(())
-    }
-
-    async fn ask(&self, question: AuthQuestion) -> Result<AuthAnswer, Status> {
-        Ok(answer!(self.node.read_local(Query::Auth(question)).await?, Auth))
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn delete_range_response(
 ) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
-        deleted: count(response.deleted),
+        deleted: int64(response.deleted),
         prev_kvs: response.prev.into_iter().map(key_value).collect(),
     }
 }
@@ -36,7 +36,7 @@ pub(crate) fn range_response(header: pb::ResponseHeader, response: RangeResponse
         header: Some(header),
         kvs: response.kvs.into_iter().map(key_value).collect(),
         more: response.more,
-        count: count(response.count),
+        count: int64(response.count),
     }
 }
 
@@ -179,8 +179,9 @@ pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-fn count(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
+/// A count or a size as etcd's API and metrics have them. One that does not fit becomes the highest number.
+pub(crate) fn int64(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
 }
 
 /// The watcher id in responses that concern no watcher, or all watchers of a stream.

@@ -11,7 +11,6 @@ use tonic::Status;
 use super::notices::Notice;
 use super::number;
 use super::text::{base64, shown, size};
-use crate::auth::{AuthAnswer, AuthQuestion};
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::pages::verdict::unless_stuck;
@@ -24,14 +23,9 @@ pub(super) async fn report(node: &Arc<Node>, caller: &Caller, request: &Value) -
     let prefix = prefix.ok_or_else(|| Status::invalid_argument("quorate: prefix must be in base64"))?;
     let limit =
         usize::try_from(number(request, "limit", 30)?).map_or(MAX_PARTS, |limit| limit.min(MAX_PARTS));
-    let question = AuthQuestion::MayWatch(caller.clone(), KeyRange::prefix(prefix.clone()));
-    let answer = unless_stuck(node, node.read_local(Query::Auth(question))).await?;
-    let AuthAnswer::May(may) = answer!(answer, Auth) else {
-        return Err(Status::internal(
-            "quorate: the answer belongs to another question",
-        ));
-    };
-    may.map_err(|error| translate::refused(&error))?;
+    let query = Query::MayWatch(caller.clone(), KeyRange::prefix(prefix.clone()));
+    let answer = unless_stuck(node, node.read_local(query)).await?;
+    answer!(answer, May).map_err(|error| translate::refused(&error))?;
     let mut report = walk(node, move |reader| {
         let mut sizes = reader.prefix_sizes(&prefix, limit);
         // A level with a single part says nothing.
