@@ -15,10 +15,11 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use super::keys::Keys;
+use super::local::Local;
 use super::reports::{self, REPORTS};
-use super::{Dashboard, access, compat, status, undo};
+use super::{Dashboard, access, compat, status};
 use crate::auth::{Ended, Record, Session, Who};
-use crate::budget::{Account, account};
+use crate::budget::account;
 use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
 use crate::node::Node;
 use crate::pages::verdict::unless_stuck;
@@ -51,7 +52,12 @@ pub(super) async fn answer(
                 access::check_edit(dashboard, &parts.extensions)?;
             }
             let (session, record) = admit(dashboard, parts).await?;
-            let answer = serve(dashboard, lease, (session, charge.account()), name, &Fields(json)).await;
+            let local = Local {
+                node: Arc::clone(&dashboard.node),
+                session,
+                account: Arc::clone(charge.account()),
+            };
+            let answer = serve(dashboard, lease, local, name, &Fields(json)).await;
             record.end(Ended::Served(
                 answer.as_ref().map_or_else(Status::code, |_| Code::Ok),
             ));
@@ -64,13 +70,6 @@ pub(super) async fn answer(
 /// The error for a call that does not exist.
 pub(super) fn unknown(name: &str) -> Status {
     Status::not_found(format!("quorate: the dashboard has no call {name}"))
-}
-
-/// A request to a service on behalf of the caller.
-pub(super) fn on_behalf<T>(session: &Session, message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.extensions_mut().insert(session.clone());
-    request
 }
 
 /// Checks that the member has data to show.
@@ -110,19 +109,14 @@ pub(super) async fn admit(dashboard: &Dashboard, mut parts: Parts) -> Result<(Se
 async fn serve(
     dashboard: &Dashboard,
     lease: &Lease,
-    (session, account): (Session, &Arc<Account>),
+    local: Local,
     name: &str,
     fields: &Fields,
 ) -> Result<Value, Status> {
-    let keys = || Keys::new(&dashboard.node, &session, account, fields);
-    let local = || undo::Local {
-        node: Arc::clone(&dashboard.node),
-        session: session.clone(),
-        account: Arc::clone(account),
-    };
+    let keys = || Keys::new(&local, fields);
     let recorder = &dashboard.recorder;
     match name {
-        "caller" => Ok(match session.caller() {
+        "caller" => Ok(match local.session.caller() {
             Caller::User(credentials) => json!({"name": credentials.user.as_str()}),
             Caller::Anonymous | Caller::Member => Value::Null,
         }),
@@ -146,18 +140,16 @@ async fn serve(
         "list" => keys()?.list(fields.bytes("prefix")?.len()).await,
         "search" => keys()?.search(&fields.bytes("text")?, &fields.0["within"]).await,
         "changes" => Box::pin(compat::changes(keys()?, fields.number("target")?)).await,
-        "undo/preview" => Box::pin(local().preview(fields)).await,
-        "undo/write" => Box::pin(local().write(fields)).await,
-        "leases" => leases(lease, &session, fields.number("skip")?).await,
-        _ => reports::fetch(dashboard, &session.caller(), name, &fields.0).await,
+        "undo/preview" => Box::pin(local.preview(fields)).await,
+        "undo/write" => Box::pin(local.write(fields)).await,
+        "leases" => leases(lease, &local, fields.number("skip")?).await,
+        _ => reports::fetch(dashboard, &local.session.caller(), name, &fields.0).await,
     }
 }
 
 /// One page of the ids of leases. They are texts, because JavaScript's numbers have only 53 bits.
-async fn leases(service: &Lease, session: &Session, skip: i64) -> Result<Value, Status> {
-    let all = service
-        .lease_leases(on_behalf(session, LeaseLeasesRequest {}))
-        .await?;
+async fn leases(service: &Lease, local: &Local, skip: i64) -> Result<Value, Status> {
+    let all = service.lease_leases(local.request(LeaseLeasesRequest {})).await?;
     let mut ids: Vec<i64> = all.get_ref().leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     let page = ids.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX));

@@ -5,39 +5,27 @@
 //! - An answer's `next` is the key at which the next page begins. It is null after the last page.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use futures::StreamExt;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_undo::{Scan, Store};
 use serde_json::{Value, json};
 use tonic::Status;
-use tonic::codegen::BoxStream;
 
-use super::api::{Fields, on_behalf};
-use crate::auth::Session;
-use crate::budget::Account;
-use crate::node::Node;
-use crate::services::{Kv, RangePart};
+use super::api::Fields;
+use super::local::{Local, LocalScan};
 
 /// A range of keys, read on behalf of a caller.
 pub(super) struct Keys<'a> {
-    node: &'a Arc<Node>,
-    session: &'a Session,
-    account: &'a Arc<Account>,
+    local: &'a Local,
     range: RangeRequest,
 }
 
 impl<'a> Keys<'a> {
     /// The range that a request names by `key`, `range_end` and `revision`.
-    pub(super) fn new(
-        node: &'a Arc<Node>,
-        session: &'a Session,
-        account: &'a Arc<Account>,
-        fields: &Fields,
-    ) -> Result<Self, Status> {
+    pub(super) fn new(local: &'a Local, fields: &Fields) -> Result<Self, Status> {
         let range = RangeRequest {
             key: fields.bytes("key")?,
             range_end: fields.bytes("range_end")?,
@@ -47,12 +35,7 @@ impl<'a> Keys<'a> {
             serializable: true,
             ..RangeRequest::default()
         };
-        Ok(Keys {
-            node,
-            session,
-            account,
-            range,
-        })
+        Ok(Keys { local, range })
     }
 
     /// Lists the keys and folders that follow a prefix of this length. The contents of a folder are jumped over.
@@ -118,13 +101,7 @@ impl<'a> Keys<'a> {
             serializable: true,
             ..RangeRequest::default()
         };
-        let response = Kv::new(self.node).range(self.request(request)).await?;
-        Ok(response
-            .into_inner()
-            .whole(self.node, self.account)
-            .await?
-            .kvs
-            .pop())
+        Ok(self.local.range(request).await?.kvs.pop())
     }
 
     pub(super) async fn open(&self, revision: i64) -> Result<Cursor, Status> {
@@ -132,24 +109,17 @@ impl<'a> Keys<'a> {
             revision,
             ..self.range.clone()
         };
-        let parts = Kv::new(self.node).range_stream(self.request(request)).await?;
         Ok(Cursor {
-            parts: Some(parts.into_inner().boxed()),
+            parts: Some(self.local.scan(request).await?),
             part: VecDeque::new(),
         })
-    }
-
-    fn request(&self, range: RangeRequest) -> tonic::Request<RangeRequest> {
-        let mut request = on_behalf(self.session, range);
-        request.extensions_mut().insert(Arc::clone(self.account));
-        request
     }
 }
 
 /// A position in a stream of keys.
 pub(super) struct Cursor {
     /// `None` after the last part.
-    parts: Option<BoxStream<RangePart>>,
+    parts: Option<LocalScan>,
     part: VecDeque<KeyValue>,
 }
 
@@ -158,8 +128,8 @@ impl Cursor {
         while self.part.is_empty()
             && let Some(parts) = &mut self.parts
         {
-            match parts.next().await {
-                Some(part) => self.part = part?.response.kvs.into(),
+            match parts.next_part().await? {
+                Some(part) => self.part = part.into(),
                 None => self.parts = None,
             }
         }

@@ -11,6 +11,7 @@ mod access;
 mod api;
 mod compat;
 mod keys;
+mod local;
 mod recorder;
 mod reports;
 mod revision_times;

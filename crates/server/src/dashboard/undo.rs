@@ -6,32 +6,16 @@
 //! - The changes are charged to the caller's budget, and limited. Larger undos are for `quorate ctl undo`.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::StreamExt;
-use quorate_etcd_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_kv::LeaseId;
-use quorate_undo::{Change, Conflicts, Exceptions, Limits, Revisions, Scan, Selection, Store, Target, Undo};
+use quorate_undo::{Change, Conflicts, Exceptions, Limits, Revisions, Selection, Target, Undo};
 use serde_json::{Value, json};
 use tonic::Status;
-use tonic::codegen::BoxStream;
 
-use super::api::{Fields, on_behalf};
-use crate::auth::Session;
-use crate::budget::{Account, Charge, Share};
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
-use crate::services::{Kv, RangePart};
-use crate::translate;
-
-/// This member, as one caller uses it.
-pub(super) struct Local {
-    pub(super) node: Arc<Node>,
-    pub(super) session: Session,
-    pub(super) account: Arc<Account>,
-}
+use super::api::Fields;
+use super::local::Local;
+use crate::budget::{Charge, Share};
 
 impl Local {
     /// The changes of an undo. Without a `target`, a namespace goes back to just before its deletion.
@@ -131,12 +115,6 @@ impl Local {
         let (charge, bytes) = (self.account.charge(Share::Streams, 0), 0);
         Memory { charge, bytes }
     }
-
-    fn request<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = on_behalf(&self.session, message);
-        request.extensions_mut().insert(Arc::clone(&self.account));
-        request
-    }
 }
 
 fn selection(fields: &Fields) -> Result<Selection, Status> {
@@ -203,40 +181,6 @@ impl Memory {
 
 fn too_large() -> Status {
     Status::failed_precondition("quorate: these changes are too many for the page: use `quorate ctl undo`")
-}
-
-impl Store for Local {
-    type Scan = LocalScan;
-
-    async fn scan(&self, request: RangeRequest) -> Result<LocalScan, Status> {
-        let parts = Kv::new(&self.node).range_stream(self.request(request)).await?;
-        Ok(LocalScan(parts.into_inner().boxed()))
-    }
-
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let response = Kv::new(&self.node).range(self.request(request)).await?;
-        response.into_inner().whole(&self.node, &self.account).await
-    }
-
-    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let response = Kv::new(&self.node).txn(self.request(request)).await?;
-        response.into_inner().whole(&self.node, &self.account).await
-    }
-
-    async fn is_lease_alive(&self, id: i64) -> Result<bool, Status> {
-        let answer = answer!(self.node.read(Query::Lease(LeaseId(id))).await?, Lease);
-        let (_, lease) = answer.map_err(|error| translate::refused(&error))?;
-        Ok(lease.is_some())
-    }
-}
-
-/// A read of a range at one revision.
-pub(super) struct LocalScan(BoxStream<RangePart>);
-
-impl Scan for LocalScan {
-    async fn next_part(&mut self) -> Result<Option<Vec<KeyValue>>, Status> {
-        Ok(self.0.next().await.transpose()?.map(|part| part.response.kvs))
-    }
 }
 
 const MAX_BYTES: usize = 32 << 20;
