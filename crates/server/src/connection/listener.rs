@@ -114,7 +114,7 @@ struct Common {
     stop: watch::Receiver<bool>,
 }
 
-type ClientStream = Metered<FilteredStream<AuthorityFilter, Stream>>;
+type ClientStream = FilteredStream<Metered, FilteredStream<AuthorityFilter, Stream>>;
 
 impl Common {
     /// Serves a connection until it ends.
@@ -160,7 +160,8 @@ impl Common {
         };
         let calls = Calls::of(&stream, account, Arc::clone(&self.surface));
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
-        let stream = Metered::new(stream, account, (!is_http2).then_some(self.door.patience));
+        let metered = Metered::new(account, (!is_http2).then_some(self.door.patience));
+        let stream = FilteredStream::new(metered, stream);
         let outcome = match is_http2 {
             true => self.serve_http2(stream, calls).await,
             // Boxed, so that its state takes no memory in the connections of gRPC.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -18,6 +18,9 @@ pub(crate) trait ReadFilter: Unpin {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>>;
+
+    /// Notes the outcome of a write to the connection.
+    fn note_written(&mut self, _written: &io::Result<usize>) {}
 }
 
 /// A connection whose incoming bytes pass through `reader`. Outgoing bytes are unchanged.
@@ -43,13 +46,15 @@ impl<R: ReadFilter, S: AsyncRead + Unpin> AsyncRead for FilteredStream<R, S> {
     }
 }
 
-impl<R: Unpin, S: AsyncWrite + Unpin> AsyncWrite for FilteredStream<R, S> {
+impl<R: ReadFilter, S: AsyncWrite + Unpin> AsyncWrite for FilteredStream<R, S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(context, bytes)
+        let written = ready!(Pin::new(&mut self.inner).poll_write(context, bytes));
+        self.reader.note_written(&written);
+        Poll::Ready(written)
     }
 
     fn poll_write_vectored(
@@ -57,7 +62,9 @@ impl<R: Unpin, S: AsyncWrite + Unpin> AsyncWrite for FilteredStream<R, S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write_vectored(context, slices)
+        let written = ready!(Pin::new(&mut self.inner).poll_write_vectored(context, slices));
+        self.reader.note_written(&written);
+        Poll::Ready(written)
     }
 
     fn is_write_vectored(&self) -> bool {
