@@ -9,10 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate::{
-    Delivery, Event, MemberContext, MemberKind, NodeId, Observer, PeerTls, Replica, RoleKind,
-    SnapshotDirection, Status as RaftStatus,
-};
+use quorate::{MemberContext, MemberKind, NodeId, PeerTls, Replica, RoleKind, Status as RaftStatus};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Caller, Command, DeferredReads, Proposal, Reader, Response, Revision};
@@ -306,6 +303,12 @@ impl Node {
         Arc::clone(&self.raft.borrow())
     }
 
+    /// The consensus core's state at this moment.
+    pub(crate) async fn raft_now(&self) -> Result<RaftStatus, Status> {
+        let status = self.replica.status().await;
+        status.map_err(|_stopped| EtcdError::Stopped.into())
+    }
+
     /// A channel with the same state as [`Self::raft`], which notifies of changes.
     pub(crate) fn watch_raft(&self) -> watch::Receiver<Arc<RaftStatus>> {
         self.raft.clone()
@@ -474,117 +477,6 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// Turns events of the replica into metrics and log lines.
-pub(crate) struct ReplicaObserver {
-    metrics: Arc<Metrics>,
-    announced: Arc<Announcements>,
-    name: String,
-    id: NodeId,
-}
-
-impl ReplicaObserver {
-    /// The observer of this member.
-    pub(crate) fn new(
-        name: &str,
-        identity: &Identity,
-        metrics: &Arc<Metrics>,
-        announced: &Arc<Announcements>,
-    ) -> ReplicaObserver {
-        announced.names.add_configured(name, identity);
-        ReplicaObserver {
-            metrics: Arc::clone(metrics),
-            announced: Arc::clone(announced),
-            name: name.to_owned(),
-            id: NodeId(identity.member_id),
-        }
-    }
-
-    /// The text of an event, with members by name and by the hexadecimal id that clients show.
-    fn tell(&self, event: &Event) -> String {
-        self.announced.names.describe_in(&event.to_string())
-    }
-}
-
-impl Observer for ReplicaObserver {
-    fn event(&self, event: &Event) {
-        // Every write commits something, so these events would fill the log.
-        if matches!(event, Event::Committed { .. }) {
-            return;
-        }
-        let (name, event_text) = (&self.name, self.tell(event));
-        if matches!(event, Event::SecondLeader { .. } | Event::EntriesLost { .. }) {
-            tracing::error!(%name, "this member {event_text}");
-        } else if matches!(event, Event::LeaderLacksCommitted(_)) {
-            tracing::error!(%name, "this member {event_text}: {}", quorate::IncompleteLeader::ADVICE);
-        } else if matches!(event, Event::Ignored { .. }) {
-            tracing::warn!(%name, "this member {event_text}");
-        } else if matches!(event, Event::BecamePreCandidate { .. }) {
-            // Without a majority the member becomes a pre-candidate again and again, and the replica already
-            // logs what it waits for.
-            tracing::debug!(%name, "this member {event_text}");
-        } else {
-            tracing::info!(%name, "this member {event_text}");
-        }
-    }
-
-    fn logs_events(&self) -> bool {
-        true
-    }
-
-    fn name_of(&self, node: NodeId) -> Option<String> {
-        self.announced.names.get(node.0)
-    }
-
-    fn synced(&self, duration: Duration) {
-        self.metrics.wal_fsync.observe(duration.as_secs_f64());
-        self.metrics.recent_syncs.observe(duration);
-    }
-
-    fn snapshot_saved(&self, duration: Duration) {
-        self.metrics.snapshot_save.observe(duration.as_secs_f64());
-    }
-
-    fn sent(&self, to: NodeId, bytes: usize) {
-        self.metrics.peers.count_sent(to, bytes);
-    }
-
-    fn received(&self, from: NodeId, bytes: usize) {
-        self.metrics.peers.count_received(from, bytes);
-    }
-
-    fn connected(&self, to: NodeId) {
-        self.metrics.peers.connect(to);
-    }
-
-    fn disconnected(&self, to: NodeId) {
-        self.metrics.peers.disconnect(self.id, to);
-    }
-
-    fn round_trip(&self, to: NodeId, duration: Duration) {
-        self.metrics.peers.observe_round_trip(to, duration);
-    }
-
-    fn not_sent(&self, to: NodeId, messages: usize) {
-        self.metrics.peers.count_not_sent(to, messages);
-    }
-
-    fn not_received(&self, from: NodeId, messages: usize) {
-        self.metrics.peers.count_not_received(from, messages);
-    }
-
-    fn turned_away(&self) {
-        self.metrics.peers.count_turned_away();
-    }
-
-    fn snapshot_began(&self, way: SnapshotDirection) {
-        self.metrics.peers.begin_snapshot(way);
-    }
-
-    fn snapshot_ended(&self, way: SnapshotDirection, outcome: Delivery, duration: Duration) {
-        self.metrics.peers.end_snapshot(way, outcome, duration);
-    }
-}
-
 /// etcd retries a read index after this time and counts it as slow.
 const SLOW_READ: Duration = Duration::from_millis(500);
 
@@ -598,26 +490,3 @@ macro_rules! answer {
     };
 }
 pub(crate) use answer;
-
-#[cfg(test)]
-mod tests {
-    use prometheus_client::registry::Registry;
-    use quorate::Term;
-
-    use super::*;
-
-    #[test]
-    fn members_are_logged_by_name_and_hexadecimal_id() {
-        let identity = ServerConfig::new("m1", "nowhere").check().unwrap();
-        let metrics = Arc::new(Metrics::new(Registry::default()));
-        let observer = ReplicaObserver::new("m1", &identity, &metrics, &Arc::default());
-        let leader = NodeId(identity.member_id);
-        let event = Event::BecameFollower {
-            term: Term(3),
-            leader: Some(leader),
-        };
-        let text = observer.tell(&event);
-        assert!(text.contains(&format!("m1 ({:016x})", leader.0)), "{text}");
-        assert!(!text.contains(&leader.to_string()), "{text}");
-    }
-}

@@ -5,7 +5,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::register::add;
+use super::register::family;
 use crate::config::ServerConfig;
 
 /// The metric `etcd_server_feature_enabled`.
@@ -20,7 +20,7 @@ struct FeatureLabels {
 impl FeatureGauges {
     pub(super) fn new(r: &mut Registry) -> FeatureGauges {
         let help = "Whether this member does what a feature gate of etcd stands for";
-        FeatureGauges(add(r, "etcd_server_feature_enabled", help, Family::default()))
+        FeatureGauges(family(r, "etcd_server_feature_enabled", help))
     }
 
     pub(super) fn set(&self, config: &ServerConfig) {

@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use quorate::NodeId;
 use quorate::health::{MemberHealth, State, Verdict};
 
-use super::register::{BareCounter, add};
+use super::register::{BareCounter, add, family};
 use crate::node::Node;
 
 /// Metrics of the health checks.
@@ -47,17 +47,15 @@ impl HealthCounts {
                 "Answers of /health that something is wrong",
                 BareCounter::default(),
             ),
-            last: add(
+            last: family(
                 r,
                 "etcd_server_healthcheck",
                 "The last outcome of each check of /livez and /readyz: 1 is good",
-                Family::default(),
             ),
-            checks: add(
+            checks: family(
                 r,
                 "etcd_server_healthchecks",
                 "Checks of /livez and /readyz by outcome",
-                Family::default(),
             ),
         }
     }

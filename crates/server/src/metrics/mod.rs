@@ -10,6 +10,7 @@ mod applied;
 mod features;
 mod gauges;
 mod health;
+mod observer;
 mod peers;
 mod process;
 mod register;
@@ -18,9 +19,10 @@ mod watch_loop;
 
 pub(crate) use applied::{Applied, LastCommand, RemovalStep};
 pub(crate) use health::HealthCounts;
+pub(crate) use observer::ReplicaObserver;
 pub(crate) use peers::PeerCounts;
 pub(crate) use process::{max_fds, memory_limit, resident_bytes};
-pub(crate) use register::{add, counter, disk_histogram};
+pub(crate) use register::{add, counter, disk_histogram, family};
 pub(crate) use text::Format;
 pub(crate) use watch_loop::WatchLoop;
 
@@ -130,11 +132,10 @@ impl Metrics {
                 "Learners promoted by a call to this member",
                 BareCounter::default(),
             ),
-            not_promoted: add(
+            not_promoted: family(
                 r,
                 "etcd_server_learner_promote_failures",
                 "Calls to this member that promoted no learner",
-                Family::default(),
             ),
             registry: Mutex::new(registry),
         }

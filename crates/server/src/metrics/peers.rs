@@ -17,52 +17,48 @@ use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use quorate::{Delivery, NodeId, SnapshotDirection, Status};
+use quorate::{Delivery, NodeId, Status};
 
-use super::register::{BareCounter, add, counter, round_trip_histogram, transfer_histogram};
+use super::register::{BareCounter, add, counter, family, round_trip_histogram, transfer_histogram};
 
 /// Metrics of the connections between this member and its peers.
 pub(crate) struct PeerCounts {
-    sent: Family<To, Counter>,
-    received: Family<From, Counter>,
-    not_sent: Family<To, Counter>,
-    not_received: Family<From, Counter>,
-    round_trip: Family<To, Histogram, fn() -> Histogram>,
-    snapshots_sent: Transfers<To>,
-    snapshots_received: Transfers<From>,
-    connected: Mutex<BTreeSet<NodeId>>,
+    pub(super) sent: Family<To, Counter>,
+    pub(super) received: Family<From, Counter>,
+    pub(super) not_sent: Family<To, Counter>,
+    pub(super) not_received: Family<From, Counter>,
+    pub(super) round_trip: Family<To, Histogram, fn() -> Histogram>,
+    pub(super) snapshots_sent: Transfers<To>,
+    pub(super) snapshots_received: Transfers<From>,
+    pub(super) connected: Mutex<BTreeSet<NodeId>>,
     known: Family<Pair, Gauge>,
     active: Family<Pair, Gauge>,
-    disconnected: Family<Pair, Counter>,
-    turned_away: Counter,
+    pub(super) disconnected: Family<Pair, Counter>,
+    pub(super) turned_away: Counter,
 }
 
 impl PeerCounts {
     pub(super) fn new(r: &mut Registry) -> PeerCounts {
         PeerCounts {
-            sent: add(
+            sent: family(
                 r,
                 "etcd_network_peer_sent_bytes",
                 "Bytes of messages sent to a peer",
-                Family::default(),
             ),
-            received: add(
+            received: family(
                 r,
                 "etcd_network_peer_received_bytes",
                 "Bytes of messages received from a peer",
-                Family::default(),
             ),
-            not_sent: add(
+            not_sent: family(
                 r,
                 "etcd_network_peer_sent_failures",
                 "Messages and snapshots that could not be sent to a peer",
-                Family::default(),
             ),
-            not_received: add(
+            not_received: family(
                 r,
                 "etcd_network_peer_received_failures",
                 "Messages and snapshots of a peer that could not be taken",
-                Family::default(),
             ),
             round_trip: add(
                 r,
@@ -73,23 +69,16 @@ impl PeerCounts {
             snapshots_sent: Transfers::new(r, "send", "sent to a peer"),
             snapshots_received: Transfers::new(r, "receive", "received from a peer"),
             connected: Mutex::default(),
-            known: add(
-                r,
-                "etcd_network_known_peers",
-                "The other members",
-                Family::default(),
-            ),
-            active: add(
+            known: family(r, "etcd_network_known_peers", "The other members"),
+            active: family(
                 r,
                 "etcd_network_active_peers",
                 "Whether this member is connected to another",
-                Family::default(),
             ),
-            disconnected: add(
+            disconnected: family(
                 r,
                 "etcd_network_disconnected_peers",
                 "Connections to a peer that have ended",
-                Family::default(),
             ),
             turned_away: counter(
                 r,
@@ -99,79 +88,9 @@ impl PeerCounts {
         }
     }
 
-    /// Counts bytes sent to a peer.
-    pub(crate) fn count_sent(&self, to: NodeId, bytes: usize) {
-        self.sent.get_or_create(&To::node(to)).inc_by(bytes as u64);
-    }
-
-    /// Counts bytes received from a peer.
-    pub(crate) fn count_received(&self, from: NodeId, bytes: usize) {
-        self.received
-            .get_or_create(&From::node(from))
-            .inc_by(bytes as u64);
-    }
-
-    /// Counts messages to a peer that could not be sent.
-    pub(crate) fn count_not_sent(&self, to: NodeId, messages: usize) {
-        self.not_sent.get_or_create(&To::node(to)).inc_by(messages as u64);
-    }
-
-    /// Counts messages from a peer that could not be accepted.
-    pub(crate) fn count_not_received(&self, from: NodeId, messages: usize) {
-        self.not_received
-            .get_or_create(&From::node(from))
-            .inc_by(messages as u64);
-    }
-
-    /// Records a round-trip time to a peer.
-    pub(crate) fn observe_round_trip(&self, to: NodeId, duration: Duration) {
-        self.round_trip
-            .get_or_create(&To::node(to))
-            .observe(duration.as_secs_f64());
-    }
-
-    /// Records that a connection to a peer was established.
-    pub(crate) fn connect(&self, to: NodeId) {
-        self.connected.lock().insert(to);
-    }
-
     /// True if this member is connected to the peer.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.connected.lock().contains(&peer)
-    }
-
-    /// Records that the connection from `own` to a peer has ended.
-    pub(crate) fn disconnect(&self, own: NodeId, to: NodeId) {
-        self.connected.lock().remove(&to);
-        self.disconnected.get_or_create(&Pair::of(own, to)).inc();
-    }
-
-    /// Counts a connection that was closed because of a connection limit.
-    pub(crate) fn count_turned_away(&self) {
-        self.turned_away.inc();
-    }
-
-    /// Counts a snapshot whose transfer has begun.
-    pub(crate) fn begin_snapshot(&self, way: SnapshotDirection) {
-        match way {
-            SnapshotDirection::To(peer) => self.snapshots_sent.begin(&To::node(peer)),
-            SnapshotDirection::From(peer) => self.snapshots_received.begin(&From::node(peer)),
-        }
-    }
-
-    /// Counts a snapshot whose transfer has ended. As in etcd, a failed one also counts as a failed message.
-    pub(crate) fn end_snapshot(&self, way: SnapshotDirection, outcome: Delivery, duration: Duration) {
-        match way {
-            SnapshotDirection::To(peer) => self.snapshots_sent.end(&To::node(peer), outcome, duration),
-            SnapshotDirection::From(peer) => {
-                self.snapshots_received.end(&From::node(peer), outcome, duration)
-            }
-        }
-        match (way, outcome) {
-            (_, Delivery::Delivered) => {}
-            (SnapshotDirection::To(peer), Delivery::Failed) => self.count_not_sent(peer, 1),
-            (SnapshotDirection::From(peer), Delivery::Failed) => self.count_not_received(peer, 1),
-        }
     }
 
     /// Updates the gauges that list the peers and their connections.
@@ -204,7 +123,7 @@ impl PeerCounts {
 }
 
 /// Metrics of snapshots in one direction, by peer.
-struct Transfers<L> {
+pub(super) struct Transfers<L> {
     inflight: Family<L, Gauge>,
     success: Family<L, BareCounter>,
     failures: Family<L, BareCounter>,
@@ -215,23 +134,16 @@ impl<L: EncodeLabelSet + Debug + Clone + Eq + Hash + Send + Sync + 'static> Tran
     fn new(r: &mut Registry, way: &str, what: &str) -> Transfers<L> {
         let name = |what| format!("etcd_network_snapshot_{way}_{what}");
         Transfers {
-            inflight: add(
+            inflight: family(
                 r,
                 &name("inflights_total"),
                 &format!("Snapshots that are being {what}"),
-                Family::default(),
             ),
-            success: add(
-                r,
-                &name("success"),
-                &format!("Snapshots {what}"),
-                Family::default(),
-            ),
-            failures: add(
+            success: family(r, &name("success"), &format!("Snapshots {what}")),
+            failures: family(
                 r,
                 &name("failures"),
                 &format!("Snapshots that could not be {what}"),
-                Family::default(),
             ),
             duration: add(
                 r,
@@ -242,11 +154,11 @@ impl<L: EncodeLabelSet + Debug + Clone + Eq + Hash + Send + Sync + 'static> Tran
         }
     }
 
-    fn begin(&self, peer: &L) {
+    pub(super) fn begin(&self, peer: &L) {
         self.inflight.get_or_create(peer).inc();
     }
 
-    fn end(&self, peer: &L, outcome: Delivery, duration: Duration) {
+    pub(super) fn end(&self, peer: &L, outcome: Delivery, duration: Duration) {
         self.inflight.get_or_create(peer).dec();
         match outcome {
             Delivery::Delivered => {
@@ -283,37 +195,37 @@ impl EncodeLabelValue for Hex {
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 #[expect(non_snake_case, reason = "the label is etcd's")]
-struct To {
+pub(super) struct To {
     To: Hex,
 }
 
 impl To {
-    fn node(node: NodeId) -> To {
+    pub(super) fn node(node: NodeId) -> To {
         To { To: Hex(node.0) }
     }
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 #[expect(non_snake_case, reason = "the label is etcd's")]
-struct From {
+pub(super) struct From {
     From: Hex,
 }
 
 impl From {
-    fn node(node: NodeId) -> From {
+    pub(super) fn node(node: NodeId) -> From {
         From { From: Hex(node.0) }
     }
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 #[expect(non_snake_case, reason = "the labels are etcd's")]
-struct Pair {
+pub(super) struct Pair {
     Local: Hex,
     Remote: Hex,
 }
 
 impl Pair {
-    fn of(local: NodeId, remote: NodeId) -> Pair {
+    pub(super) fn of(local: NodeId, remote: NodeId) -> Pair {
         Pair {
             Local: Hex(local.0),
             Remote: Hex(remote.0),

@@ -2,6 +2,7 @@
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::{MetricType, TypedMetric};
@@ -20,6 +21,14 @@ pub(super) fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge {
 /// Creates a counter. The encoder appends `_total` to its name.
 pub(crate) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     add(registry, name, help, Counter::default())
+}
+
+/// Creates a metric with labels, which has no series yet.
+pub(crate) fn family<L, M>(registry: &mut Registry, name: &str, help: &str) -> Family<L, M>
+where
+    Family<L, M>: Metric + Clone + Default,
+{
+    add(registry, name, help, Family::default())
 }
 
 /// Etcd's buckets for disk operations: from 1 ms to 8 s, doubling at each step.

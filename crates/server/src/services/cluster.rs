@@ -82,9 +82,7 @@ impl Cluster {
     }
 
     async fn members(&self) -> Result<Arc<Configuration>, Status> {
-        let status = self.node.replica().status().await;
-        let status = status.map_err(|_stopped| Status::from(EtcdError::Stopped))?;
-        Ok(status.configuration)
+        Ok(self.node.raft_now().await?.configuration)
     }
 
     /// Finds the active voters; `None` if the check is turned off.
@@ -196,8 +194,7 @@ impl Cluster {
     /// Refuses a learner that has less than nine tenths of the log. Only the leader can tell; other members
     /// accept every learner.
     async fn check_ready(&self, node: NodeId) -> Result<(), Status> {
-        let status = self.node.replica().status().await;
-        let status = status.map_err(|_stopped| Status::from(EtcdError::Stopped))?;
+        let status = self.node.raft_now().await?;
         if status.role != RoleKind::Leader {
             return Ok(());
         }

@@ -134,8 +134,7 @@ impl MaintenanceRpc for Maintenance {
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let figures = answer!(self.node.read_local(Query::KeyspaceStats).await?, KeyspaceStats);
-        let raft = self.node.replica().status().await;
-        let raft = raft.map_err(|_stopped| Status::from(EtcdError::Stopped))?;
+        let raft = self.node.raft_now().await?;
         let mut errors = Vec::new();
         if raft.leader.is_none() {
             errors.push(EtcdError::NoLeader.message().to_owned());
@@ -155,7 +154,7 @@ impl MaintenanceRpc for Maintenance {
             errors,
             is_learner: !raft.configuration.is_voter(raft.id),
             storage_version: self.node.cluster_version().to_owned(),
-            db_size_quota: i64::try_from(self.node.quota_bytes()).unwrap_or(i64::MAX),
+            db_size_quota: translate::int64(self.node.quota_bytes()),
             // There is no older data format, so downgrades do not exist.
             downgrade_info: Some(DowngradeInfo::default()),
         }))

@@ -39,8 +39,7 @@ impl QuorumCheck {
     /// # Errors
     /// If this member has stopped.
     pub(super) async fn take(node: &Node) -> Result<QuorumCheck, Status> {
-        let status = node.replica().status().await;
-        let status = status.map_err(|_stopped| Status::from(EtcdError::Stopped))?;
+        let status = node.raft_now().await?;
         let published = answer!(node.read_local(Query::Members).await?, Members);
         let published: BTreeSet<u64> = published.into_iter().map(|member| member.id.0).collect();
         let mut voters = to_vote(&status.configuration);

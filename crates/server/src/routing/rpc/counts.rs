@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use quorate_connections::LogThrottle;
 use tonic::Code;
 
-use crate::metrics::{add, counter, disk_histogram};
+use crate::metrics::{add, counter, disk_histogram, family};
 use crate::routing::headers::header;
 
 /// The metrics that each method has.
@@ -29,8 +29,8 @@ impl Families {
     pub(super) fn new(r: &mut Registry) -> Families {
         let handling = || Histogram::new(HANDLING_SECONDS);
         Families {
-            started: add(r, "grpc_server_started", "Calls begun", Family::default()),
-            handled: add(r, "grpc_server_handled", "Calls ended", Family::default()),
+            started: family(r, "grpc_server_started", "Calls begun"),
+            handled: family(r, "grpc_server_handled", "Calls ended"),
             duration: add(
                 r,
                 "grpc_server_handling_seconds",
@@ -43,13 +43,8 @@ impl Families {
                 "How long requests for keys, leases and users took",
                 Family::new_with_constructor(disk_histogram as fn() -> Histogram),
             ),
-            messages_received: add(
-                r,
-                "grpc_server_msg_received",
-                "Messages received",
-                Family::default(),
-            ),
-            messages_sent: add(r, "grpc_server_msg_sent", "Messages sent", Family::default()),
+            messages_received: family(r, "grpc_server_msg_received", "Messages received"),
+            messages_sent: family(r, "grpc_server_msg_sent", "Messages sent"),
         }
     }
 
@@ -85,11 +80,10 @@ impl Common {
                 "etcd_network_client_grpc_sent_bytes",
                 "Bytes of messages sent to clients",
             ),
-            clients: add(
+            clients: family(
                 r,
                 "etcd_server_client_requests",
                 "Calls by the version that their clients say they have",
-                Family::default(),
             ),
             warn_after,
             warned: LogThrottle::once_a_second(),
