@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::name::{self, UnknownName};
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -227,53 +229,11 @@ impl Fault {
             | Self::LostEnd => Manner::Strikes,
         }
     }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Drop => "drop",
-            Self::Duplicate => "duplicate",
-            Self::Reorder => "reorder",
-            Self::SlowTail => "slow-tail",
-            Self::Corrupt => "corrupt",
-            Self::Clog => "clog",
-            Self::Replay => "replay",
-            Self::Halves => "halves",
-            Self::Isolate => "isolate",
-            Self::OneWay => "one-way",
-            Self::Bridge => "bridge",
-            Self::Ring => "ring",
-            Self::Chain => "chain",
-            Self::Star => "star",
-            Self::HalfOpen => "half-open",
-            Self::Blackhole => "blackhole",
-            Self::Crash => "crash",
-            Self::RestartLoop => "restart-loop",
-            Self::PowerLoss => "power-loss",
-            Self::Pause => "pause",
-            Self::SlowNode => "slow-node",
-            Self::Drift => "drift",
-            Self::ClockJump => "clock-jump",
-            Self::Strobe => "strobe",
-            Self::DiskStall => "disk-stall",
-            Self::DiskError => "disk-error",
-            Self::DiskFull => "disk-full",
-            Self::BrokenSnapshot => "broken-snapshot",
-            Self::Transfer => "transfer",
-            Self::Reconfigure => "reconfigure",
-            Self::LostDirectory => "lost-directory",
-            Self::FalseReport => "false-report",
-            Self::Comeback => "comeback",
-            Self::OldCopy => "old-copy",
-            Self::LostEnd => "lost-end",
-            Self::Rot => "rot",
-            Self::BrokenStep => "broken-step",
-        }
-    }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        name::write(self, f)
     }
 }
 
@@ -286,30 +246,7 @@ impl FromStr for Fault {
             .chain(Self::FORGETTING)
             .chain(Self::SEGMENTS)
             .collect();
-        let found = all.iter().find(|fault| fault.name() == text);
-        found
-            .copied()
-            .ok_or_else(|| UnknownName::new("fault", text, &all))
-    }
-}
-
-/// A name that no fault or profile has.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown {what} {name:?}; use one of: {known}")]
-pub struct UnknownName {
-    what: &'static str,
-    name: String,
-    known: String,
-}
-
-impl UnknownName {
-    pub(crate) fn new(what: &'static str, name: &str, known: &[impl fmt::Display]) -> Self {
-        let known: Vec<String> = known.iter().map(ToString::to_string).collect();
-        Self {
-            what,
-            name: name.to_owned(),
-            known: known.join(" "),
-        }
+        name::find("fault", text, &all)
     }
 }
 

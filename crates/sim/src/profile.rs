@@ -8,8 +8,9 @@ use std::time::Duration;
 use quorate_node::SessionLimits;
 use quorate_raft::{DriftBound, Limits};
 
-use crate::fault::{Fault, UnknownName};
+use crate::fault::Fault;
 use crate::incident::Edits;
+use crate::name::{self, UnknownName};
 use crate::rng::Chance;
 
 /// The kind of a run, which decides its faults and the setup of its nodes and clients.
@@ -76,20 +77,7 @@ impl Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Swarm => "swarm",
-            Self::Calm => "calm",
-            Self::Lite => "lite",
-            Self::OneFault => "one-fault",
-            Self::Partial => "partial",
-            Self::Membership => "membership",
-            Self::Disk => "disk",
-            Self::Clock => "clock",
-            Self::Performance => "performance",
-            Self::Forgetting => "forgetting",
-            Self::Fetch => "fetch",
-            Self::Keyspace => "keyspace",
-        })
+        name::write(self, f)
     }
 }
 
@@ -97,8 +85,7 @@ impl FromStr for Kind {
     type Err = UnknownName;
 
     fn from_str(text: &str) -> Result<Self, UnknownName> {
-        let found = Self::ALL.into_iter().find(|kind| kind.to_string() == text);
-        found.ok_or_else(|| UnknownName::new("profile", text, &Self::ALL))
+        name::find("profile", text, &Self::ALL)
     }
 }
 

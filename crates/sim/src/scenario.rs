@@ -1,6 +1,6 @@
 //! The scenarios of runs: the ordinary one, those in which time, bandwidth or space are short, and managed members.
 
-use crate::fault::UnknownName;
+use crate::name::UnknownName;
 use crate::profile::{Kind, Options};
 use crate::run::run_wired;
 use crate::shrink::{Smallest, shrink_wired};

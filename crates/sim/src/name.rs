@@ -1,0 +1,47 @@
+//! The names of faults, kinds of run and marks, on the command line and in reports.
+//!
+//! A name is that of its variant, in lower case and with hyphens: `Fault::SlowTail` is `slow-tail`.
+
+use std::fmt;
+
+/// Writes the name of a variant without fields.
+pub(crate) fn write(variant: &impl fmt::Debug, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let mut name = String::new();
+    for letter in format!("{variant:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('-');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    f.write_str(&name)
+}
+
+/// The one of `known` that has this name. `what` is their kind, for the error.
+pub(crate) fn find<T: Copy + fmt::Display>(
+    what: &'static str,
+    name: &str,
+    known: &[T],
+) -> Result<T, UnknownName> {
+    let found = known.iter().copied().find(|known| known.to_string() == name);
+    found.ok_or_else(|| UnknownName::new(what, name, known))
+}
+
+/// A name that no fault or profile has.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown {what} {name:?}; use one of: {known}")]
+pub struct UnknownName {
+    what: &'static str,
+    name: String,
+    known: String,
+}
+
+impl UnknownName {
+    pub(crate) fn new(what: &'static str, name: &str, known: &[impl fmt::Display]) -> Self {
+        let known: Vec<String> = known.iter().map(ToString::to_string).collect();
+        Self {
+            what,
+            name: name.to_owned(),
+            known: known.join(" "),
+        }
+    }
+}
