@@ -153,16 +153,7 @@ proptest! {
         let mut word = OsString::from(format!("--{flag}="));
         word.push(&value);
         let outcome = read(&["quorate".into(), "start".into(), word.clone()], |_| None);
-        match outcome {
-            Ok(Command::Start(options)) => check(*options),
-            Ok(_) => prop_assert!(false, "another command"),
-            Err(error) => {
-                let message = refusal(Err(error)).unwrap();
-                let is_named = names_of(flag).iter().any(|name| message.contains(name))
-                    || message.contains(&format!("{word:?}")) || flag == "config-file";
-                prop_assert!(is_named, "--{}: {}", flag, message);
-            }
-        }
+        check_taken_or_named(outcome, flag, &format!("{word:?}"));
     }
 
     #[test]
@@ -171,16 +162,7 @@ proptest! {
         let flag = flag.get(&flags);
         let variable = format!("ETCD_{}", etcd_flags::suffix(flag));
         let lookup = |name: &str| (name == variable).then(|| value.clone());
-        match read(&["quorate".into(), "start".into()], lookup) {
-            Ok(Command::Start(options)) => check(*options),
-            Ok(_) => prop_assert!(false, "another command"),
-            Err(error) => {
-                let message = refusal(Err(error)).unwrap();
-                let is_named = names_of(flag).iter().any(|name| message.contains(name))
-                    || message.contains(&variable) || flag == "config-file";
-                prop_assert!(is_named, "--{}: {}", flag, message);
-            }
-        }
+        check_taken_or_named(read(&["quorate".into(), "start".into()], lookup), flag, &variable);
     }
 
     #[test]
@@ -191,6 +173,21 @@ proptest! {
                 prop_assert_eq!(message.lines().count(), 1, "{:?}", message);
                 prop_assert!(message.contains("q.yml"), "{}", message);
             }
+        }
+    }
+}
+
+/// Asserts that a flag of `start` was taken, or is refused with its name or with `given`, the form in which it came.
+fn check_taken_or_named(outcome: Result<Command, ParseError>, flag: &str, given: &str) {
+    match outcome {
+        Ok(Command::Start(options)) => check(*options),
+        Ok(_) => panic!("another command"),
+        Err(error) => {
+            let message = refusal(Err(error)).unwrap();
+            let is_named = names_of(flag).iter().any(|name| message.contains(name))
+                || message.contains(given)
+                || flag == "config-file";
+            assert!(is_named, "--{flag}: {message}");
         }
     }
 }

@@ -12,12 +12,15 @@ fn parse_with(line: &str, environment: &[(&str, &str)]) -> Result<Command, Strin
     read(&words, lookup).map_err(said)
 }
 
+fn parse_start(line: &str, environment: &[(&str, &str)]) -> Result<start::Options, String> {
+    let Command::Start(options) = parse_with(line, environment)? else {
+        panic!("another command was parsed")
+    };
+    Ok(*options)
+}
+
 fn start_options(line: &str, environment: &[(&str, &str)]) -> start::Options {
-    match parse_with(line, environment) {
-        Ok(Command::Start(options)) => *options,
-        Ok(_) => panic!("another command was parsed"),
-        Err(error) => panic!("{error}"),
-    }
+    parse_start(line, environment).unwrap()
 }
 
 fn start_name(line: &str, environment: &[(&str, &str)]) -> String {
@@ -154,26 +157,7 @@ pub(super) fn with_file(
     let file = directory.path().join("q.yml");
     std::fs::write(&file, text).unwrap();
     let line = format!("quorate start --config-file {} {flags}", file.display());
-    match parse_with(&line, environment)? {
-        Command::Start(options) => Ok(*options),
-        Command::Dev(_)
-        | Command::Member(_)
-        | Command::Snapshot(_)
-        | Command::Backup(_)
-        | Command::Ctl(_)
-        | Command::Dashboard(_)
-        | Command::Utl(_)
-        | Command::Bench(_)
-        | Command::Sim(_)
-        | Command::Lab(_)
-        | Command::Learn(_)
-        | Command::Completion(_)
-        | Command::Man(_)
-        | Command::Help { .. }
-        | Command::Version => {
-            panic!("another command was parsed")
-        }
-    }
+    parse_start(&line, environment)
 }
 
 #[test]
@@ -634,8 +618,7 @@ fn only_flags_that_are_numbers_take_numbers() {
     let flags = start::flag_names();
     let mut texts = 0;
     for flag in flags.iter().filter(|flag| *flag != "config-file") {
-        let start = definition().find_subcommand("start").unwrap().clone();
-        let known: Vec<Arg> = start.get_arguments().cloned().collect();
+        let known: Vec<Arg> = start_definition().get_arguments().cloned().collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("{flag}: 0017\n")).unwrap();
         let read = config_file::read(file.path(), &known).unwrap();

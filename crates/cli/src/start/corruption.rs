@@ -116,17 +116,10 @@ const ALWAYS_ON: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Start {
-        #[command(flatten)]
-        flags: Corruption,
-    }
+    use crate::start::tests::parse;
 
     fn flags(line: &str) -> Result<Corruption, clap::Error> {
-        let words = ["start"].into_iter().chain(line.split_whitespace());
-        Start::try_parse_from(words).map(|start| start.flags)
+        parse(line).map(|options| options.corruption)
     }
 
     fn checks(line: &str) -> (Option<u64>, bool) {

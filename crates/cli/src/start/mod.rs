@@ -513,18 +513,17 @@ pub(crate) fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
+    use clap::FromArgMatches;
     use quorate_server::AutoCompaction;
 
-    #[derive(Parser)]
-    struct Start {
-        #[command(flatten)]
-        options: Options,
+    /// Parses flags of `start`, which are separated by blanks.
+    pub(super) fn parse(line: &str) -> Result<Options, clap::Error> {
+        let command = Options::augment_args(clap::Command::new("start")).no_binary_name(true);
+        Options::from_arg_matches(&command.try_get_matches_from(line.split_whitespace())?)
     }
 
     fn config(line: &str) -> anyhow::Result<ServerConfig> {
-        let words = ["start"].into_iter().chain(line.split_whitespace());
-        Start::try_parse_from(words)?.options.into_config()
+        parse(line)?.into_config()
     }
 
     #[test]
@@ -653,10 +652,7 @@ mod tests {
 
     #[test]
     fn a_log_is_rotated_only_if_there_is_a_file() {
-        let rotation = |line: &str| {
-            let words = ["start"].into_iter().chain(line.split_whitespace());
-            Start::try_parse_from(words).unwrap().options.log.rotation()
-        };
+        let rotation = |line: &str| parse(line).unwrap().log.rotation();
         let on = "--enable-log-rotation --log-rotation-config-json {\"maxsize\":3}";
         assert!(
             rotation(&format!("{on} --log-outputs stderr,a.log"))
@@ -675,12 +671,7 @@ mod tests {
             ("--election-timeout 1000", false),
             ("--heartbeat-interval 100", false),
         ] {
-            let words = ["start"].into_iter().chain(line.split_whitespace());
-            let options = Start::try_parse_from(words)
-                .unwrap()
-                .options
-                .start_options()
-                .unwrap();
+            let options = parse(line).unwrap().start_options().unwrap();
             assert_eq!(options.learn_patience, Some(learns), "{line}");
         }
     }

@@ -273,17 +273,10 @@ const FOR_BOTH: &str = "TLS for both";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Start {
-        #[command(flatten)]
-        flags: Flags,
-    }
+    use crate::start::tests::parse;
 
     fn flags(line: &str) -> Flags {
-        let words = ["start"].into_iter().chain(line.split_whitespace());
-        Start::try_parse_from(words).unwrap().flags
+        parse(line).unwrap().security
     }
 
     #[test]
