@@ -160,7 +160,7 @@ pub enum TransferError {
 pub enum ReconfigureError {
     /// No valid configuration has these members.
     #[error(transparent)]
-    Impossible(ConfigurationError),
+    Impossible(#[from] ConfigurationError),
     /// The change names a node that is not a member.
     #[error("{0} is not a member")]
     NotAMember(NodeId),

@@ -283,9 +283,3 @@ fn with_leaving(members: &Configuration) -> Result<Target, ConfigurationError> {
         .into_iter()
         .try_fold(target, |target, node| target.with_voter(node, members.info(node)))
 }
-
-impl From<ConfigurationError> for ReconfigureError {
-    fn from(error: ConfigurationError) -> Self {
-        Self::Impossible(error)
-    }
-}
