@@ -380,10 +380,11 @@ impl Server {
         // ready.
         self.serve(pages, &terms, &watch::channel(true).1, own_pages);
         if let Some(entry) = terms.entry {
-            let following = health::follow_certificates(Arc::clone(&self.node), Arc::clone(&entry));
-            self.tasks.spawn(run_until(self.node.stop(), following));
-            let refreshing = async move { entry.keep_fresh().await };
-            self.tasks.spawn(run_until(self.node.stop(), refreshing));
+            self.spawn(health::follow_certificates(
+                Arc::clone(&self.node),
+                Arc::clone(&entry),
+            ));
+            self.spawn(async move { entry.keep_fresh().await });
         }
     }
 
@@ -402,37 +403,35 @@ impl Server {
         }
     }
 
+    /// Runs `task` until it ends or the server stops.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(run_until(self.node.stop(), task));
+    }
+
     fn start_background_tasks(&mut self, ready: watch::Sender<bool>, leaderless: watch::Sender<bool>) {
-        let node = || Arc::clone(&self.node);
+        let node = Arc::clone(&self.node);
+        let node = || Arc::clone(&node);
         let own = readiness::own_member(&self.node, self.advertised());
-        self.tasks.spawn(features::keep_published(node(), own.clone()));
+        self.spawn(features::keep_published(node(), own.clone()));
         // `prepare` may wait for a comparison of states, to which this task contributes the member's own
         // hash.
-        self.tasks.spawn(corruption::attend(node(), own.clone()));
+        self.spawn(corruption::attend(node(), own.clone()));
         if let Some(every) = self.node.config().corruption_checks.every {
-            self.tasks.spawn(corruption::ask(node(), own.clone(), every));
+            self.spawn(corruption::ask(node(), own.clone(), every));
         }
         self.tasks.spawn(readiness::prepare(node(), own, ready));
-        self.tasks.spawn(tasks::follow_leader(node(), leaderless));
-        self.tasks
-            .spawn(run_until(self.node.stop(), tasks::remove_compacted(node())));
-        self.tasks
-            .spawn(run_until(self.node.stop(), catch_up::catch_up_watchers(node())));
-        self.tasks
-            .spawn(run_until(self.node.stop(), corruption::hash_states(node())));
-        self.tasks
-            .spawn(run_until(self.node.stop(), budget::keep(node())));
+        self.spawn(tasks::follow_leader(node(), leaderless));
+        self.spawn(tasks::remove_compacted(node()));
+        self.spawn(catch_up::catch_up_watchers(node()));
+        self.spawn(corruption::hash_states(node()));
+        self.spawn(budget::keep(node()));
         self.tasks.spawn(usage::run(node()));
-        self.tasks.spawn(tasks::tick_watches(node()));
-        self.tasks.spawn(leases::expire(node()));
-        self.tasks.spawn(run_until(
-            self.node.stop(),
-            crate::background::lost_keys::name_in_log(node()),
-        ));
+        self.spawn(tasks::tick_watches(node()));
+        self.spawn(leases::expire(node()));
+        self.spawn(crate::background::lost_keys::name_in_log(node()));
         self.tasks.spawn(space::watch(node()));
-        self.tasks.spawn(alarms::follow(node()));
-        self.tasks
-            .spawn(run_until(self.node.stop(), health::follow_alarms(node())));
+        self.spawn(alarms::follow(node()));
+        self.spawn(health::follow_alarms(node()));
         self.health_task
             .spawn(health::serve_status(node(), self.health.clone()));
         if let Some(policy) = self.node.config().auto_compaction {

@@ -15,7 +15,6 @@ use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resou
 use tonic::Status;
 
 use crate::background::beat::next_beat;
-use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::translate::alarm_name;
@@ -23,14 +22,11 @@ use crate::translate::alarm_name;
 /// Follows the alarms until the server stops.
 pub(crate) async fn follow(node: Arc<Node>) {
     // A witness keeps no alarms and proposes nothing.
-    if !node.is_witness() {
-        run_until(node.stop(), follow_on(&node)).await;
+    if node.is_witness() {
+        return;
     }
-}
-
-async fn follow_on(node: &Node) {
     let mut alarms = Alarms {
-        node,
+        node: &node,
         logged: BTreeSet::new(),
         gone: BTreeMap::new(),
     };

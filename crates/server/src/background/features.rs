@@ -19,7 +19,6 @@ use quorate::{Configuration, MemberKind, NodeId};
 use quorate_kv::{Announcement, Caller, Command, Feature, Features, Member, MemberId, StateCheck};
 use tonic::Status;
 
-use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::{CLUSTER_VERSION, OLDEST_CLUSTER_VERSION};
@@ -92,10 +91,6 @@ pub(crate) async fn announce(
 /// Publishes this member again whenever the cluster has forgotten its features, for example after a snapshot
 /// from a member of release 0.1.0. Ends when the server stops.
 pub(crate) async fn keep_published(node: Arc<Node>, own: Member) {
-    run_until(node.stop(), keep_published_on(&node, &own)).await;
-}
-
-async fn keep_published_on(node: &Node, own: &Member) {
     let mut features = node.announced().features.subscribe();
     let is_published = |known: &BTreeMap<MemberId, Features>| known.get(&own.id) == Some(&Features::OWN);
     // `readiness` publishes the member first. This task only repairs what is lost after that.
@@ -103,7 +98,7 @@ async fn keep_published_on(node: &Node, own: &Member) {
         if features.wait_for(|known| !is_published(known)).await.is_err() {
             return;
         }
-        while let Err(status) = publish(node, own).await {
+        while let Err(status) = publish(&node, &own).await {
             tracing::debug!(%status, "this member is not published again yet");
             tokio::time::sleep(PAUSE).await;
         }

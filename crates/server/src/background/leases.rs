@@ -16,7 +16,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::background::beat::next_beat;
-use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 
@@ -46,10 +45,7 @@ impl LeaseIds {
 
 /// Ends expired leases and proposes checkpoints while this member is the leader, until the server stops.
 pub(crate) async fn expire(node: Arc<Node>) {
-    let work = async {
-        tokio::join!(end_expired(&node), propose_checkpoints(&node));
-    };
-    run_until(node.stop(), work).await;
+    tokio::join!(end_expired(&node), propose_checkpoints(&node));
 }
 
 async fn end_expired(node: &Arc<Node>) {

@@ -9,7 +9,6 @@ use quorate::{RoleKind, Status as RaftStatus};
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::bool_channel::raised;
 use crate::keyspace::machine::{DeferredWork, Query};
 use crate::node::{Node, answer};
 
@@ -36,7 +35,7 @@ pub(crate) async fn removed(node: &Node) {
 /// Follows changes of the leader. Without a leader, lease time is suspended, and after three election
 /// timeouts the streams that require a leader are told to end.
 pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<bool>) {
-    let (mut raft, mut stop) = (node.watch_raft(), node.stop());
+    let mut raft = node.watch_raft();
     // As in etcd, so that an ordinary election ends no stream.
     let patience = 3 * node.config().election_timeout;
     let mut known = None;
@@ -64,7 +63,6 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
         tokio::select! {
             changed = changed => if changed.is_err() { return },
             () = overdue => { leaderless.send_replace(true); }
-            () = raised(&mut stop) => return,
         }
     }
 }
@@ -118,15 +116,11 @@ pub(crate) async fn finish_removal(node: &Node) -> Result<(), Status> {
 
 /// Sends progress notifications to idle watchers that requested them.
 pub(crate) async fn tick_watches(node: Arc<Node>) {
-    let mut stop = node.stop();
     loop {
         let shared = node.shared();
         let now = shared.now();
         let next = shared.watches.lock().tick(now);
-        tokio::select! {
-            () = tokio::time::sleep(next.saturating_sub(now).max(MIN_TICK)) => {}
-            () = raised(&mut stop) => return,
-        }
+        tokio::time::sleep(next.saturating_sub(now).max(MIN_TICK)).await;
     }
 }
 

@@ -30,7 +30,6 @@ use tonic::Status;
 
 use self::comparison::{Comparison, Verdict};
 use crate::background::features::{announce, appliers};
-use crate::bool_channel::run_until;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::remedy::START_EMPTY;
@@ -46,10 +45,6 @@ pub struct CorruptionChecks {
 
 /// Requests comparisons regularly while this member is the leader. Ends when the server stops.
 pub(crate) async fn ask(node: Arc<Node>, own: Member, every: Duration) {
-    run_until(node.stop(), ask_on(&node, &own, every)).await;
-}
-
-async fn ask_on(node: &Node, own: &Member, every: Duration) {
     let mut known = Vec::new();
     loop {
         tokio::time::sleep(every.max(SHORTEST)).await;
@@ -62,7 +57,7 @@ async fn ask_on(node: &Node, own: &Member, every: Duration) {
         }
         known = silent;
         let compare = StateCheck::Compare(CheckReason::Periodic);
-        if let Err(status) = announce(node, own, Some(compare)).await {
+        if let Err(status) = announce(&node, &own, Some(compare)).await {
             let error = status.message();
             tracing::info!(%error, "the members' data could not be compared this time");
         }
@@ -72,12 +67,8 @@ async fn ask_on(node: &Node, own: &Member, every: Duration) {
 /// Publishes the hashes of this member's state when they are requested, and acts on the results of
 /// comparisons. Ends when the server stops.
 pub(crate) async fn attend(node: Arc<Node>, own: Member) {
-    run_until(node.stop(), attend_on(&node, own)).await;
-}
-
-async fn attend_on(node: &Arc<Node>, own: Member) {
     let mut comparisons = node.announced().comparisons.subscribe();
-    let mut judge = ComparisonHandler::new(Arc::clone(node), own);
+    let mut judge = ComparisonHandler::new(node, own);
     loop {
         // Before the work, so that whatever arrives during it wakes this task again.
         comparisons.mark_unchanged();
