@@ -7,8 +7,9 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::harness::{Cluster, put, range};
-use crate::users::{User, cluster, guard, watch_create};
+use crate::harness::{Cluster, check_says, eventually, put, range, watch};
+use crate::users::{cluster, guard};
+use crate::watch::Stream;
 
 /// Part of every value, password and token in this file. No log line may contain it.
 const SECRET: &str = "x7-secret-x7";
@@ -73,19 +74,13 @@ impl Visit for Line {
 
 /// Waits until there are lines that contain all of these texts, and returns them.
 async fn lines(parts: &[&str]) -> Vec<String> {
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
-    loop {
-        let found: Vec<String> = {
-            let audit = log().audit.lock().unwrap();
-            let has_all = |line: &&String| parts.iter().all(|part| line.contains(part));
-            audit.iter().filter(has_all).cloned().collect()
-        };
-        if !found.is_empty() {
-            return found;
-        }
-        assert!(std::time::Instant::now() < deadline, "no line has {parts:?}");
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+    let has_all = |line: &&String| parts.iter().all(|part| line.contains(part));
+    let look = async || Vec::from_iter(log().audit.lock().unwrap().iter().filter(has_all).cloned());
+    eventually(&format!("a line with {parts:?}"), async || {
+        !look().await.is_empty()
+    })
+    .await;
+    look().await
 }
 
 /// The only line that contains all of these texts.
@@ -109,24 +104,22 @@ async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
     client.range(range("audit-off-a", "audit-off-b")).await;
     let done = line(&["KV/Put", "put audit-off\""]).await;
     assert!(done.starts_with("DEBUG"), "{done}");
-    for part in [
-        "user=\"-\"",
-        "certificate=\"-\"",
-        "client=\"127.0.0.1:",
-        "call=\"/etcdserverpb.KV/Put\"",
-        "result=Ok",
-    ] {
-        assert!(done.contains(part), "{part}: {done}");
-    }
+    check_says(
+        done,
+        &[
+            "user=\"-\"",
+            "certificate=\"-\"",
+            "client=\"127.0.0.1:",
+            "call=\"/etcdserverpb.KV/Put\"",
+            "result=Ok",
+        ],
+    );
     line(&["KV/Range", "get [audit-off-a to audit-off-b)"]).await;
 
     let granted = client.grant(60, 7_071_077).await;
     line(&["LeaseGrant", "lease ", "result=Ok", &format!("{:x}", granted.id)]).await;
-    let _watch = client
-        .watch
-        .watch(futures::stream::iter([watch_create("audit-off-w", "z")]))
-        .await
-        .unwrap();
+    let mut stream = Stream::open(&mut client).await;
+    stream.create(watch("audit-off-w", "z")).await;
     line(&[
         "Watch/Watch create",
         "[audit-off-w to z)",
@@ -142,8 +135,8 @@ async fn whoever_is_refused_or_is_root_is_logged_as_news() {
     log();
     let cluster = cluster(1).await;
     guard(&cluster).await;
-    let mut root = User::named(&cluster, 0, "root").await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut root = cluster.user(0, "root").await;
+    let mut alice = cluster.user(0, "alice").await;
     root.user_add_with("audit-user", SECRET).await.unwrap();
     let added = line(&["UserAdd", "user audit-user"]).await;
     assert!(
@@ -176,9 +169,9 @@ async fn whoever_is_refused_or_is_root_is_logged_as_news() {
         failed.starts_with("INFO") && failed.contains("client=\"127.0.0.1:"),
         "{failed}"
     );
-    let token = root.token.clone().unwrap();
+    let token = root.token().unwrap();
     for line in log().audit.lock().unwrap().iter() {
-        assert!(!line.contains(&token), "{line}");
+        assert!(!line.contains(token), "{line}");
     }
     check_no_leak();
 }

@@ -1,35 +1,35 @@
 //! Users, roles and permissions, from the perspective of a client.
 
-use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3lockpb::LockRequest;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
 
-use crate::harness::{leased_put, op, put_op, range, txn_of};
-use crate::users::{User, check, cluster, guard, watch, watch_create};
+use crate::harness::{check_error, leased_put, op, put_op, range, txn_of, watch, with_metadata};
+use crate::users::{cluster, guard};
+use crate::watch::Stream;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_is_turned_on_and_off_as_in_etcd() {
     let cluster = cluster(1).await;
-    let mut nobody = User::nobody(&cluster, 0);
-    check(
+    let mut nobody = cluster.client(0);
+    check_error(
         nobody.auth.auth_enable(AuthEnableRequest {}).await,
         EtcdError::RootUserNotExist,
     );
-    check(nobody.log_in("root", "x").await, EtcdError::AuthNotEnabled);
+    check_error(nobody.log_in("root", "x").await, EtcdError::AuthNotEnabled);
     nobody.user_add("root").await.unwrap();
-    check(
+    check_error(
         nobody.auth.auth_enable(AuthEnableRequest {}).await,
         EtcdError::RootRoleNotExist,
     );
     nobody.grant_role("root", "root").await.unwrap();
-    nobody.put("k").await.unwrap();
+    nobody.try_put("k").await.unwrap();
     nobody.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
 
-    check(nobody.put("k").await, EtcdError::UserEmpty);
-    check(nobody.get("k", "").await, EtcdError::UserEmpty);
+    check_error(nobody.try_put("k").await, EtcdError::UserEmpty);
+    check_error(nobody.count("k", "").await, EtcdError::UserEmpty);
     let status = nobody
         .auth
         .auth_status(AuthStatusRequest {})
@@ -38,12 +38,11 @@ async fn it_is_turned_on_and_off_as_in_etcd() {
         .into_inner();
     assert!(status.enabled && status.auth_revision > 1, "{status:?}");
 
-    let mut root = User::named(&cluster, 0, "root").await;
-    root.put("k").await.unwrap();
-    let disable = root.with_token(AuthDisableRequest {});
-    root.auth.auth_disable(disable).await.unwrap();
-    nobody.put("k").await.unwrap();
-    root.put("k")
+    let mut root = cluster.user(0, "root").await;
+    root.try_put("k").await.unwrap();
+    root.auth.auth_disable(AuthDisableRequest {}).await.unwrap();
+    nobody.try_put("k").await.unwrap();
+    root.try_put("k")
         .await
         .expect("a token does no harm when none is needed");
 }
@@ -52,23 +51,23 @@ async fn it_is_turned_on_and_off_as_in_etcd() {
 async fn a_user_may_what_its_roles_may() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    root.put("b").await.unwrap();
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    alice.put("a/1").await.unwrap();
-    assert_eq!(alice.get("a/", "a0").await.unwrap(), 1);
-    check(alice.put("b").await, EtcdError::PermissionDenied);
-    check(alice.get("b", "").await, EtcdError::PermissionDenied);
-    check(alice.get("a/", "b").await, EtcdError::PermissionDenied);
-    check(alice.get("a/", "\0").await, EtcdError::PermissionDenied);
+    root.try_put("b").await.unwrap();
+    let mut alice = cluster.user(0, "alice").await;
+    alice.try_put("a/1").await.unwrap();
+    assert_eq!(alice.count("a/", "a0").await.unwrap(), 1);
+    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
+    check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
+    check_error(alice.count("a/", "b").await, EtcdError::PermissionDenied);
+    check_error(alice.count("a/", "\0").await, EtcdError::PermissionDenied);
 
     // Changed permissions apply at once, without another login.
     root.permit("r", Type::Read, "b", "").await.unwrap();
-    assert_eq!(alice.get("b", "").await.unwrap(), 1);
-    check(alice.get("b", "\0").await, EtcdError::PermissionDenied);
-    check(alice.put("b").await, EtcdError::PermissionDenied);
+    assert_eq!(alice.count("b", "").await.unwrap(), 1);
+    check_error(alice.count("b", "\0").await, EtcdError::PermissionDenied);
+    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
     root.forbid("r", "b", "").await.unwrap();
-    check(alice.get("b", "").await, EtcdError::PermissionDenied);
-    check(root.forbid("r", "b", "").await, EtcdError::PermissionNotGranted);
+    check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
+    check_error(root.forbid("r", "b", "").await, EtcdError::PermissionNotGranted);
 }
 
 /// Attempts of a user to exceed its rights within a transaction.
@@ -76,8 +75,8 @@ async fn a_user_may_what_its_roles_may() {
 async fn transactions_are_no_way_around() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    root.put("secret").await.unwrap();
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    root.try_put("secret").await.unwrap();
+    let mut alice = cluster.user(0, "alice").await;
 
     let nest = |inner| {
         op(request_op::Request::RequestTxn(TxnRequest {
@@ -103,54 +102,37 @@ async fn transactions_are_no_way_around() {
         },
     ];
     for attempt in attempts {
-        let request = alice.with_token(attempt);
-        check(alice.client.kv.txn(request).await, EtcdError::PermissionDenied);
+        check_error(alice.kv.txn(attempt).await, EtcdError::PermissionDenied);
     }
-    let mine = txn_of(vec![put_op("a/x", "x")]);
-    let request = alice.with_token(mine);
-    alice.client.kv.txn(request).await.unwrap();
+    alice.txn(txn_of(vec![put_op("a/x", "x")])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_guard_the_keys_they_hold() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    let grant = alice.with_token(LeaseGrantRequest { ttl: 600, id: 7 });
-    alice.client.lease.lease_grant(grant).await.unwrap();
+    let mut alice = cluster.user(0, "alice").await;
+    alice.grant(600, 7).await;
     let attached = |key: &str| leased_put(key, "value", 7);
-    let request = alice.with_token(attached("a/1"));
-    alice.client.kv.put(request).await.unwrap();
+    alice.kv.put(attached("a/1")).await.unwrap();
     let time_to_live = |keys| LeaseTimeToLiveRequest { id: 7, keys };
-    let request = alice.with_token(time_to_live(true));
-    let seen = alice.client.lease.lease_time_to_live(request).await.unwrap();
-    assert_eq!(seen.into_inner().keys, ["a/1"]);
+    assert_eq!(alice.time_to_live(7).await.keys, ["a/1"]);
 
-    let request = root.with_token(attached("secret"));
-    root.client.kv.put(request).await.unwrap();
-    let request = alice.with_token(time_to_live(true));
-    check(
-        alice.client.lease.lease_time_to_live(request).await,
+    root.kv.put(attached("secret")).await.unwrap();
+    check_error(
+        alice.lease.lease_time_to_live(time_to_live(true)).await,
         EtcdError::PermissionDenied,
     );
-    let request = alice.with_token(time_to_live(false));
-    assert!(alice.client.lease.lease_time_to_live(request).await.is_ok());
-    let request = alice.with_token(LeaseRevokeRequest { id: 7 });
-    check(
-        alice.client.lease.lease_revoke(request).await,
+    assert!(alice.lease.lease_time_to_live(time_to_live(false)).await.is_ok());
+    check_error(
+        alice.lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await,
         EtcdError::PermissionDenied,
     );
-    let keep_alive = futures::stream::iter([LeaseKeepAliveRequest { id: 7 }]);
-    let request = alice.with_token(keep_alive);
-    let mut answers = alice
-        .client
-        .lease
-        .lease_keep_alive(request)
-        .await
-        .unwrap()
-        .into_inner();
-    check(answers.next().await.unwrap(), EtcdError::PermissionDenied);
-    assert_eq!(root.get("secret", "").await.unwrap(), 1);
+    check_error(
+        alice.keep_alive(&[7]).await.remove(0),
+        EtcdError::PermissionDenied,
+    );
+    assert_eq!(root.count("secret", "").await.unwrap(), 1);
 }
 
 /// A refused keep-alive of one client affects neither other clients nor its other leases.
@@ -159,20 +141,15 @@ async fn a_refused_keep_alive_refuses_no_other() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
     for (id, key) in [(7, "a/1"), (8, "secret")] {
-        let request = root.with_token(LeaseGrantRequest { ttl: 600, id });
-        root.client.lease.lease_grant(request).await.unwrap();
-        let request = root.with_token(leased_put(key, "value", id));
-        root.client.kv.put(request).await.unwrap();
+        root.grant(600, id).await;
+        root.kv.put(leased_put(key, "value", id)).await.unwrap();
     }
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut alice = cluster.user(0, "alice").await;
     let mut mine = 0;
     for _ in 0..10 {
-        let ids = [7, 7, 7, 8].map(|id| LeaseKeepAliveRequest { id });
-        let request = alice.with_token(futures::stream::iter(ids));
-        let answers = alice.client.lease.lease_keep_alive(request).await.unwrap();
-        let answers: Vec<_> = answers.into_inner().collect().await;
+        let answers = alice.keep_alive(&[7, 7, 7, 8]).await;
         mine += answers.iter().filter(|answer| answer.is_ok()).count();
-        check(answers.last().unwrap().clone(), EtcdError::PermissionDenied);
+        check_error(answers.last().unwrap().clone(), EtcdError::PermissionDenied);
     }
     assert_eq!(mine, 30);
 }
@@ -184,22 +161,16 @@ async fn a_watcher_may_see_what_a_range_may() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
     root.permit("r", Type::Read, "k", "").await.unwrap();
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    let beyond = [("k", "\0"), ("", "\0"), ("k", "l"), ("b", "")];
-    let mut requests: Vec<_> = beyond.iter().map(|(key, end)| watch_create(key, end)).collect();
-    requests.push(watch_create("k", ""));
-    let (_sender, mut responses) = watch(&mut alice, requests).await;
-    for keys in beyond {
-        let response = responses.next().await.unwrap().unwrap();
-        assert!(response.created && response.canceled, "{keys:?}: {response:?}");
-        assert_eq!((response.watch_id, response.cancel_reason.as_str()), (-1, DENIED));
+    let mut alice = cluster.user(0, "alice").await;
+    let mut stream = Stream::open(&mut alice).await;
+    for (key, end) in [("k", "\0"), ("", "\0"), ("k", "l"), ("b", "")] {
+        stream.check_refused(watch(key, end), DENIED).await;
     }
-    let created = responses.next().await.unwrap().unwrap();
-    assert!(created.created && !created.canceled, "{created:?}");
+    stream.create(watch("k", "")).await;
     for key in ["k2", "z", "k"] {
-        root.put(key).await.unwrap();
+        root.try_put(key).await.unwrap();
     }
-    let response = responses.next().await.unwrap().unwrap();
+    let response = stream.next().await;
     let keys: Vec<_> = response
         .events
         .iter()
@@ -214,89 +185,77 @@ async fn a_watcher_ends_with_its_right() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
     root.permit("r", Type::Read, "k", "").await.unwrap();
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    let requests = vec![watch_create("k", ""), watch_create("a/", "a0")];
-    let (_sender, mut responses) = watch(&mut alice, requests).await;
-    let mut ids = Vec::new();
-    for _ in 0..2 {
-        let response = responses.next().await.unwrap().unwrap();
-        assert!(response.created && !response.canceled);
-        ids.push(response.watch_id);
-    }
+    let mut alice = cluster.user(0, "alice").await;
+    let mut stream = Stream::open(&mut alice).await;
+    let ids = [
+        stream.create(watch("k", "")).await,
+        stream.create(watch("a/", "a0")).await,
+    ];
     root.forbid("r", "k", "").await.unwrap();
-    let canceled = responses.next().await.unwrap().unwrap();
+    let canceled = stream.next().await;
     assert!(canceled.canceled && !canceled.created, "{canceled:?}");
     assert_eq!(
         (canceled.watch_id, canceled.cancel_reason.as_str()),
         (ids[0], DENIED)
     );
     for key in ["k", "a/1"] {
-        root.put(key).await.unwrap();
+        root.try_put(key).await.unwrap();
     }
-    let response = responses.next().await.unwrap().unwrap();
+    let response = stream.next().await;
     assert_eq!((response.watch_id, response.events.len()), (ids[1], 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_of_nobody_end_when_it_is_turned_on() {
     let cluster = cluster(1).await;
-    let mut nobody = User::nobody(&cluster, 0);
-    let (_sender, mut responses) = watch(&mut nobody, vec![watch_create("", "\0")]).await;
-    assert!(responses.next().await.unwrap().unwrap().created);
+    let mut nobody = cluster.client(0);
+    let mut stream = Stream::open(&mut nobody).await;
+    stream.create(watch("", "\0")).await;
     let mut root = guard(&cluster).await;
-    let canceled = responses.next().await.unwrap().unwrap();
+    let canceled = stream.next().await;
     assert!(canceled.canceled, "{canceled:?}");
     assert!(
         canceled.cancel_reason.ends_with(EtcdError::UserEmpty.message()),
         "{canceled:?}"
     );
-    root.put("k").await.unwrap();
+    root.try_put("k").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_roles_are_listed_to_whom_they_concern() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    let list = root.with_token(AuthUserListRequest {});
-    let users = root.auth.user_list(list).await.unwrap().into_inner().users;
-    assert_eq!(users, ["alice", "root"]);
-    let list = root.with_token(AuthRoleListRequest {});
-    let roles = root.auth.role_list(list).await.unwrap().into_inner().roles;
-    assert_eq!(roles, ["r"]);
+    let mut alice = cluster.user(0, "alice").await;
+    let listed = root.auth.user_list(AuthUserListRequest {}).await.unwrap();
+    assert_eq!(listed.into_inner().users, ["alice", "root"]);
+    let listed = root.auth.role_list(AuthRoleListRequest {}).await.unwrap();
+    assert_eq!(listed.into_inner().roles, ["r"]);
     let get = |name: &str| AuthUserGetRequest {
         name: name.to_owned(),
     };
-    let request = alice.with_token(get("alice"));
-    let roles = alice.auth.user_get(request).await.unwrap().into_inner().roles;
-    assert_eq!(roles, ["r"]);
-    let request = alice.with_token(get("root"));
-    check(alice.auth.user_get(request).await, EtcdError::PermissionDenied);
+    let own = alice.auth.user_get(get("alice")).await.unwrap();
+    assert_eq!(own.into_inner().roles, ["r"]);
+    check_error(
+        alice.auth.user_get(get("root")).await,
+        EtcdError::PermissionDenied,
+    );
     let role = |name: &str| AuthRoleGetRequest {
         role: name.to_owned(),
     };
-    let request = alice.with_token(role("r"));
-    let permissions = alice.auth.role_get(request).await.unwrap().into_inner().perm;
+    let permissions = alice.auth.role_get(role("r")).await.unwrap().into_inner().perm;
     assert_eq!(
         (&permissions[0].key[..], &permissions[0].range_end[..]),
         (&b"a/"[..], &b"a0"[..])
     );
-    let request = root.with_token(role("root"));
-    check(root.auth.role_get(request).await, EtcdError::RoleNotFound);
-    let request = root.with_token(AuthRoleAddRequest {
-        name: "root".to_owned(),
-    });
-    root.auth.role_add(request).await.unwrap();
-    let request = root.with_token(role("root"));
-    let permissions = root.auth.role_get(request).await.unwrap().into_inner().perm;
+    check_error(root.auth.role_get(role("root")).await, EtcdError::RoleNotFound);
+    root.role_add("root").await.unwrap();
+    let permissions = root.auth.role_get(role("root")).await.unwrap().into_inner().perm;
     assert_eq!(
         (&permissions[0].key[..], &permissions[0].range_end[..]),
         (&b""[..], &b"\0"[..])
     );
-    let request = root.with_token(role("s"));
-    check(root.auth.role_get(request).await, EtcdError::RoleNotFound);
-    let request = root.with_token(get("bob"));
-    check(root.auth.user_get(request).await, EtcdError::UserNotFound);
+    check_error(root.auth.role_get(role("s")).await, EtcdError::RoleNotFound);
+    check_error(root.auth.user_get(get("bob")).await, EtcdError::UserNotFound);
 }
 
 /// An empty name belongs to no user. It is refused like an unknown name, after the errors that etcd reports
@@ -305,32 +264,24 @@ async fn users_and_roles_are_listed_to_whom_they_concern() {
 async fn an_empty_name_is_one_that_is_not_there() {
     let cluster = cluster(1).await;
     guard(&cluster).await;
-    let mut root = User::named(&cluster, 0, "root").await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut root = cluster.user(0, "root").await;
+    let mut alice = cluster.user(0, "alice").await;
     let user = || AuthUserGetRequest { name: String::new() };
     let role = || AuthRoleGetRequest { role: String::new() };
-    let request = alice.with_token(user());
-    check(alice.auth.user_get(request).await, EtcdError::PermissionDenied);
-    let request = alice.with_token(role());
-    check(alice.auth.role_get(request).await, EtcdError::PermissionDenied);
-    let request = root.with_token(user());
-    check(root.auth.user_get(request).await, EtcdError::UserNotFound);
-    let request = root.with_token(role());
-    check(root.auth.role_get(request).await, EtcdError::RoleNotFound);
+    check_error(alice.auth.user_get(user()).await, EtcdError::PermissionDenied);
+    check_error(alice.auth.role_get(role()).await, EtcdError::PermissionDenied);
+    check_error(root.auth.user_get(user()).await, EtcdError::UserNotFound);
+    check_error(root.auth.role_get(role()).await, EtcdError::RoleNotFound);
     for (name, granted, revoked) in [
         ("nobody", EtcdError::UserNotFound, EtcdError::UserNotFound),
         ("alice", EtcdError::RoleNotFound, EtcdError::RoleNotGranted),
     ] {
-        let request = root.with_token(AuthUserGrantRoleRequest {
-            user: name.to_owned(),
-            role: String::new(),
-        });
-        check(root.auth.user_grant_role(request).await, granted);
-        let request = root.with_token(AuthUserRevokeRoleRequest {
+        check_error(root.grant_role(name, "").await, granted);
+        let request = AuthUserRevokeRoleRequest {
             name: name.to_owned(),
             role: String::new(),
-        });
-        check(root.auth.user_revoke_role(request).await, revoked);
+        };
+        check_error(root.auth.user_revoke_role(request).await, revoked);
     }
 }
 
@@ -339,16 +290,17 @@ async fn an_empty_name_is_one_that_is_not_there() {
 async fn a_lock_is_for_who_may_write_its_key() {
     let cluster = cluster(1).await;
     guard(&cluster).await;
-    let alice = User::named(&cluster, 0, "alice").await;
-    let mut locks = LockClient::new(alice.client.channel.clone());
+    let alice = cluster.user(0, "alice").await;
+    let mut locks = LockClient::new(alice.channel.clone());
+    let token = alice.token().unwrap();
     let lock = |name: &str| LockRequest {
         name: name.to_owned().into(),
         lease: 0,
     };
-    let request = alice.with_token(lock("a/lock"));
+    let request = with_metadata(lock("a/lock"), "token", token);
     let key = locks.lock(request).await.unwrap().into_inner().key;
     assert!(key.starts_with(b"a/lock/"), "{key:?}");
-    let request = alice.with_token(lock("secret"));
-    check(locks.lock(request).await, EtcdError::PermissionDenied);
-    check(locks.lock(lock("a/other")).await, EtcdError::UserEmpty);
+    let request = with_metadata(lock("secret"), "token", token);
+    check_error(locks.lock(request).await, EtcdError::PermissionDenied);
+    check_error(locks.lock(lock("a/other")).await, EtcdError::UserEmpty);
 }

@@ -2,25 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_server::{
-    Backup, HashCheck, InitialCluster, Restore, RestoreError, Restored, Server, ServerConfig,
-};
+use quorate_server::{Backup, HashCheck, Restore, RestoreError, Restored, ServerConfig};
 use sha2::{Digest, Sha256};
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Client, Cluster, Scratch, put, range, with_token};
-use crate::users::{User, guard};
+use crate::harness::{
+    Client, Cluster, Scratch, check_says, leased_put, name_only_itself, put, range, range_at, refusal_of,
+};
+use crate::users::guard;
 
 /// Reads all parts of a backup, with the same checks as etcd's client.
-async fn saved(mut client: MaintenanceClient<Channel>, token: Option<&str>) -> Vec<u8> {
-    let mut request = tonic::Request::new(SnapshotRequest {});
-    if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().unwrap());
-    }
-    let mut stream = client.snapshot(request).await.unwrap().into_inner();
+async fn saved(mut client: Client) -> Vec<u8> {
+    let stream = client.maintenance.snapshot(SnapshotRequest {}).await;
+    let mut stream = stream.unwrap().into_inner();
     let (mut file, mut remaining) = (Vec::new(), None);
     while let Some(piece) = stream.message().await.unwrap() {
         assert!(piece.blob.len() <= 32 << 10);
@@ -58,52 +53,28 @@ fn restore(file: &Path, member: &ServerConfig, dir: &Scratch) -> Restore {
     }
 }
 
-pub(crate) fn client(server: &Server) -> Client {
-    let address = format!("http://{}", server.client_addr());
-    Client::new(Endpoint::from_shared(address).unwrap().connect_lazy())
+/// Restores the first `size` members of a stopped cluster from one file, and starts them.
+pub(crate) async fn again(old: &Cluster, bytes: &[u8], size: usize) -> Cluster {
+    again_with(old, bytes, size, |_| {}).await.0
 }
 
-/// Restored members that are running.
-pub(crate) struct Again {
-    pub(crate) servers: Vec<Server>,
-    restored: Vec<Restored>,
-    dir: Scratch,
-}
-
-impl Again {
-    /// Stops the members and waits until their ports are free, which dropping them does not.
-    pub(crate) async fn shutdown(self) {
-        for server in self.servers {
-            server.shutdown().await;
-        }
-    }
-}
-
-/// Restores the members of a stopped cluster from one file, and starts those named.
-pub(crate) async fn again(
+/// Like [`again`], with restores changed by `change`. Also returns the result of the first.
+async fn again_with(
     old: &Cluster,
     bytes: &[u8],
-    members: &[usize],
-    change: impl Fn(&mut Restore),
-) -> Again {
+    size: usize,
+    change: fn(&mut Restore),
+) -> (Cluster, Restored) {
     let dir = Scratch::new();
     let file = written(&dir, "backup.db", bytes);
-    let (mut servers, mut restored) = (Vec::new(), Vec::new());
-    for &member in members {
+    let (mut configs, mut restored) = (Vec::new(), Vec::new());
+    for member in 0..size {
         let mut restore = restore(&file, old.config(member), &dir);
         change(&mut restore);
-        let member = restore.member.clone();
         restored.push(restore.run().unwrap());
-        servers.push(Server::start(member).await.unwrap());
+        configs.push(restore.member);
     }
-    for server in &servers {
-        server.ready().await;
-    }
-    Again {
-        servers,
-        restored,
-        dir,
-    }
+    (Cluster::launch(configs, dir).await, restored.remove(0))
 }
 
 async fn fill(client: &mut Client) {
@@ -116,9 +87,7 @@ async fn fill(client: &mut Client) {
     client.compact(150).await;
     client.put("large", &"x".repeat(300_000)).await;
     client.grant(1000, 77).await;
-    let mut leased = put("leased", "1");
-    leased.lease = 77;
-    client.kv.put(leased).await.unwrap();
+    client.kv.put(leased_put("leased", "1", 77)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,34 +97,27 @@ async fn three_members_from_one_file_are_the_same_cluster_and_another_one() {
     let all = old.client(1).range(range("\0", "\0")).await;
     let revision = all.header.unwrap().revision;
     let hash = old.client(1).hash(revision).await.hash;
-    let bytes = saved(old.client(1).maintenance, None).await;
+    let bytes = saved(old.client(1)).await;
     let old_ids = old.server(0).identity().clone();
-    for member in 0..3 {
-        old.stop(member).await;
-    }
+    old.stop_all().await;
 
-    let again = again(&old, &bytes, &[0, 1, 2], |_| {}).await;
-    let ids = &again.restored[0].identity;
+    let (again, restored) = again_with(&old, &bytes, 3, |_| {}).await;
+    let ids = &restored.identity;
     assert_ne!(ids.cluster_id, old_ids.cluster_id);
     let kept = ids.members.keys().filter(|id| old_ids.members.contains_key(id));
     assert_eq!(kept.count(), 0);
-    for server in &again.servers {
-        let mut client = client(server);
-        assert_eq!(server.identity().cluster_id, ids.cluster_id);
+    for member in 0..3 {
+        let mut client = again.client(member);
+        assert_eq!(again.server(member).identity().cluster_id, ids.cluster_id);
         let now = client.range(range("\0", "\0")).await;
         assert_eq!((now.kvs, now.count), (all.kvs.clone(), all.count));
         assert_eq!(now.header.unwrap().revision, revision);
         assert_eq!(client.hash(revision).await.hash, hash);
-        let past = RangeRequest {
-            revision: 149,
-            ..range("k000", "")
-        };
-        let error = client.kv.range(past).await.unwrap_err();
+        let error = client.kv.range(range_at("k000", 149)).await.unwrap_err();
         assert!(error.message().contains("compacted"), "{error}");
     }
-    let mut client = client(&again.servers[0]);
-    let lease = LeaseTimeToLiveRequest { id: 77, keys: true };
-    let lease = client.lease.lease_time_to_live(lease).await.unwrap().into_inner();
+    let mut client = again.client(0);
+    let lease = client.time_to_live(77).await;
     assert_eq!((lease.granted_ttl, lease.keys), (1000, vec!["leased".into()]));
     assert!((0..=1000).contains(&lease.ttl), "{}", lease.ttl);
     client.revoke(77).await;
@@ -169,60 +131,49 @@ async fn three_members_from_one_file_are_the_same_cluster_and_another_one() {
 async fn a_restored_member_with_a_damaged_snapshot_is_sent_to_the_others() {
     let mut old = Cluster::start(3).await;
     old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0).maintenance, None).await;
-    for member in 0..3 {
-        old.stop(member).await;
-    }
-    let mut again = again(&old, &bytes, &[0, 1, 2], |_| {}).await;
-    client(&again.servers[2]).put("b", "2").await;
-    let other = again.servers[0].client_urls()[0].to_string();
-    again.servers.remove(2).shutdown().await;
-    let mut member = restore(Path::new(""), old.config(2), &again.dir).member;
-    let (name, own) = (member.name.clone(), member.initial_advertise_peer_urls[0].clone());
-    member.initial_cluster = InitialCluster::default();
-    member.initial_cluster.insert(name, own);
+    let bytes = saved(old.client(0)).await;
+    old.stop_all().await;
+    let mut again = again(&old, &bytes, 3).await;
+    again.client(2).put("b", "2").await;
+    let other = again.server(0).client_urls()[0].to_string();
+    again.stop(2).await;
+    again.change(2, name_only_itself);
+    let member = again.config(2).clone();
     let snapshots = std::fs::read_dir(member.data_dir.join("snapshots")).unwrap();
     let snapshot = snapshots.last().unwrap().unwrap().path();
     let mut damaged = std::fs::read(&snapshot).unwrap();
     let chunk = damaged.windows(7).position(|bytes| bytes == b"QUORKVS").unwrap();
     damaged[chunk] ^= 1;
     std::fs::remove_file(&snapshot).unwrap();
-    let refused = Server::start(member.clone()).await.map(|_| ());
-    let refused = refused.unwrap_err().to_string();
-    assert!(
-        refused.contains("member replace --dead m3") && refused.contains(&other),
-        "{refused}"
-    );
+    let refused = refusal_of(member).await.to_string();
+    check_says(&refused, &["member replace --dead m3", &other]);
     assert!(!refused.contains("snapshot restore"), "{refused}");
 
     // The header of a damaged file still names the members that can send another.
     std::fs::write(&snapshot, damaged).unwrap();
-    again.servers.push(Server::start(member).await.unwrap());
-    let revision = client(&again.servers[0]).put("c", "3").await;
-    assert_eq!(client(&again.servers[2]).put("d", "4").await, revision + 1);
+    again.restart(2).await;
+    let revision = again.client(0).put("c", "3").await;
+    assert_eq!(again.client(2).put("d", "4").await, revision + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_the_old_cluster_stays_outside() {
     let mut old = Cluster::start(3).await;
     let revision = old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0).maintenance, None).await;
+    let bytes = saved(old.client(0)).await;
     old.client(0).put("a", "after the backup").await;
-    for member in 0..3 {
-        old.stop(member).await;
-    }
-    let again = again(&old, &bytes, &[0, 1], |_| {}).await;
+    old.stop_all().await;
+    let again = again(&old, &bytes, 2).await;
     // The old member has the same settings as the restored ones, and a longer log.
     old.restart(2).await;
-    let mut client = client(&again.servers[0]);
+    let mut client = again.client(0);
     for n in 0..50 {
         assert_eq!(client.put("a", "2").await, revision + 1 + n);
     }
     assert!(!old.server(2).has_leader());
-    let list = MemberListRequest { linearizable: false };
-    let listed = client.members(list).await;
+    let listed = client.known_members().await;
     assert_eq!(listed.len(), 3);
-    let stranger = old.server(2).identity().member_id;
+    let stranger = old.id(2);
     assert!(listed.iter().all(|member| member.id != stranger));
 }
 
@@ -230,28 +181,21 @@ async fn a_member_of_the_old_cluster_stays_outside() {
 async fn users_and_roles_come_back_and_only_root_takes_backups() {
     let mut old = crate::users::cluster(1).await;
     guard(&old).await;
-    let root = User::named(&old, 0, "root").await;
-    let alice = User::named(&old, 0, "alice").await;
+    let root = old.user(0, "root").await;
+    let mut alice = old.user(0, "alice").await;
     let refused = old.client(0).maintenance.snapshot(SnapshotRequest {}).await;
     assert_eq!(refused.map(|_| ()).unwrap_err().code(), Code::InvalidArgument);
-    let mut request = tonic::Request::new(SnapshotRequest {});
-    let token = alice.token.as_deref().unwrap();
-    request.metadata_mut().insert("token", token.parse().unwrap());
-    let refused = old.client(0).maintenance.snapshot(request).await;
+    let refused = alice.maintenance.snapshot(SnapshotRequest {}).await;
     assert_eq!(refused.map(|_| ()).unwrap_err().code(), Code::PermissionDenied);
-    let bytes = saved(old.client(0).maintenance, root.token.as_deref()).await;
+    let bytes = saved(root).await;
     old.stop(0).await;
 
-    let again = again(&old, &bytes, &[0], |_| {}).await;
-    let mut auth = auth_client::AuthClient::new(client(&again.servers[0]).channel);
+    let again = again(&old, &bytes, 1).await;
+    let mut auth = again.client(0).auth;
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert!(status.enabled);
-    let login = |password: &str| AuthenticateRequest {
-        name: "alice".to_owned(),
-        password: password.to_owned(),
-    };
-    assert!(auth.authenticate(login("not hers")).await.is_err());
-    let denied = client(&again.servers[0]).kv.put(put("anything", "1")).await;
+    assert!(again.client(0).log_in("alice", "not hers").await.is_err());
+    let denied = again.client(0).kv.put(put("anything", "1")).await;
     assert!(denied.is_err());
 }
 
@@ -259,36 +203,31 @@ async fn users_and_roles_come_back_and_only_root_takes_backups() {
 async fn a_bumped_revision_is_gone_on_from_and_survives_the_next_backup() {
     let mut old = Cluster::start(1).await;
     let revision = old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0).maintenance, None).await;
+    let bytes = saved(old.client(0)).await;
     old.stop(0).await;
-    let bumped = again(&old, &bytes, &[0], |restore| restore.bump_revision = 1000).await;
-    let mut first = client(&bumped.servers[0]);
+    let (mut bumped, first_restore) =
+        again_with(&old, &bytes, 1, |restore| restore.bump_revision = 1000).await;
+    let mut first = bumped.client(0);
     let mut kv = first.get("a").await.unwrap();
     assert_eq!(kv.mod_revision, revision);
     let header = first.range(range("a", "")).await.header.unwrap();
     assert_eq!(header.revision, revision + 1000);
-    let bytes = saved(first.maintenance.clone(), None).await;
-    for server in bumped.servers {
-        server.shutdown().await;
-    }
-    let compacted = again(&old, &bytes, &[0], |restore| {
+    let bytes = saved(first).await;
+    bumped.stop_all().await;
+    let (compacted, second_restore) = again_with(&old, &bytes, 1, |restore| {
         restore.bump_revision = 5;
         restore.mark_compacted = true;
     })
     .await;
-    let mut second = client(&compacted.servers[0]);
+    let mut second = compacted.client(0);
     kv = second.get("a").await.unwrap();
     assert_eq!((kv.mod_revision, &kv.value[..]), (revision, &b"1"[..]));
-    let past = RangeRequest {
-        revision: revision + 1004,
-        ..range("a", "")
-    };
-    let error = second.kv.range(past).await.unwrap_err();
+    let error = second.kv.range(range_at("a", revision + 1004)).await.unwrap_err();
     assert!(error.message().contains("compacted"), "{error}");
     assert_eq!(second.put("b", "1").await, revision + 1006);
     assert_ne!(
-        bumped.restored[0].identity.cluster_id,
-        compacted.restored[0].identity.cluster_id
+        first_restore.identity.cluster_id,
+        second_restore.identity.cluster_id
     );
 }
 
@@ -296,15 +235,10 @@ async fn a_bumped_revision_is_gone_on_from_and_survives_the_next_backup() {
 async fn a_restored_member_starts_again_whatever_its_settings_say() {
     let mut old = Cluster::start(1).await;
     old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0).maintenance, None).await;
+    let bytes = saved(old.client(0)).await;
     old.stop(0).await;
-    let mut again = again(&old, &bytes, &[0], |_| {}).await;
-    client(&again.servers[0]).put("b", "2").await;
-    again.servers.remove(0).shutdown().await;
-    let mut member = ServerConfig {
-        data_dir: again.dir.path().join(&old.config(0).name),
-        ..old.config(0).clone()
-    };
+    let (mut again, restored) = again_with(&old, &bytes, 1, |_| {}).await;
+    again.client(0).put("b", "2").await;
     let changes: [fn(&mut ServerConfig); 4] = [
         |_| {},
         |member| member.initial_cluster_token = "another".to_owned(),
@@ -313,15 +247,15 @@ async fn a_restored_member_starts_again_whatever_its_settings_say() {
         |member| std::fs::remove_file(member.data_dir.join("RESTORED")).unwrap(),
     ];
     for change in changes {
-        change(&mut member);
-        let server = Server::start(member.clone()).await.unwrap();
-        server.ready().await;
+        again.stop(0).await;
+        again.change(0, change);
+        again.restart(0).await;
+        again.server(0).ready().await;
         assert_eq!(
-            server.identity().cluster_id,
-            again.restored[0].identity.cluster_id
+            again.server(0).identity().cluster_id,
+            restored.identity.cluster_id
         );
-        assert!(client(&server).get("b").await.is_some());
-        server.shutdown().await;
+        assert!(again.client(0).get("b").await.is_some());
     }
 }
 
@@ -369,7 +303,7 @@ async fn writes_go_on_while_a_backup_waits_for_its_client() {
 async fn what_cannot_be_restored_says_why_and_leaves_nothing() {
     let cluster = Cluster::start(1).await;
     cluster.client(0).put("a", "1").await;
-    let bytes = saved(cluster.client(0).maintenance, None).await;
+    let bytes = saved(cluster.client(0)).await;
     let dir = Scratch::new();
     let refused = |bytes: &[u8], check: HashCheck| {
         let file = written(&dir, "backup.db", bytes);
@@ -441,16 +375,10 @@ async fn files_of_every_release_are_summed_up_and_restored() {
         );
         assert_eq!(status.total_size + 32, bytes.len() as u64, "{name}");
 
-        let again = again(&cluster, bytes, &[0], |_| {}).await;
-        let mut client = client(&again.servers[0]);
-        let login = AuthenticateRequest {
-            name: "root".to_owned(),
-            password: "pw".to_owned(),
-        };
-        let mut auth = auth_client::AuthClient::new(client.channel.clone());
-        let token = auth.authenticate(login).await.unwrap().into_inner().token;
-        let all = with_token(range("\0", "\0"), &token);
-        let found = client.kv.range(all).await.unwrap().into_inner();
+        let mut again = again(&cluster, bytes, 1).await;
+        let mut client = again.client(0);
+        client.log_in("root", "pw").await.unwrap();
+        let found = client.range(range("\0", "\0")).await;
         let keys = crate::harness::keys(&found);
         assert_eq!(
             keys,
@@ -463,21 +391,15 @@ async fn files_of_every_release_are_summed_up_and_restored() {
             (&b"v30"[..], 5),
             "{name}"
         );
-        let id = found.kvs[6].lease;
-        let ask = with_token(LeaseTimeToLiveRequest { id, keys: true }, &token);
-        let lease = client.lease.lease_time_to_live(ask).await.unwrap().into_inner();
+        let lease = client.time_to_live(found.kvs[6].lease).await;
         assert_eq!(
             (lease.granted_ttl, lease.keys),
             (5000, vec!["leased".into()]),
             "{name}"
         );
-        let past = RangeRequest {
-            revision: 19,
-            ..range("k/0", "")
-        };
-        let error = client.kv.range(with_token(past, &token)).await.unwrap_err();
+        let error = client.kv.range(range_at("k/0", 19)).await.unwrap_err();
         assert!(error.message().contains("compacted"), "{name}: {error}");
-        again.shutdown().await;
+        again.stop_all().await;
     }
 }
 
@@ -488,8 +410,8 @@ async fn a_backup_of_a_full_member_gives_a_cluster_that_takes_writes() {
     let mut full = old.client(0);
     full.put("a", "1").await;
     full.raise_alarm(7, AlarmType::Nospace).await;
-    let bytes = saved(full.maintenance, None).await;
+    let bytes = saved(full).await;
     old.stop(0).await;
-    let again = again(&old, &bytes, &[0], |_| {}).await;
-    client(&again.servers[0]).put("a", "2").await;
+    let again = again(&old, &bytes, 1).await;
+    again.client(0).put("a", "2").await;
 }

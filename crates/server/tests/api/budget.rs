@@ -9,15 +9,17 @@ use http_body_util::{BodyExt, Full};
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tonic::Code;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
-use crate::harness::{Client, Cluster, PATIENCE, create_watcher, op, put, range, txn_of, watch_from};
-use crate::http::{fetch, send};
+use crate::grpc::framed;
+use crate::harness::{
+    Client, Cluster, PATIENCE, create_watcher, delete, eventually, op, put, range, retry, txn_of, watch_from,
+};
+use crate::http::{ask, fetch, send};
 
 const KEYS: usize = 80;
 const VALUE_BYTES: usize = 250_000;
@@ -58,7 +60,7 @@ fn check_all(kvs: &[quorate_etcd_api::mvccpb::KeyValue]) {
 
 /// A new connection whose client takes only what it is asked to read.
 async fn narrow_channel(cluster: &Cluster) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.server(0).client_addr())).unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.addr(0))).unwrap();
     endpoint
         .initial_stream_window_size(1 << 16)
         .connect()
@@ -67,8 +69,7 @@ async fn narrow_channel(cluster: &Cluster) -> Channel {
 }
 
 fn raw_range(content_type: &str) -> http::Request<Body> {
-    let message = range("k", "l").encode_to_vec();
-    let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()][..], &message].concat();
+    let framed = framed(&range("k", "l").encode_to_vec());
     let request = http::Request::post("/etcdserverpb.KV/Range").header("content-type", content_type);
     request.body(Body::new(Full::new(Bytes::from(framed)))).unwrap()
 }
@@ -83,11 +84,17 @@ async fn metric(cluster: &Cluster, name: &str) -> usize {
 }
 
 async fn held(cluster: &Cluster, share: &str) -> usize {
-    metric(
-        cluster,
-        &format!("quorate_client_memory_bytes{{use=\"{share}\"}}"),
-    )
-    .await
+    let series = format!("quorate_client_memory_bytes{{use=\"{share}\"}}");
+    metric(cluster, &series).await
+}
+
+async fn until_freed(cluster: &Cluster, shares: &[&str]) {
+    for share in shares {
+        eventually(&format!("no more {share}"), async || {
+            held(cluster, share).await == 0
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,17 +118,8 @@ async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form(
         .clone()
         .send_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Gzip);
-    check_all(
-        &gzip
-            .range(range("k", "k010"))
-            .await
-            .unwrap()
-            .into_inner()
-            .kvs
-            .into_iter()
-            .chain(all.kvs[10..].to_vec())
-            .collect::<Vec<_>>(),
-    );
+    let first = gzip.range(range("k", "k010")).await.unwrap().into_inner();
+    check_all(&[&first.kvs, &all.kvs[10..]].concat());
     assert!(
         metric(&cluster, sent).await - before < VALUE_BYTES,
         "it is not compressed"
@@ -136,26 +134,16 @@ async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form(
 
 /// Reads all keys, and deletes them in a nested transaction that returns them.
 async fn check_transaction(mut client: Client) {
-    let delete = DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        prev_kv: true,
-    };
-    let nested = txn_of(vec![op(request_op::Request::RequestDeleteRange(delete))]);
+    let nested = txn_of(vec![op(request_op::Request::RequestDeleteRange(delete(
+        "k", "l",
+    )))]);
     let success = [
         request_op::Request::RequestRange(range("k", "l")),
         request_op::Request::RequestTxn(nested),
     ];
     let txn = txn_of(success.map(op).into());
-    let mut responses = client
-        .kv
-        .txn(txn)
-        .await
-        .unwrap()
-        .into_inner()
-        .responses
-        .into_iter()
-        .map(|one| one.response);
+    let responses = client.txn(txn).await.responses;
+    let mut responses = responses.into_iter().map(|one| one.response);
     let (
         Some(Some(response_op::Response::ResponseRange(read))),
         Some(Some(response_op::Response::ResponseTxn(mut nested))),
@@ -173,15 +161,12 @@ async fn check_transaction(mut client: Client) {
 
 /// A range through the gateway. HTTP/1.0 makes the response end with the connection.
 async fn cluster_json(cluster: &Cluster, request: &str) -> serde_json::Value {
-    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
     let head = format!(
         "POST /v3/kv/range HTTP/1.0\r\ncontent-length: {}\r\n\r\n",
         request.len()
     );
-    stream.write_all((head + request).as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let page = ask(cluster.connect(0).await, &(head + request)).await.unwrap();
+    serde_json::from_str(&page.body).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,10 +185,8 @@ async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
     client.kv.delete_range(everything).await.unwrap();
     let revision = client.put("other", "").await;
     client.compact(revision).await;
-    let deadline = Instant::now() + PATIENCE;
-    while held(&cluster, "responses").await >= 4 * VALUE_BYTES {
-        assert!(Instant::now() < deadline, "the response is held whole");
-    }
+    let is_in_pieces = async || held(&cluster, "responses").await < 4 * VALUE_BYTES;
+    eventually("the response is not held whole", is_in_pieces).await;
     let body = paused.into_body().collect().await.unwrap().to_bytes();
     check_all(&RangeResponse::decode(&body[5..]).unwrap().kvs);
 }
@@ -246,12 +229,7 @@ async fn a_quick_reader_that_stops_holds_a_few_pieces_until_it_leaves() {
     let bytes = held(&cluster, "responses").await + held(&cluster, "fast_responses").await;
     assert!(bytes < 14 * VALUE_BYTES, "{bytes}");
     drop(body);
-    let deadline = Instant::now() + PATIENCE;
-    for share in ["responses", "fast_responses"] {
-        while held(&cluster, share).await > 0 {
-            assert!(Instant::now() < deadline, "{share} are still held");
-        }
-    }
+    until_freed(&cluster, &["responses", "fast_responses"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -278,12 +256,11 @@ async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
     }
     check_all(&client.range(range("k", "l")).await.kvs);
     stalled.shutdown().await;
-    let deadline = Instant::now() + PATIENCE;
-    for share in ["calls", "requests", "responses", "fast_responses", "events"] {
-        while held(&cluster, share).await > 0 {
-            assert!(Instant::now() < deadline, "{share} are still held");
-        }
-    }
+    until_freed(
+        &cluster,
+        &["calls", "requests", "responses", "fast_responses", "events"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -335,29 +312,20 @@ async fn leaked_connections_give_way_to_new_ones() {
     let limit = metric(&cluster, "quorate_client_connections{count=\"limit\"}").await;
     let mut leaked = Vec::new();
     for _ in 0..limit + 20 {
-        leaked.push(TcpStream::connect(cluster.server(0).client_addr()).await.unwrap());
+        leaked.push(cluster.connect(0).await);
     }
-    let deadline = Instant::now() + PATIENCE;
     // The leaked connections are too young to be replaced at first.
-    while let Err(status) = cluster.client(0).kv.put(put("a", "1")).await {
-        assert!(Instant::now() < deadline, "{status}");
-    }
+    retry(async || cluster.client(0).kv.put(put("a", "1")).await).await;
     assert!(metric(&cluster, "quorate_client_connections{count=\"open\"}").await <= limit + 16);
-    assert!(
-        metric(
-            &cluster,
-            "quorate_client_connections_closed_total{reason=\"replaced\"}"
-        )
-        .await
-            > 0
-    );
+    let replaced = "quorate_client_connections_closed_total{reason=\"replaced\"}";
+    assert!(metric(&cluster, replaced).await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_connection_of_http_1_stays_open() {
     let patience = Duration::from_secs(2);
     let cluster = Cluster::start_with(1, |config| config.client_patience = patience).await;
-    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+    let mut stream = cluster.connect(0).await;
     stream
         .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
         .await

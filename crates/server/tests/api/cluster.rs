@@ -1,36 +1,25 @@
 //! Members, membership changes, and clusters in which one member is gone.
 
-use std::time::Duration;
-
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::{ClusterState, LearnerPromotion, Server, ServerConfig};
-use tonic::Code;
-use tonic::transport::Endpoint;
+use tonic::{Code, Status};
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, own_url, put, range, text};
+use crate::harness::{
+    Client, Cluster, add, check_error, eventually, leased_put, name_only_itself, own_url, peer_url, range,
+    retry, text, until, with_metadata,
+};
 
 #[tokio::test]
 async fn members_are_listed_with_their_urls() {
     let cluster = Cluster::start(3).await;
-    let request = MemberListRequest { linearizable: true };
-    let response = cluster
-        .client(1)
-        .cluster
-        .member_list(request)
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(response.members.len(), 3);
+    let members = cluster.client(1).members().await;
+    assert_eq!(members.len(), 3);
     for (place, member) in (0..3).map(|place| (place, format!("m{}", place + 1))) {
-        let listed = response
-            .members
-            .iter()
-            .find(|listed| listed.name == member)
-            .unwrap();
-        let peer = cluster.config(place).initial_advertise_peer_urls[0].to_string();
+        let listed = members.iter().find(|listed| listed.name == member).unwrap();
+        let peer = peer_url(cluster.config(place));
         assert_eq!(listed.peer_ur_ls, [peer]);
-        let client = format!("http://{}", cluster.server(place).client_addr());
+        let client = format!("http://{}", cluster.addr(place));
         assert_eq!(listed.client_ur_ls, [client]);
         assert!(listed.id != 0 && !listed.is_learner);
     }
@@ -41,33 +30,19 @@ async fn members_are_listed_with_their_urls() {
 async fn whoever_answers_lists_itself_by_its_name() {
     let room = Cluster::start(1).await;
     let mut config = room.room("m2");
-    config.initial_cluster = Default::default();
-    config
-        .initial_cluster
-        .insert("m2", config.initial_advertise_peer_urls[0].clone());
+    name_only_itself(&mut config);
     config.initial_cluster_state = ClusterState::New;
     config.initial_cluster_token = "another cluster".to_owned();
     config.advertise_client_urls = vec!["http://m2:2379".parse().unwrap()];
     let server = Server::start(config).await.unwrap();
-    let endpoint = Endpoint::from_shared(format!("http://{}", server.client_addr())).unwrap();
-    let mut client = Client::new(endpoint.connect().await.unwrap());
-    let request = MemberListRequest { linearizable: false };
     // Right after its start, before the member has published itself.
-    let listed = client.cluster.member_list(request).await.unwrap().into_inner();
-    let own = &listed.members[0];
+    let own = &Client::at(server.client_addr()).known_members().await[0];
     assert_eq!(own.id, server.identity().member_id);
     assert_eq!(
         (own.name.as_str(), own.client_ur_ls.as_slice()),
         ("m2", &["http://m2:2379".to_owned()][..])
     );
     server.shutdown().await;
-}
-
-pub(crate) fn add(urls: &[&str]) -> MemberAddRequest {
-    MemberAddRequest {
-        peer_ur_ls: urls.iter().map(ToString::to_string).collect(),
-        is_learner: false,
-    }
 }
 
 /// A refused promotion has no later effect, whichever member received the request.
@@ -77,46 +52,32 @@ async fn a_learner_that_lags_is_not_promoted_until_it_is_asked_again() {
     let follower = (cluster.leader().await + 1) % 3;
     let mut client = cluster.client(follower);
     let joining = cluster.room("m4");
-    let url = joining.initial_advertise_peer_urls[0].to_string();
-    let request = MemberAddRequest {
-        is_learner: true,
-        ..add(&[&url])
-    };
-    let added = client.cluster.member_add(request).await.unwrap().into_inner();
+    let added = client.add_learner(peer_url(&joining)).await.unwrap();
     let id = added.member.unwrap().id;
-    let refused = client.cluster.member_promote(MemberPromoteRequest { id }).await;
+    let refused = client.promote(id).await;
     assert_eq!(
         refused.unwrap_err().message(),
         EtcdError::LearnerNotReady.message()
     );
 
-    let place = cluster.join(joining).await;
-    cluster.server(place).ready().await;
+    cluster.join_ready(joining).await;
     for value in 0..20 {
         client.put("a", &value.to_string()).await;
     }
-    let request = MemberListRequest { linearizable: true };
-    let listed = client.cluster.member_list(request).await.unwrap().into_inner();
+    let listed = client.members().await;
     let is_learner = |member: &Member| member.id == id && member.is_learner;
-    assert!(listed.members.iter().any(is_learner), "{:?}", listed.members);
+    assert!(listed.iter().any(is_learner), "{listed:?}");
     // The learner is not needed for a write, so it may still lag.
-    let deadline = std::time::Instant::now() + PATIENCE;
-    let members = loop {
-        match client.cluster.member_promote(MemberPromoteRequest { id }).await {
-            Ok(promoted) => break promoted.into_inner().members,
-            refused => check_error(refused, EtcdError::LearnerNotReady),
-        }
-        assert!(std::time::Instant::now() < deadline, "it does not catch up");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+    let lags = |refused: &Status| check_error::<()>(Err(refused.clone()), EtcdError::LearnerNotReady);
+    let members = retry(async || client.promote(id).await.inspect_err(lags)).await;
     assert!(!members.iter().any(is_learner), "{members:?}");
 }
 
 #[tokio::test]
 async fn what_cannot_become_of_the_members_is_refused_as_etcd_does() {
     let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0).cluster;
-    let taken = cluster.config(1).initial_advertise_peer_urls[0].to_string();
+    let mut client = cluster.client(0);
+    let taken = peer_url(cluster.config(1));
     for (urls, expected) in [
         (vec![], EtcdError::MemberBadURLs),
         (vec!["zzz"], EtcdError::MemberBadURLs),
@@ -129,35 +90,18 @@ async fn what_cannot_become_of_the_members_is_refused_as_etcd_does() {
         (vec!["http://a b:3"], EtcdError::MemberBadURLs),
         (vec![taken.as_str()], EtcdError::PeerURLExist),
     ] {
-        check_error(client.member_add(add(&urls)).await, expected);
+        check_error(client.cluster.member_add(add(&urls)).await, expected);
     }
-    let update = MemberUpdateRequest {
-        id: 1,
-        peer_ur_ls: vec![own_url().to_string()],
-    };
     for status in [
-        client
-            .member_remove(MemberRemoveRequest { id: 1 })
-            .await
-            .unwrap_err(),
-        client
-            .member_promote(MemberPromoteRequest { id: 1 })
-            .await
-            .unwrap_err(),
-        client.member_update(update).await.unwrap_err(),
+        client.remove(1).await.unwrap_err(),
+        client.promote(1).await.unwrap_err(),
+        client.update(1, &[&own_url().to_string()]).await.unwrap_err(),
     ] {
         assert_eq!(status.message(), EtcdError::MemberNotFound.message());
     }
-    let id = cluster.server(2).identity().member_id;
-    let update = MemberUpdateRequest {
-        id,
-        peer_ur_ls: vec!["zzz".to_owned()],
-    };
-    check_error(client.member_update(update).await, EtcdError::MemberBadURLs);
-    let status = client
-        .member_promote(MemberPromoteRequest { id })
-        .await
-        .unwrap_err();
+    let id = cluster.id(2);
+    check_error(client.update(id, &["zzz"]).await, EtcdError::MemberBadURLs);
+    let status = client.promote(id).await.unwrap_err();
     assert_eq!(status.message(), EtcdError::MemberNotLearner.message());
 }
 
@@ -167,32 +111,21 @@ async fn a_member_that_works_is_not_removed_while_another_is_dead() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (follower, dead) = ((leader + 1) % 3, (leader + 2) % 3);
-    let ids = [0, 1, 2].map(|place| cluster.server(place).identity().member_id);
+    let ids = [0, 1, 2].map(|place| cluster.id(place));
     cluster.stop(dead).await;
     for asked in [leader, follower] {
         let mut client = cluster.client(asked);
         for removed in [leader, follower] {
-            let request = MemberRemoveRequest { id: ids[removed] };
-            check_error(client.cluster.member_remove(request).await, EtcdError::Unhealthy);
+            check_error(client.remove(ids[removed]).await, EtcdError::Unhealthy);
         }
-        for is_learner in [false, true] {
-            let request = MemberAddRequest {
-                is_learner,
-                ..add(&[&own_url().to_string()])
-            };
-            check_error(client.cluster.member_add(request).await, EtcdError::Unhealthy);
-        }
-        let nobody = MemberRemoveRequest { id: 404 };
-        check_error(
-            client.cluster.member_remove(nobody).await,
-            EtcdError::MemberNotFound,
-        );
+        check_error(client.add_voter(own_url()).await, EtcdError::Unhealthy);
+        check_error(client.add_learner(own_url()).await, EtcdError::Unhealthy);
+        check_error(client.remove(404).await, EtcdError::MemberNotFound);
         client.put("a", "1").await;
     }
     let mut client = cluster.client(follower);
-    let request = MemberRemoveRequest { id: ids[dead] };
-    let left = client.cluster.member_remove(request).await.unwrap().into_inner();
-    assert_eq!(left.members.len(), 2, "{:?}", left.members);
+    let left = client.remove(ids[dead]).await.unwrap();
+    assert_eq!(left.len(), 2, "{left:?}");
     client.put("a", "2").await;
 }
 
@@ -205,15 +138,14 @@ async fn a_member_takes_part_if_it_answers_at_any_of_its_addresses() {
     let (asked, updated) = ((leader + 1) % 3, (leader + 2) % 3);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent_url = format!("http://{}", silent.local_addr().unwrap());
-    let real_url = cluster.config(updated).initial_advertise_peer_urls[0].to_string();
-    let mut client = cluster.client(asked).cluster;
-    let request = MemberUpdateRequest {
-        id: cluster.server(updated).identity().member_id,
-        peer_ur_ls: vec![silent_url, real_url],
-    };
-    client.member_update(request).await.unwrap();
-    let added = client.member_add(add(&[&own_url().to_string()])).await.unwrap();
-    assert_eq!(added.into_inner().members.len(), 4);
+    let real_url = peer_url(cluster.config(updated));
+    let mut client = cluster.client(asked);
+    client
+        .update(cluster.id(updated), &[&silent_url, &real_url])
+        .await
+        .unwrap();
+    let added = client.add_voter(own_url()).await.unwrap();
+    assert_eq!(added.members.len(), 4);
 }
 
 #[tokio::test]
@@ -221,9 +153,9 @@ async fn without_the_check_a_member_comes_while_another_is_dead() {
     let mut cluster = Cluster::start_with(3, |config| config.strict_reconfig_check = false).await;
     let leader = cluster.leader().await;
     cluster.stop((leader + 1) % 3).await;
-    let mut client = cluster.client((leader + 2) % 3).cluster;
-    let added = client.member_add(add(&[&own_url().to_string()])).await.unwrap();
-    assert_eq!(added.into_inner().members.len(), 4);
+    let mut client = cluster.client((leader + 2) % 3);
+    let added = client.add_voter(own_url()).await.unwrap();
+    assert_eq!(added.members.len(), 4);
 }
 
 #[tokio::test]
@@ -235,19 +167,11 @@ async fn there_are_no_more_learners_than_the_limit_says() {
                 config.limits.max_learners = max_learners;
             })
             .await;
-            let mut client = cluster.client(0).cluster;
-            let mut learner = async || {
-                let url = own_url().to_string();
-                let request = MemberAddRequest {
-                    is_learner: true,
-                    ..add(&[&url])
-                };
-                client.member_add(request).await
-            };
+            let mut client = cluster.client(0);
             for _ in 0..max_learners {
-                learner().await.unwrap();
+                client.add_learner(own_url()).await.unwrap();
             }
-            check_error(learner().await, EtcdError::TooManyLearners);
+            check_error(client.add_learner(own_url()).await, EtcdError::TooManyLearners);
         }
     }
 }
@@ -259,63 +183,41 @@ async fn a_learner_serves_its_clients() {
     let by_hand = |config: &mut ServerConfig| config.learner_promotion = LearnerPromotion::ByHand;
     let mut cluster = Cluster::start_with(1, by_hand).await;
     let joining = cluster.room("m2");
-    let request = MemberAddRequest {
-        is_learner: true,
-        ..add(&[&joining.initial_advertise_peer_urls[0].to_string()])
-    };
-    cluster.client(0).cluster.member_add(request).await.unwrap();
-    let place = cluster.join(joining).await;
-    cluster.server(place).ready().await;
+    cluster.client(0).add_learner(peer_url(&joining)).await.unwrap();
+    let place = cluster.join_ready(joining).await;
     let mut learner = cluster.client(place);
-    let status = learner.maintenance.status(StatusRequest {}).await.unwrap();
-    assert!(status.into_inner().is_learner);
+    assert!(learner.status().await.is_learner);
     learner.put("a", "1").await;
     assert_eq!(text(&learner.get("a").await.unwrap().value), "1");
     learner.grant(1000, 7).await;
-    let request = MemberListRequest { linearizable: true };
-    let listed = learner.cluster.member_list(request).await.unwrap().into_inner();
-    assert_eq!(listed.members.len(), 2);
+    assert_eq!(learner.members().await.len(), 2);
 }
 
 /// The removal would wait until the new member has caught up.
 #[tokio::test]
 async fn no_voter_leaves_before_a_new_one_was_started_and_that_is_said_at_once() {
     let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0).cluster;
-    let url = cluster.room("m4").initial_advertise_peer_urls[0].to_string();
-    let mut request = tonic::Request::new(add(&[&url]));
-    request
-        .metadata_mut()
-        .insert("quorate-name", "m4".parse().unwrap());
-    let added = client.member_add(request).await.unwrap().into_inner();
+    let mut client = cluster.client(0);
+    let url = peer_url(&cluster.room("m4"));
+    let request = with_metadata(add(&[&url]), "quorate-name", "m4");
+    let added = client.cluster.member_add(request).await.unwrap().into_inner();
     let new = added.member.unwrap().id;
-    let removing = client.member_remove(MemberRemoveRequest {
-        id: cluster.server(2).identity().member_id,
-    });
     // A removal that waited would end with a timeout.
-    check_error(removing.await, EtcdError::MemberNotEnoughStarted);
-    let listed = client.member_list(MemberListRequest { linearizable: true }).await;
-    let listed = listed.unwrap();
+    check_error(
+        client.remove(cluster.id(2)).await,
+        EtcdError::MemberNotEnoughStarted,
+    );
+    let request = MemberListRequest { linearizable: true };
+    let listed = client.cluster.member_list(request).await.unwrap();
     let name = listed.metadata().get("quorate-unstarted").unwrap();
     assert_eq!(name.to_str().unwrap(), format!("{new:016x} m4"));
-    let left = client
-        .member_remove(MemberRemoveRequest { id: new })
-        .await
-        .unwrap();
-    assert_eq!(left.into_inner().members.len(), 3);
+    assert_eq!(client.remove(new).await.unwrap().len(), 3);
 }
 
 #[tokio::test]
 async fn the_last_member_cannot_be_removed() {
     let cluster = Cluster::start(1).await;
-    let id = cluster.server(0).identity().member_id;
-    let request = MemberRemoveRequest { id };
-    let status = cluster
-        .client(0)
-        .cluster
-        .member_remove(request)
-        .await
-        .unwrap_err();
+    let status = cluster.client(0).remove(cluster.id(0)).await.unwrap_err();
     // This is the code that etcd 3.4.23 and 3.5.1 send.
     assert_eq!(status.code(), Code::Unknown);
     assert_eq!(status.message(), EtcdError::MemberNotEnoughStarted.message());
@@ -328,48 +230,32 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
     let mut client = cluster.client(0);
     client.put("a", "1").await;
     let joining = cluster.room("m4");
-    let url = joining.initial_advertise_peer_urls[0].to_string();
-    let added = client
-        .cluster
-        .member_add(add(&[&url]))
-        .await
-        .unwrap()
-        .into_inner();
+    let url = peer_url(&joining);
+    let added = client.add_voter(&url).await.unwrap();
     let member = added.member.unwrap();
     assert!(member.name.is_empty() && member.peer_ur_ls == [url] && !member.is_learner);
     assert_eq!(added.members.len(), 4);
 
-    let place = cluster.join(joining).await;
-    cluster.server(place).ready().await;
-    assert_eq!(cluster.server(place).identity().member_id, member.id);
-    let deadline = std::time::Instant::now() + PATIENCE;
-    loop {
-        let request = MemberListRequest { linearizable: true };
-        let listed = client.cluster.member_list(request).await.unwrap().into_inner();
-        let listed = listed
-            .members
+    let place = cluster.join_ready(joining).await;
+    assert_eq!(cluster.id(place), member.id);
+    let look = async || {
+        client
+            .members()
+            .await
             .into_iter()
             .find(|listed| listed.id == member.id)
-            .unwrap();
-        if !listed.is_learner {
-            assert_eq!(listed.name, "m4");
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "it does not vote");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    };
+    let voter = until(look, |listed| !listed.as_ref().unwrap().is_learner).await;
+    assert_eq!(voter.unwrap().name, "m4");
     let kv = cluster.client(place).get("a").await.unwrap();
     assert_eq!(text(&kv.value), "1");
-    let id = member.id;
-    let promoted = client.cluster.member_promote(MemberPromoteRequest { id }).await;
-    check_error(promoted, EtcdError::MemberNotLearner);
+    check_error(client.promote(member.id).await, EtcdError::MemberNotLearner);
 
-    let first = cluster.server(0).identity().member_id;
-    let request = MemberRemoveRequest { id: first };
+    let first = cluster.id(0);
     let mut other = cluster.client(place);
-    let left = other.cluster.member_remove(request).await.unwrap().into_inner();
-    assert_eq!(left.members.len(), 3);
-    assert!(left.members.iter().all(|left| left.id != first));
+    let left = other.remove(first).await.unwrap();
+    assert_eq!(left.len(), 3);
+    assert!(left.iter().all(|left| left.id != first));
     cluster.server(0).failed().await;
     other.put_again_and_again("a", "2").await;
 }
@@ -377,17 +263,12 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
 #[tokio::test]
 async fn the_peer_urls_of_a_member_can_be_changed() {
     let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0).cluster;
-    let id = cluster.server(0).identity().member_id;
+    let mut client = cluster.client(0);
+    let id = cluster.id(0);
     let url = own_url();
-    let peer_ur_ls = vec![url.to_string()];
-    let request = MemberUpdateRequest {
-        id,
-        // etcd ignores the space as well.
-        peer_ur_ls: vec![format!(" {url} ")],
-    };
-    let updated = client.member_update(request).await.unwrap().into_inner();
-    assert_eq!(updated.members[0].peer_ur_ls, peer_ur_ls);
+    // etcd ignores the space as well.
+    let updated = client.update(id, &[&format!(" {url} ")]).await.unwrap();
+    assert_eq!(updated[0].peer_ur_ls, [url.to_string()]);
 }
 
 #[tokio::test]
@@ -410,24 +291,14 @@ async fn leadership_is_handed_over_on_request() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let mut client = cluster.client(leader);
-    let status = |_| StatusRequest {};
-    let target = cluster
-        .client((leader + 1) % 3)
-        .maintenance
-        .status(status(()))
-        .await
-        .unwrap();
-    let target_id = target.into_inner().header.unwrap().member_id;
+    let target = (leader + 1) % 3;
+    let target_id = cluster.client(target).status().await.header.unwrap().member_id;
     client
         .maintenance
         .move_leader(MoveLeaderRequest { target_id })
         .await
         .unwrap();
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while !cluster.server((leader + 1) % 3).is_leader() {
-        assert!(std::time::Instant::now() < deadline, "leadership has not moved");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually("the new leader", async || cluster.server(target).is_leader()).await;
 }
 
 #[tokio::test]
@@ -438,10 +309,7 @@ async fn a_member_whose_log_is_gone_catches_up_by_a_snapshot_while_writes_go_on(
     let lease = client.grant(1000, 7).await;
     cluster.stop(behind).await;
     for n in 0..400 {
-        let request = PutRequest {
-            lease: lease.id,
-            ..put(&format!("k{n}"), "v")
-        };
+        let request = leased_put(&format!("k{n}"), "v", lease.id);
         client.kv.put(request).await.unwrap();
     }
     cluster.restart(behind).await;
@@ -453,8 +321,7 @@ async fn a_member_whose_log_is_gone_catches_up_by_a_snapshot_while_writes_go_on(
     let mut late = cluster.client(behind);
     assert_eq!(late.range(range("\0", "\0")).await.count, 500);
     assert_eq!(late.hash(revision).await.hash, client.hash(revision).await.hash);
-    let request = LeaseTimeToLiveRequest { id: 7, keys: true };
-    let lease = late.lease.lease_time_to_live(request).await.unwrap().into_inner();
+    let lease = late.time_to_live(7).await;
     assert_eq!((lease.granted_ttl, lease.keys.len()), (1000, 400));
 }
 
@@ -467,12 +334,8 @@ async fn all_members_find_what_was_acknowledged_after_they_all_stopped() {
         revision = client.put(&format!("k{n}"), "v").await;
     }
     let hash = client.hash(revision).await.hash;
-    for member in 0..3 {
-        cluster.stop(member).await;
-    }
-    for member in 0..3 {
-        cluster.restart(member).await;
-    }
+    cluster.stop_all().await;
+    cluster.restart_all().await;
     for member in 0..3 {
         cluster.server(member).ready().await;
         let mut client = cluster.client(member);
@@ -486,17 +349,11 @@ async fn all_members_find_what_was_acknowledged_after_they_all_stopped() {
 async fn a_witness_that_joins_gets_ready_and_publishes_nothing() {
     let mut cluster = Cluster::start(2).await;
     let joining = cluster.room("m3");
-    let mut request = tonic::Request::new(add(&[&joining.initial_advertise_peer_urls[0].to_string()]));
-    request
-        .metadata_mut()
-        .insert("quorate-kind", "witness".parse().unwrap());
+    let request = with_metadata(add(&[&peer_url(&joining)]), "quorate-kind", "witness");
     let added = cluster.client(0).cluster.member_add(request).await.unwrap();
     let id = added.into_inner().member.unwrap().id;
-    let place = cluster.join(joining).await;
-    cluster.server(place).ready().await;
-    let request = MemberListRequest { linearizable: true };
-    let listed = cluster.client(0).cluster.member_list(request).await.unwrap();
-    let listed = listed.into_inner().members;
+    cluster.join_ready(joining).await;
+    let listed = cluster.client(0).members().await;
     let witness = listed.iter().find(|member| member.id == id).unwrap();
     assert!(
         witness.client_ur_ls.is_empty(),
@@ -510,47 +367,19 @@ async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let joining = cluster.room("m4");
-    let peer_ur_ls = vec![joining.initial_advertise_peer_urls[0].to_string()];
-    let request = MemberAddRequest {
-        is_learner: true,
-        peer_ur_ls: peer_ur_ls.clone(),
-    };
-    let mut client = cluster.client(leader).cluster;
-    let id = client
-        .member_add(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .member
-        .unwrap()
-        .id;
-    client
-        .member_update(MemberUpdateRequest { id, peer_ur_ls })
-        .await
-        .unwrap();
-    let place = cluster.join(joining).await;
-    cluster.server(place).ready().await;
-    let deadline = std::time::Instant::now() + PATIENCE;
-    let mut joined = cluster.client(place).maintenance;
-    while joined
-        .status(StatusRequest {})
-        .await
-        .unwrap()
-        .into_inner()
-        .is_learner
-    {
-        assert!(std::time::Instant::now() < deadline, "it does not vote");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    let (mut client, url) = (cluster.client(leader), peer_url(&joining));
+    let id = client.add_learner(&url).await.unwrap().member.unwrap().id;
+    client.update(id, &[&url]).await.unwrap();
+    let place = cluster.join_ready(joining).await;
+    let mut joined = cluster.client(place);
+    eventually("it votes", async || !joined.status().await.is_learner).await;
     cluster.stop(leader).await;
 
     let mut client = cluster.client((leader + 1) % 3);
     client.put_again_and_again("a", "1").await;
-    let promoted = client.cluster.member_promote(MemberPromoteRequest { id }).await;
-    let members = promoted.unwrap().into_inner().members;
+    let members = client.promote(id).await.unwrap();
     assert!(members.iter().all(|member| !member.is_learner), "{members:?}");
     let mut other = cluster.client((leader + 2) % 3);
     other.put_again_and_again("a", "2").await;
-    let again = other.cluster.member_promote(MemberPromoteRequest { id }).await;
-    check_error(again, EtcdError::MemberNotLearner);
+    check_error(other.promote(id).await, EtcdError::MemberNotLearner);
 }

@@ -1,15 +1,13 @@
 //! The dashboard's calls: the rights that each needs, and their pages. tests/browser has the tests of the page.
 
-use std::time::Duration;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_server::DashboardMode;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, leased_put};
+use crate::harness::{Cluster, leased_put, until};
 use crate::http::{fetch, get, send};
-use crate::users::{User, cluster, guard};
+use crate::users::{cluster, guard};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
@@ -155,15 +153,15 @@ async fn a_user_has_the_rights_of_its_roles() {
     let cluster = with_secret().await;
     let mut root = guard(&cluster).await;
     root.role_add("other").await.unwrap();
-    let alice = User::named(&cluster, 0, "alice").await.token;
-    let alice = alice.as_deref();
+    let alice = cluster.user(0, "alice").await;
+    let alice = alice.token();
     let of_others = vec![
         ("v3/auth/user/get", json!({"name": "root"})),
         ("v3/auth/role/get", json!({"role": "other"})),
     ];
     let foreign = [reads(), of_others, edits()].concat();
     check(&cluster, alice, &foreign, 403, "permission denied").await;
-    check(&cluster, root.token.as_deref(), &foreign, 200, "").await;
+    check(&cluster, root.token(), &foreign, 200, "").await;
 
     let own_reads = ["list", "search", "changes", "v3/kv/range"].map(|name| (name, range("a/", "a0")));
     let own_reads = [&own_reads[..], &[("undo/preview", undo("a/"))]].concat();
@@ -183,7 +181,7 @@ async fn a_user_has_the_rights_of_its_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_pages_of_members_may_call() {
     let cluster = cluster(1).await;
-    let member = format!("http://{}", cluster.server(0).client_addr());
+    let member = format!("http://{}", cluster.addr(0));
     for (origin, allowed) in [
         (&*member, Some(&*member)),
         ("http://other.example", None),
@@ -322,19 +320,15 @@ async fn the_page_of_an_earlier_release_gets_its_calls_and_fields() {
     assert_eq!(change["then"]["value"], base64("x"));
     assert_eq!(change["now"]["value"], base64("y"));
 
-    let sampled = async {
-        loop {
-            let (_, status) = call(&cluster, None, "status", &json!({})).await;
-            let mut load = status["past"]["load"].as_array().unwrap().iter();
-            if load.any(|second| second["writes"][0] != 0) && status["past"]["leaders"][0].is_object() {
-                return status;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+    let is_sampled = |status: &Value| {
+        let mut load = status["past"]["load"].as_array().unwrap().iter();
+        load.any(|second| second["writes"][0] != 0) && status["past"]["leaders"][0].is_object()
     };
-    let status = tokio::time::timeout(Duration::from_secs(120), sampled)
-        .await
-        .unwrap();
+    let status = until(
+        async || call(&cluster, None, "status", &json!({})).await.1,
+        is_sampled,
+    )
+    .await;
     assert_eq!(status["past"]["leaders"][0]["name"], status["members"][0]["name"]);
     assert_eq!(status["members"][0]["connected"], true);
     let (_, later) = call(&cluster, None, "status", &json!({"since": 100_000})).await;

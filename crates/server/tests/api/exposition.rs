@@ -2,8 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, until};
 use crate::http::fetch;
+
+/// The present value of a series of a member.
+pub(crate) async fn metric(cluster: &Cluster, member: usize, name: &str, labels: &[(&str, &str)]) -> f64 {
+    Exposition::of(cluster, member).await.sum(name, labels)
+}
+
+/// Waits until a series of a member has the expected value, and returns it.
+pub(crate) async fn until_metric(
+    cluster: &Cluster,
+    member: usize,
+    name: &str,
+    labels: &[(&str, &str)],
+    is_right: impl Fn(f64) -> bool,
+) -> f64 {
+    let look = async || (name, labels, metric(cluster, member, name, labels).await);
+    until(look, |(_, _, value)| is_right(*value)).await.2
+}
 
 /// The metrics on a page.
 pub(crate) struct Exposition {

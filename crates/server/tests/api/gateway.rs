@@ -1,14 +1,12 @@
 //! The JSON gateway over HTTP/1.1, as its clients use it.
 
-use std::time::Duration;
-
 use quorate_etcd_api::etcdserverpb::LeaseTimeToLiveRequest;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::harness::{Cluster, PATIENCE, keys, range};
+use crate::exposition::{metric, until_metric};
+use crate::harness::{Cluster, PATIENCE, eventually, range, until};
 
 /// A connection on which a request was sent.
 struct Connection {
@@ -18,10 +16,17 @@ struct Connection {
 
 impl Connection {
     async fn open(cluster: &Cluster) -> Connection {
-        let stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+        let stream = cluster.connect(0).await;
         let (read, write) = stream.into_split();
         let read = BufReader::new(read);
         Connection { read, write }
+    }
+
+    /// Opens a connection and sends a POST request on it.
+    async fn begin(cluster: &Cluster, path: &str, body: &str) -> Connection {
+        let mut connection = Connection::open(cluster).await;
+        connection.send_request("POST", path, "", body).await;
+        connection
     }
 
     async fn send(&mut self, text: &str) {
@@ -126,8 +131,7 @@ fn check_error((status, answer): (u16, Value), expected: (u16, i64, &str)) {
 #[tokio::test]
 async fn the_fields_of_an_error_are_in_etcds_order() {
     let cluster = Cluster::start(1).await;
-    let mut connection = Connection::open(&cluster).await;
-    connection.send_request("POST", "/v3/kv/range", "", "{}").await;
+    let mut connection = Connection::begin(&cluster, "/v3/kv/range", "{}").await;
     let (status, body) = connection.body().await;
     let said = "etcdserver: key is not provided";
     let expected = format!(r#"{{"error":"{said}","code":3,"message":"{said}"}}"#);
@@ -268,12 +272,9 @@ async fn the_other_services_are_served_as_json() {
 #[tokio::test]
 async fn a_watch_is_a_stream_of_lines() {
     let cluster = Cluster::start(1).await;
-    let mut connection = Connection::open(&cluster).await;
     let create =
         json!({"create_request": {"key": "YQ==", "rangeEnd": "Yg==", "filters": ["NOPUT"], "prev_kv": true}});
-    connection
-        .send_request("POST", "/v3/watch", "", &create.to_string())
-        .await;
+    let mut connection = Connection::begin(&cluster, "/v3/watch", &create.to_string()).await;
     let (status, headers) = connection.head().await;
     assert_eq!(status, 200);
     assert!(
@@ -329,34 +330,22 @@ async fn a_client_may_go_on_asking_while_it_is_answered() {
 #[tokio::test]
 async fn a_watch_ends_with_its_connection() {
     let cluster = Cluster::start(1).await;
-    let mut connection = Connection::open(&cluster).await;
     let create = json!({"create_request": {"key": "YQ=="}}).to_string();
-    connection.send_request("POST", "/v3/watch", "", &create).await;
+    let mut connection = Connection::begin(&cluster, "/v3/watch", &create).await;
     connection.head().await;
     connection.json_piece().await;
-    let watchers = async || {
-        let (_, page) = crate::http::get(&cluster, 0, "/metrics").await;
-        page.lines()
-            .any(|line| line == "etcd_debugging_mvcc_watcher_total 1")
-    };
-    assert!(watchers().await);
+    let name = "etcd_debugging_mvcc_watcher_total";
+    assert_eq!(metric(&cluster, 0, name, &[]).await, 1.0);
     drop(connection);
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while watchers().await {
-        assert!(std::time::Instant::now() < deadline, "the watcher is still there");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until_metric(&cluster, 0, name, &[], |watchers| watchers == 0.0).await;
 }
 
 #[tokio::test]
 async fn keep_alives_are_answered_line_by_line_and_end() {
     let cluster = Cluster::start(1).await;
     cluster.client(0).grant(100, 7).await;
-    let mut connection = Connection::open(&cluster).await;
     let body = r#"{"ID":7}{"ID":"8"}"#;
-    connection
-        .send_request("POST", "/v3/lease/keepalive", "", body)
-        .await;
+    let mut connection = Connection::begin(&cluster, "/v3/lease/keepalive", body).await;
     assert_eq!(connection.head().await.0, 200);
     let alive = connection.json_piece().await;
     assert_eq!(
@@ -378,10 +367,7 @@ async fn keep_alives_are_answered_line_by_line_and_end() {
 async fn an_election_is_observed_line_by_line() {
     let cluster = Cluster::start(1).await;
     cluster.client(0).put("e/1", "one").await;
-    let mut connection = Connection::open(&cluster).await;
-    connection
-        .send_request("POST", "/v3/election/observe", "", r#"{"name":"ZQ=="}"#)
-        .await;
+    let mut connection = Connection::begin(&cluster, "/v3/election/observe", r#"{"name":"ZQ=="}"#).await;
     assert_eq!(connection.head().await.0, 200);
     assert_eq!(connection.json_piece().await["result"]["kv"]["value"], "b25l");
     cluster.client(0).put("e/1", "two").await;
@@ -474,11 +460,7 @@ async fn headers_become_metadata() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while cluster.server(0).has_leader() {
-        assert!(std::time::Instant::now() < deadline, "a leader without a quorum");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("no leader", async || !cluster.server(0).has_leader()).await;
     let mut connection = Connection::open(&cluster).await;
     let body = r#"{"key":"YQ==","serializable":true}"#;
     let (status, _) = connection.post("/v3/kv/range", body).await;
@@ -500,16 +482,9 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
     let mut waiting = Connection::open(&cluster).await;
     let lock = json!({"name": "bA==", "lease": 8}).to_string();
     waiting.send_request("POST", "/v3/lock/lock", "", &lock).await;
-    let deadline = std::time::Instant::now() + PATIENCE;
-    let mut expect = async |expected: &[&str]| {
-        while keys(&client.range(range("l/", "l0")).await) != expected {
-            assert!(std::time::Instant::now() < deadline, "never {expected:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    expect(&["l/7", "l/8"]).await;
+    client.wait_for_keys(range("l/", "l0"), &["l/7", "l/8"]).await;
     drop(waiting);
-    expect(&["l/7"]).await;
+    client.wait_for_keys(range("l/", "l0"), &["l/7"]).await;
     let lease = LeaseTimeToLiveRequest { id: 8, keys: false };
     let left = cluster.client(0).lease.lease_time_to_live(lease).await.unwrap();
     assert!(left.into_inner().ttl > 0, "its lease is its own");
@@ -540,10 +515,8 @@ async fn a_lock_is_wanted_for_as_long_as_its_client_waits() {
     let (status, answer) = connection.answer().await;
     assert_eq!((status, &answer["code"]), (504, &json!(4)), "{answer}");
     let queue = json!({"key": "bC8=", "range_end": "bDA=", "count_only": true});
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while ok(&cluster, "/v3/kv/range", queue.clone()).await["count"] != "1" {
-        assert!(std::time::Instant::now() < deadline, "its place is still there");
-    }
+    let look = async || ok(&cluster, "/v3/kv/range", queue.clone()).await;
+    until(look, |found| found["count"] == "1").await;
     let malformed = "Grpc-Timeout: soon\r\n";
     connection
         .send_request("POST", "/v3/kv/range", malformed, r#"{"key":"YQ=="}"#)

@@ -1,11 +1,15 @@
 //! Servers that run in this process, and clients for them.
 
+use std::fmt::Debug;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
+use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
@@ -13,9 +17,12 @@ use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::KeyValue;
-use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, Url};
+use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
+use tokio::net::TcpStream;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 /// The servers of one cluster, with their data directories.
 pub(crate) struct Cluster {
@@ -35,16 +42,19 @@ impl Cluster {
         let dir = Scratch::new();
         let mut configs = configs(size, &dir);
         configs.iter_mut().for_each(change);
-        let mut servers = Vec::new();
-        for config in &configs {
-            servers.push(Some(Server::start(config.clone()).await.unwrap()));
-        }
-        let cluster = Cluster {
+        Cluster::launch(configs, dir).await
+    }
+
+    /// Starts members whose data is in `dir`, and waits until each is ready.
+    pub(crate) async fn launch(configs: Vec<ServerConfig>, dir: Scratch) -> Cluster {
+        let servers = configs.iter().map(|_| None).collect();
+        let mut cluster = Cluster {
             configs,
             servers,
             dir,
         };
-        for member in 0..size {
+        cluster.restart_all().await;
+        for member in 0..cluster.servers.len() {
             cluster.server(member).ready().await;
         }
         cluster
@@ -53,6 +63,16 @@ impl Cluster {
     /// A running member.
     pub(crate) fn server(&self, member: usize) -> &Server {
         self.servers[member].as_ref().unwrap()
+    }
+
+    /// The id of a running member.
+    pub(crate) fn id(&self, member: usize) -> u64 {
+        self.server(member).identity().member_id
+    }
+
+    /// The address at which a running member serves clients.
+    pub(crate) fn addr(&self, member: usize) -> SocketAddr {
+        self.server(member).client_addr()
     }
 
     /// The configuration with which a member was started.
@@ -75,6 +95,20 @@ impl Cluster {
     pub(crate) async fn restart(&mut self, member: usize) {
         let server = Server::start(self.configs[member].clone()).await.unwrap();
         self.servers[member] = Some(server);
+    }
+
+    /// Stops all members and waits until their ports are free, which dropping them does not.
+    pub(crate) async fn stop_all(&mut self) {
+        for member in 0..self.servers.len() {
+            self.stop(member).await;
+        }
+    }
+
+    /// Starts all members again, without waiting until they are ready.
+    pub(crate) async fn restart_all(&mut self) {
+        for member in 0..self.servers.len() {
+            self.restart(member).await;
+        }
     }
 
     /// Stops a member, and starts it with another setting of the dashboard.
@@ -107,13 +141,21 @@ impl Cluster {
         self.servers.len() - 1
     }
 
+    /// Like [`Cluster::join`], and waits until the member is ready.
+    pub(crate) async fn join_ready(&mut self, config: ServerConfig) -> usize {
+        let member = self.join(config).await;
+        self.server(member).ready().await;
+        member
+    }
+
+    /// A new connection to the client port of a member.
+    pub(crate) async fn connect(&self, member: usize) -> TcpStream {
+        TcpStream::connect(self.addr(member)).await.unwrap()
+    }
+
     /// A client of one member.
     pub(crate) fn client(&self, member: usize) -> Client {
-        let addr = self.server(member).client_addr();
-        let channel = Endpoint::from_shared(format!("http://{addr}"))
-            .unwrap()
-            .connect_lazy();
-        Client::new(channel)
+        Client::at(self.addr(member))
     }
 
     /// The log index of the newest snapshot that a member has finished.
@@ -127,18 +169,8 @@ impl Cluster {
 
     /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            for (place, server) in self.servers.iter().enumerate() {
-                if let Some(server) = server
-                    && server.is_leader()
-                {
-                    return place;
-                }
-            }
-            assert!(Instant::now() < deadline, "no leader within {PATIENCE:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let leads = |server: &Option<Server>| server.as_ref().is_some_and(Server::is_leader);
+        retry(async || self.servers.iter().position(leads).ok_or("no leader")).await
     }
 }
 
@@ -162,13 +194,48 @@ impl Drop for Scratch {
     }
 }
 
-/// Waits until a condition is true.
-pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
+/// Repeats an attempt until it succeeds. The test fails with the last error if that takes too long.
+pub(crate) async fn retry<T, E: Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "waited in vain: {error:?}"),
+        }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Waits until a condition is true.
+pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    retry(async || is_so().await.then_some(()).ok_or(what)).await;
+}
+
+/// Waits until `look` gives a value that is as wanted, and returns it.
+pub(crate) async fn until<T: Debug>(mut look: impl AsyncFnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+    retry(async || {
+        let found = look().await;
+        if is_wanted(&found) { Ok(found) } else { Err(found) }
+    })
+    .await
+}
+
+/// The URL at which the other members reach a member.
+pub(crate) fn peer_url(config: &ServerConfig) -> String {
+    config.initial_advertise_peer_urls[0].to_string()
+}
+
+/// Makes the member the only one in its initial cluster, as a start without flags about the cluster does.
+pub(crate) fn name_only_itself(config: &mut ServerConfig) {
+    config.initial_cluster = format!("{}={}", config.name, peer_url(config)).parse().unwrap();
+}
+
+/// The reason why a member with this configuration does not start.
+pub(crate) async fn refusal_of(config: ServerConfig) -> StartError {
+    Server::start(config)
+        .await
+        .err()
+        .expect("the start should have failed")
 }
 
 fn configs(size: usize, dir: &Scratch) -> Vec<ServerConfig> {
@@ -223,25 +290,62 @@ pub(crate) fn free_ports(host: &str, count: usize) -> Vec<u16> {
 /// The generated clients on one connection, with helpers for the most frequent calls.
 #[derive(Clone)]
 pub(crate) struct Client {
-    pub(crate) kv: KvClient<Channel>,
-    pub(crate) watch: WatchClient<Channel>,
-    pub(crate) lease: LeaseClient<Channel>,
-    pub(crate) cluster: ClusterClient<Channel>,
-    pub(crate) maintenance: MaintenanceClient<Channel>,
+    pub(crate) kv: KvClient<Authorized>,
+    pub(crate) watch: WatchClient<Authorized>,
+    pub(crate) lease: LeaseClient<Authorized>,
+    pub(crate) cluster: ClusterClient<Authorized>,
+    pub(crate) maintenance: MaintenanceClient<Authorized>,
+    pub(crate) auth: AuthClient<Authorized>,
+    /// The connection alone, which adds no token.
     pub(crate) channel: Channel,
+    token: Token,
+}
+
+type Authorized = InterceptedService<Channel, Token>;
+
+/// Adds the token of a user, if there is one, to each call.
+#[derive(Clone)]
+pub(crate) struct Token(Option<String>);
+
+impl Interceptor for Token {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(token) = &self.0 {
+            request.metadata_mut().insert("token", token.parse().unwrap());
+        }
+        Ok(request)
+    }
 }
 
 impl Client {
     /// Creates the clients on this channel.
     pub(crate) fn new(channel: Channel) -> Client {
+        Client::authorized(channel, None)
+    }
+
+    /// Creates the clients on this channel. They show `token` with each call.
+    pub(crate) fn authorized(channel: Channel, token: Option<&str>) -> Client {
+        let token = Token(token.map(str::to_owned));
+        let service = InterceptedService::new(channel.clone(), token.clone());
         Client {
-            kv: KvClient::new(channel.clone()),
-            watch: WatchClient::new(channel.clone()),
-            lease: LeaseClient::new(channel.clone()),
-            cluster: ClusterClient::new(channel.clone()),
-            maintenance: MaintenanceClient::new(channel.clone()),
+            kv: KvClient::new(service.clone()),
+            watch: WatchClient::new(service.clone()),
+            lease: LeaseClient::new(service.clone()),
+            cluster: ClusterClient::new(service.clone()),
+            maintenance: MaintenanceClient::new(service.clone()),
+            auth: AuthClient::new(service),
             channel,
+            token,
         }
+    }
+
+    /// A client without TLS, which connects at its first call.
+    pub(crate) fn at(addr: SocketAddr) -> Client {
+        let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();
+        Client::new(endpoint.connect_lazy())
+    }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.0.as_deref()
     }
 
     pub(crate) async fn put(&mut self, key: &str, value: &str) -> i64 {
@@ -266,11 +370,7 @@ impl Client {
     }
 
     pub(crate) async fn delete(&mut self, key: &str, range_end: &str) -> DeleteRangeResponse {
-        let request = DeleteRangeRequest {
-            key: key.to_owned().into(),
-            range_end: range_end.to_owned().into(),
-            prev_kv: true,
-        };
+        let request = delete(key, range_end);
         self.kv.delete_range(request).await.unwrap().into_inner()
     }
 
@@ -280,6 +380,10 @@ impl Client {
 
     pub(crate) async fn get(&mut self, key: &str) -> Option<KeyValue> {
         self.range(range(key, "")).await.kvs.pop()
+    }
+
+    pub(crate) async fn txn(&mut self, request: TxnRequest) -> TxnResponse {
+        self.kv.txn(request).await.unwrap().into_inner()
     }
 
     pub(crate) async fn compact(&mut self, revision: i64) {
@@ -299,31 +403,83 @@ impl Client {
         self.lease.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
     }
 
-    pub(crate) async fn members(&mut self, request: MemberListRequest) -> Vec<Member> {
-        let response = self.cluster.member_list(request).await.unwrap();
-        response.into_inner().members
+    pub(crate) async fn time_to_live(&mut self, id: i64) -> LeaseTimeToLiveResponse {
+        let response = self
+            .lease
+            .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true });
+        response.await.unwrap().into_inner()
     }
 
-    pub(crate) async fn raise_alarm(&mut self, member_id: u64, alarm: AlarmType) {
-        let request = AlarmRequest {
-            action: alarm_request::AlarmAction::Activate.into(),
-            member_id,
-            alarm: alarm.into(),
-        };
+    /// Renews these leases on one stream, and returns the responses.
+    pub(crate) async fn keep_alive(&mut self, ids: &[i64]) -> Vec<Result<LeaseKeepAliveResponse, Status>> {
+        let requests = Vec::from_iter(ids.iter().map(|&id| LeaseKeepAliveRequest { id }));
+        let responses = self.lease.lease_keep_alive(futures::stream::iter(requests));
+        responses.await.unwrap().into_inner().collect().await
+    }
+
+    pub(crate) async fn status(&mut self) -> StatusResponse {
+        let response = self.maintenance.status(StatusRequest {});
+        response.await.unwrap().into_inner()
+    }
+
+    /// The members, by a linearizable read.
+    pub(crate) async fn members(&mut self) -> Vec<Member> {
+        let response = self.cluster.member_list(MemberListRequest { linearizable: true });
+        response.await.unwrap().into_inner().members
+    }
+
+    /// The members that this member knows.
+    pub(crate) async fn known_members(&mut self) -> Vec<Member> {
+        let response = self.cluster.member_list(MemberListRequest::default());
+        response.await.unwrap().into_inner().members
+    }
+
+    pub(crate) async fn add_voter(&mut self, url: impl ToString) -> Result<MemberAddResponse, Status> {
+        let request = add(&[&url.to_string()]);
+        Ok(self.cluster.member_add(request).await?.into_inner())
+    }
+
+    pub(crate) async fn add_learner(&mut self, url: impl ToString) -> Result<MemberAddResponse, Status> {
+        let mut request = add(&[&url.to_string()]);
+        request.is_learner = true;
+        Ok(self.cluster.member_add(request).await?.into_inner())
+    }
+
+    /// Promotes a learner, and returns all members.
+    pub(crate) async fn promote(&mut self, id: u64) -> Result<Vec<Member>, Status> {
+        let response = self.cluster.member_promote(MemberPromoteRequest { id }).await?;
+        Ok(response.into_inner().members)
+    }
+
+    /// Removes a member, and returns those that are left.
+    pub(crate) async fn remove(&mut self, id: u64) -> Result<Vec<Member>, Status> {
+        let response = self.cluster.member_remove(MemberRemoveRequest { id }).await?;
+        Ok(response.into_inner().members)
+    }
+
+    /// Changes the peer URLs of a member, and returns all members.
+    pub(crate) async fn update(&mut self, id: u64, urls: &[&str]) -> Result<Vec<Member>, Status> {
+        let peer_ur_ls = urls.iter().map(ToString::to_string).collect();
+        let response = self.cluster.member_update(MemberUpdateRequest { id, peer_ur_ls });
+        Ok(response.await?.into_inner().members)
+    }
+
+    pub(crate) async fn alarms(&mut self) -> Vec<AlarmMember> {
+        let response = self
+            .maintenance
+            .alarm(alarm(AlarmAction::Get, 0, AlarmType::None));
+        response.await.unwrap().into_inner().alarms
+    }
+
+    pub(crate) async fn raise_alarm(&mut self, member_id: u64, kind: AlarmType) {
+        let request = alarm(AlarmAction::Activate, member_id, kind);
         self.maintenance.alarm(request).await.unwrap();
     }
 
     /// Waits until a range has exactly these keys, in key order.
     pub(crate) async fn wait_for_keys(&mut self, request: RangeRequest, expected: &[&str]) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let found = keys(&self.range(request.clone()).await);
-            if found == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{found:?} instead of {expected:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let look = async || keys(&self.range(request.clone()).await);
+        until(look, |found| found == expected).await;
     }
 }
 
@@ -340,6 +496,37 @@ pub(crate) fn range(key: &str, range_end: &str) -> RangeRequest {
         key: key.to_owned().into(),
         range_end: range_end.to_owned().into(),
         ..Default::default()
+    }
+}
+
+pub(crate) fn range_at(key: &str, revision: i64) -> RangeRequest {
+    RangeRequest {
+        revision,
+        ..range(key, "")
+    }
+}
+
+/// A deletion that returns what it has deleted.
+pub(crate) fn delete(key: &str, range_end: &str) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        prev_kv: true,
+    }
+}
+
+pub(crate) fn add(urls: &[&str]) -> MemberAddRequest {
+    MemberAddRequest {
+        peer_ur_ls: urls.iter().map(ToString::to_string).collect(),
+        is_learner: false,
+    }
+}
+
+pub(crate) fn alarm(action: AlarmAction, member_id: u64, kind: AlarmType) -> AlarmRequest {
+    AlarmRequest {
+        action: action.into(),
+        member_id,
+        alarm: kind.into(),
     }
 }
 
@@ -389,9 +576,9 @@ pub(crate) fn create_watcher(watcher: WatchCreateRequest) -> WatchRequest {
     }
 }
 
-pub(crate) fn with_token<T>(message: T, token: &str) -> Request<T> {
+pub(crate) fn with_metadata<T>(message: T, name: &'static str, value: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().unwrap());
+    request.metadata_mut().insert(name, value.parse().unwrap());
     request
 }
 
@@ -405,9 +592,18 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 
 /// Checks that a call failed with this error of etcd, including its code and text.
 #[track_caller]
-pub(crate) fn check_error<T>(result: Result<Response<T>, Status>, error: quorate_etcd_api::EtcdError) {
+pub(crate) fn check_error<T>(result: Result<T, Status>, error: quorate_etcd_api::EtcdError) {
     let status = result.map(|_| ()).expect_err("the call should have failed");
     assert_eq!((status.code(), status.message()), (error.code(), error.message()));
+}
+
+/// Checks that a text contains each of these parts.
+#[track_caller]
+pub(crate) fn check_says(text: impl ToString, parts: &[&str]) {
+    let text = text.to_string();
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
 }
 
 /// A timeout that is long enough even on a busy machine.

@@ -1,7 +1,5 @@
 //! The verdict on the cluster's health, in probes, metrics and gRPC's health service.
 
-use std::time::{Duration, Instant};
-
 use quorate_server::{ClientTls, Clients, CommonNames, Scheme, TlsPolicy};
 use quorate_tls::testing::{Authority, Leaf};
 use serde_json::Value;
@@ -11,20 +9,13 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::exposition::Exposition;
-use crate::harness::{Cluster, PATIENCE, Scratch, range};
+use crate::harness::{Cluster, PATIENCE, Scratch, range, until};
 use crate::http::get;
 
 /// Waits until a page has this status and contains `text`, and returns the page.
 async fn until_page(cluster: &Cluster, path: &str, status: u16, text: &str) -> String {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let page = get(cluster, 0, path).await;
-        if page.0 == status && page.1.contains(text) {
-            return page.1;
-        }
-        assert!(Instant::now() < deadline, "{path} lacks {text}: {page:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_wanted = |page: &(u16, String)| page.0 == status && page.1.contains(text);
+    until(async || get(cluster, 0, path).await, is_wanted).await.1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,17 +47,12 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     assert_eq!(get(&cluster, 0, "/health").await, plain);
     // After a pause of its own, a member names no silent member for a while.
     let down = [("member", names[1].as_str()), ("cause", "down")];
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    let shown = async || {
         let metrics = Exposition::of(&cluster, 0).await;
         let degraded = metrics.sum("quorate_health", &[("state", "degraded")]);
-        let shown = (degraded, metrics.sum("quorate_health_trouble", &down));
-        if shown == (1.0, 1.0) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "degraded and down: {shown:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        (degraded, metrics.sum("quorate_health_trouble", &down))
+    };
+    until(shown, |shown| *shown == (1.0, 1.0)).await;
     cluster.client(0).kv.range(range("health", "")).await.unwrap();
 
     cluster.stop(1).await;

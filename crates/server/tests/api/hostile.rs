@@ -7,15 +7,13 @@
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::Bytes;
-use http::{HeaderMap, Request};
-use http_body_util::{BodyExt, Full};
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use http::HeaderMap;
+use http_body_util::BodyExt;
+use prost_reflect::DynamicMessage;
 use tonic::Code;
-use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::transport::Channel;
 
+use crate::grpc::{begin_call, framed, methods};
 use crate::harness::{Cluster, PATIENCE};
 
 /// A pseudo-random number generator (xorshift) that yields the same numbers in each run.
@@ -53,29 +51,6 @@ pub(crate) fn panics() -> usize {
         }));
     });
     SEEN.load(Ordering::SeqCst)
-}
-
-pub(crate) struct Method {
-    path: String,
-    input: MessageDescriptor,
-}
-
-pub(crate) fn methods() -> Vec<Method> {
-    let pool = DescriptorPool::decode(quorate_etcd_api::DESCRIPTOR_SET).unwrap();
-    let services: Vec<_> = pool.services().collect();
-    let methods = services.iter().flat_map(|service| {
-        service.methods().map(|method| Method {
-            path: format!("/{}/{}", service.full_name(), method.name()),
-            input: method.input(),
-        })
-    });
-    methods.collect()
-}
-
-/// Adds the gRPC prefix to a message.
-fn framed(message: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(message.len()).unwrap();
-    [&[0][..], &length.to_be_bytes(), message].concat()
 }
 
 /// Bytes that are invalid for every message type: field number 0 and wire type 7 do not exist.
@@ -124,18 +99,8 @@ fn malformed_bodies() -> Vec<Vec<u8>> {
 }
 
 /// The outcome of a call with this body, once it has ended.
-async fn call(channel: &mut Channel, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Code {
-    let mut request = Request::post(path)
-        .header("content-type", "application/grpc")
-        .header("te", "trailers");
-    for (name, value) in headers {
-        request = request.header(*name, *value);
-    }
-    let body = Body::new(Full::new(Bytes::from(body)).map_err(|never| match never {}));
-    std::future::poll_fn(|context| channel.poll_ready(context))
-        .await
-        .unwrap();
-    let response = channel.call(request.body(body).unwrap()).await.unwrap();
+async fn call(channel: &Channel, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Code {
+    let response = begin_call(channel, path, headers, body).await;
     assert_eq!(response.status(), 200, "{path}");
     let code = |headers: &HeaderMap| Some(Code::from_bytes(headers.get("grpc-status")?.as_bytes()));
     if let Some(code) = code(response.headers()) {
@@ -157,7 +122,7 @@ async fn malformed_messages_are_refused_by_every_method() {
     for method in &methods {
         for body in malformed_bodies() {
             let start = body[..body.len().min(12)].to_vec();
-            let code = call(&mut client.channel, &method.path, &[], body).await;
+            let code = call(&client.channel, &method.path, &[], body).await;
             // The size of a message is checked before its bytes arrive.
             let is_sane = matches!(code, Code::Internal | Code::OutOfRange);
             assert!(is_sane, "{}: {start:?}: {code:?}", method.path);
@@ -181,7 +146,7 @@ async fn random_bytes_are_refused_by_every_method() {
             if DynamicMessage::decode(method.input.clone(), message.as_slice()).is_ok() {
                 continue;
             }
-            let code = call(&mut client.channel, &method.path, &[], framed(&message)).await;
+            let code = call(&client.channel, &method.path, &[], framed(&message)).await;
             assert_eq!(code, Code::Internal, "{}: {message:?}", method.path);
             refused += 1;
         }
@@ -198,13 +163,7 @@ async fn headers_of_grpc_that_make_no_sense_are_told_of() {
     let mut client = cluster.client(0);
     for method in &methods() {
         let headers = [("grpc-encoding", "zip")];
-        let code = call(
-            &mut client.channel,
-            &method.path,
-            &headers,
-            vec![1, 0, 0, 0, 1, 0],
-        )
-        .await;
+        let code = call(&client.channel, &method.path, &headers, vec![1, 0, 0, 0, 1, 0]).await;
         assert_eq!(code, Code::Unimplemented, "{}", method.path);
     }
     for path in [
@@ -214,7 +173,7 @@ async fn headers_of_grpc_that_make_no_sense_are_told_of() {
         "/",
         "/a/b/c",
     ] {
-        let code = call(&mut client.channel, path, &[], framed(&[])).await;
+        let code = call(&client.channel, path, &[], framed(&[])).await;
         assert_eq!(code, Code::Unimplemented, "{path}");
     }
     for (name, value) in [
@@ -227,7 +186,7 @@ async fn headers_of_grpc_that_make_no_sense_are_told_of() {
     ] {
         // Unknown fields are ignored where that cannot change the meaning of the request.
         let code = call(
-            &mut client.channel,
+            &client.channel,
             "/etcdserverpb.KV/Compact",
             &[(name, value)],
             framed(&[]),

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
+use crate::grpc::methods;
 use crate::harness::{Cluster, PATIENCE};
-use crate::hostile::{Dice, methods, panics};
+use crate::hostile::{Dice, panics};
 
 /// The routes of the gateway: one for each method except `RangeStream`, and a second one for three of them.
 const ROUTES: [&str; 51] = [
@@ -66,8 +66,8 @@ const ROUTES: [&str; 51] = [
 ];
 
 /// The response to these bytes, up to the point where the server closes the connection.
-async fn exchange(cluster: &Cluster, bytes: &[u8]) -> Vec<u8> {
-    let stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+pub(crate) async fn exchange(cluster: &Cluster, bytes: &[u8]) -> Vec<u8> {
+    let stream = cluster.connect(0).await;
     let (mut read, mut write) = stream.into_split();
     let mut answer = Vec::new();
     let exchange = async {
@@ -237,7 +237,7 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
 
 /// Sends these bytes, closes that direction of the connection, and returns the response.
 async fn send_all(cluster: &Cluster, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+    let mut stream = cluster.connect(0).await;
     stream.write_all(bytes).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut answer = Vec::new();

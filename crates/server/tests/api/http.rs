@@ -1,20 +1,22 @@
 //! The HTTP pages on the client port.
 
+use std::io;
+
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::LearnerPromotion;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::exposition::Exposition;
-use crate::harness::Cluster;
+use crate::harness::{Cluster, check_says, eventually, peer_url, until};
 
 /// The response to a request for a page.
+#[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) status: u16,
-    head: String,
+    pub(crate) head: String,
     pub(crate) body: String,
 }
 
@@ -41,22 +43,30 @@ pub(crate) async fn send(
     headers: &str,
     body: &str,
 ) -> Page {
+    let request = request(method, path, headers, body);
+    ask(cluster.connect(member).await, &request).await.unwrap()
+}
+
+/// The text of a request after which the server closes the connection.
+pub(crate) fn request(method: &str, path: &str, headers: &str, body: &str) -> String {
     let length = body.len();
-    let mut stream = TcpStream::connect(cluster.server(member).client_addr())
-        .await
-        .unwrap();
-    let request = format!(
+    format!(
         "{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\nConnection: close\r\n{headers}\r\n{body}"
-    );
-    stream.write_all(request.as_bytes()).await.unwrap();
+    )
+}
+
+/// Sends a request on any stream, and reads the response up to the end of the connection.
+pub(crate) async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> io::Result<Page> {
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
+    stream.read_to_string(&mut response).await?;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    Page {
+    Ok(Page {
         status: head.split(' ').nth(1).unwrap().parse().unwrap(),
         head: head.to_owned(),
         body: body.to_owned(),
-    }
+    })
 }
 
 /// Requests a page and returns its status and body.
@@ -181,36 +191,21 @@ async fn a_member_without_a_leader_is_alive_but_not_healthy() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
-    loop {
-        let (status, body) = get(&cluster, 0, "/health").await;
-        if status == 503 {
-            assert!(body.contains("\"health\":\"false\""), "{body}");
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "still healthy: {body}");
-    }
+    let (_, body) = until(async || get(&cluster, 0, "/health").await, |page| page.0 == 503).await;
+    check_says(body, &["\"health\":\"false\""]);
     assert_eq!(get(&cluster, 0, "/health?serializable=true").await.0, 200);
     assert_eq!(get(&cluster, 0, "/livez").await.0, 200);
-    while cluster.server(0).has_leader() {
-        assert!(std::time::Instant::now() < deadline, "it still knows a leader");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually("no leader", async || !cluster.server(0).has_leader()).await;
     // A pause of the machine delays one probe. A probe that waits for a leader is slow each time.
-    loop {
+    eventually("a probe that does not wait", async || {
         let asked = std::time::Instant::now();
         let (status, told) = get(&cluster, 0, "/readyz").await;
         assert_eq!(status, 503);
-        assert!(
-            told.contains("[-]linearizable_read failed: etcdserver: no leader\n"),
-            "{told}"
-        );
+        check_says(&told, &["[-]linearizable_read failed: etcdserver: no leader\n"]);
         assert_eq!(get(&cluster, 0, "/readyz/serializable_read").await.0, 200);
-        if asked.elapsed() < std::time::Duration::from_secs(2) {
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "it waited");
-    }
+        asked.elapsed() < std::time::Duration::from_secs(2)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -270,13 +265,8 @@ async fn a_learner_is_not_ready() {
     })
     .await;
     let joining = cluster.room("m2");
-    let request = MemberAddRequest {
-        peer_ur_ls: vec![joining.initial_advertise_peer_urls[0].to_string()],
-        is_learner: true,
-    };
-    cluster.client(0).cluster.member_add(request).await.unwrap();
-    let learner = cluster.join(joining).await;
-    cluster.server(learner).ready().await;
+    cluster.client(0).add_learner(peer_url(&joining)).await.unwrap();
+    let learner = cluster.join_ready(joining).await;
     let not_ready = "[-]non_learner failed: not supported for learner\n\n";
     let (status, told) = get_checks(&cluster, learner, "/readyz/non_learner").await;
     assert_eq!((status, told.as_str()), (503, not_ready));

@@ -4,7 +4,7 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, keys, leased_put, put, range, text};
+use crate::harness::{Cluster, check_error, keys, leased_put, put, range, range_at, text};
 
 #[tokio::test]
 async fn a_put_is_read_back_with_its_revisions() {
@@ -155,10 +155,7 @@ async fn a_range_reads_the_past_until_it_is_compacted() {
     let first = client.put("a", "1").await;
     let second = client.put("a", "2").await;
     let third = client.put("a", "3").await;
-    let at = |revision| RangeRequest {
-        revision,
-        ..range("a", "")
-    };
+    let at = |revision| range_at("a", revision);
     let past = client.range(at(first)).await;
     assert_eq!(text(&past.kvs[0].value), "1");
     assert_eq!(past.header.unwrap().revision, third);

@@ -3,23 +3,24 @@
 use std::io::ErrorKind;
 use std::net::TcpStream;
 
-use quorate_etcd_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberUpdateRequest};
 use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
 
 use tokio::net::TcpListener;
 
-use crate::harness::{Cluster, PATIENCE, Scratch, own_host, own_url};
+use crate::harness::{
+    Cluster, PATIENCE, Scratch, check_says, name_only_itself, own_host, own_url, peer_url, refusal_of,
+};
 
 /// Stops a member, starts it with a changed configuration, and checks that it gets the writes made meanwhile.
 async fn restart_with(cluster: &mut Cluster, member: usize, change: impl FnOnce(&mut ServerConfig)) {
-    let id = cluster.server(member).identity().member_id;
+    let id = cluster.id(member);
     cluster.stop(member).await;
     let other = (0..3).find(|other| *other != member).unwrap();
     cluster.client(other).put_again_and_again("meanwhile", "1").await;
     cluster.change(member, change);
     cluster.restart(member).await;
     cluster.server(member).ready().await;
-    assert_eq!(cluster.server(member).identity().member_id, id);
+    assert_eq!(cluster.id(member), id);
     assert!(cluster.client(member).get("meanwhile").await.is_some());
 }
 
@@ -42,8 +43,7 @@ async fn what_is_said_of_the_cluster_counts_at_the_first_start_only() {
         config.name = "renamed".to_owned();
     })
     .await;
-    let request = MemberListRequest { linearizable: true };
-    let listed = cluster.client(0).members(request).await;
+    let listed = cluster.client(0).members().await;
     let mut names: Vec<&str> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["m1", "m2", "renamed"]);
@@ -56,11 +56,7 @@ async fn a_member_that_has_lost_its_first_snapshot_does_not_lead_alone() {
     cluster.stop(2).await;
     cluster.change(2, |config| {
         std::fs::remove_dir_all(config.data_dir.join("snapshots")).unwrap();
-        // These are the settings of a start without flags about the cluster.
-        config.initial_cluster = InitialCluster::default();
-        config
-            .initial_cluster
-            .insert(&config.name, config.initial_advertise_peer_urls[0].clone());
+        name_only_itself(config);
     });
     cluster.restart(2).await;
     // A lone voter leads at once, so a longer wait would show no more.
@@ -74,24 +70,13 @@ async fn a_member_that_has_lost_its_first_snapshot_does_not_lead_alone() {
 async fn a_member_that_joined_later_starts_as_a_first_one_would() {
     let mut cluster = Cluster::start(2).await;
     let joining = cluster.room("m3");
-    let request = MemberAddRequest {
-        peer_ur_ls: vec![joining.initial_advertise_peer_urls[0].to_string()],
-        is_learner: false,
-    };
-    cluster.client(0).cluster.member_add(request).await.unwrap();
-    let joined = cluster.join(joining).await;
-    cluster.server(joined).ready().await;
+    cluster.client(0).add_voter(peer_url(&joining)).await.unwrap();
+    let joined = cluster.join_ready(joining).await;
     restart_with(&mut cluster, joined, |config| {
         config.initial_cluster_state = ClusterState::New;
     })
     .await;
-    restart_with(&mut cluster, joined, |config| {
-        config.initial_cluster = InitialCluster::default();
-        config
-            .initial_cluster
-            .insert("m3", config.initial_advertise_peer_urls[0].clone());
-    })
-    .await;
+    restart_with(&mut cluster, joined, name_only_itself).await;
 }
 
 /// Its unit says `--initial-cluster-state new`, as that of the member whose place it takes.
@@ -101,11 +86,7 @@ async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     cluster.client(0).put("a", "1").await;
     let mut joining = cluster.room("m3");
     joining.initial_cluster_state = ClusterState::New;
-    let request = MemberAddRequest {
-        peer_ur_ls: vec![joining.initial_advertise_peer_urls[0].to_string()],
-        is_learner: false,
-    };
-    cluster.client(0).cluster.member_add(request).await.unwrap();
+    cluster.client(0).add_voter(peer_url(&joining)).await.unwrap();
     let joined = cluster.join(joining).await;
     let ready = tokio::time::timeout(PATIENCE, cluster.server(joined).ready());
     ready.await.expect("it belongs to the cluster that added it");
@@ -116,10 +97,9 @@ async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     let mut config = cluster.config(joined).clone();
     config.initial_cluster_state = ClusterState::Existing;
     std::fs::remove_dir_all(&config.data_dir).unwrap();
-    let refused = Server::start(config).await.map(|_| ()).unwrap_err().to_string();
-    assert!(
-        refused.contains("its data is lost") && refused.contains("member replace --dead m3"),
-        "{refused}"
+    check_says(
+        refusal_of(config).await,
+        &["its data is lost", "member replace --dead m3"],
     );
 }
 
@@ -132,8 +112,7 @@ async fn a_member_that_still_asks_the_others_refuses_their_connections() {
     let mut config = cluster.room("m2");
     let own = config.listen_peer_urls[0].clone();
     config.initial_cluster_state = ClusterState::New;
-    config.initial_cluster = InitialCluster::default();
-    config.initial_cluster.insert("m2", own.clone());
+    name_only_itself(&mut config);
     let port = other.local_addr().unwrap().port();
     config.initial_cluster.insert("m3", Url::new(&host, port));
 
@@ -153,11 +132,8 @@ async fn a_member_that_still_asks_the_others_refuses_their_connections() {
 async fn a_member_moves_to_another_address() {
     let mut cluster = Cluster::start(3).await;
     let url = own_url();
-    let request = MemberUpdateRequest {
-        id: cluster.server(2).identity().member_id,
-        peer_ur_ls: vec![url.to_string()],
-    };
-    cluster.client(0).cluster.member_update(request).await.unwrap();
+    let mut client = cluster.client(0);
+    client.update(cluster.id(2), &[&url.to_string()]).await.unwrap();
     restart_with(&mut cluster, 2, |config| {
         config.listen_peer_urls = vec![url.clone()];
         config.initial_advertise_peer_urls = vec![url];
@@ -175,7 +151,6 @@ async fn the_data_of_another_program_is_refused() {
     let mut config = ServerConfig::new("a", dir.path());
     (config.listen_client_urls, config.listen_peer_urls) = (vec![own_url()], vec![own_url()]);
     config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
-    config.initial_cluster = format!("a={}", config.listen_peer_urls[0]).parse().unwrap();
-    let error = Server::start(config).await.map(|_| ()).unwrap_err();
-    assert!(error.to_string().contains("etcd's data"), "{error}");
+    name_only_itself(&mut config);
+    check_says(refusal_of(config).await, &["etcd's data"]);
 }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::*;
+use tonic::Status;
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, leased_put, range, text};
+use crate::harness::{Client, Cluster, check_error, eventually, leased_put, range, retry, text, until};
 
 async fn put_leased(client: &mut Client, key: &str, lease: i64) {
     let request = leased_put(key, "leased", lease);
@@ -14,27 +15,10 @@ async fn put_leased(client: &mut Client, key: &str, lease: i64) {
 }
 
 async fn keep_alive(client: &mut Client, id: i64) -> i64 {
-    let requests = futures::stream::iter([LeaseKeepAliveRequest { id }]);
-    let mut responses = client
-        .lease
-        .lease_keep_alive(requests)
-        .await
-        .unwrap()
-        .into_inner();
-    let response = responses.next().await.unwrap().unwrap();
+    let response = client.keep_alive(&[id]).await.remove(0).unwrap();
     assert_eq!(response.id, id);
     assert!(response.header.is_some());
     response.ttl
-}
-
-async fn time_to_live(client: &mut Client, id: i64) -> LeaseTimeToLiveResponse {
-    let request = LeaseTimeToLiveRequest { id, keys: true };
-    client
-        .lease
-        .lease_time_to_live(request)
-        .await
-        .unwrap()
-        .into_inner()
 }
 
 #[tokio::test]
@@ -46,7 +30,7 @@ async fn a_lease_is_granted_listed_and_revoked_with_its_keys() {
     put_leased(&mut client, "b", granted.id).await;
     put_leased(&mut client, "a", granted.id).await;
 
-    let lease = time_to_live(&mut client, granted.id).await;
+    let lease = client.time_to_live(granted.id).await;
     assert_eq!(lease.granted_ttl, 100);
     assert!((90..=100).contains(&lease.ttl), "{}", lease.ttl);
     let keys: Vec<String> = lease.keys.iter().map(|key| text(key)).collect();
@@ -86,7 +70,7 @@ async fn an_unknown_lease_has_no_time_to_live() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     assert_eq!(keep_alive(&mut client, 404).await, 0);
-    let lease = time_to_live(&mut client, 404).await;
+    let lease = client.time_to_live(404).await;
     assert_eq!((lease.ttl, lease.granted_ttl), (-1, 0));
 }
 
@@ -103,21 +87,16 @@ async fn a_short_lease_is_made_to_outlast_an_election() {
 async fn an_expired_lease_takes_its_keys_along() {
     let cluster = Cluster::start(3).await;
     let mut client = cluster.client(0);
-    let deadline = Instant::now() + PATIENCE;
     // On a slow machine a lease can expire before it has its key.
-    let lease = loop {
+    let has_expired = |refused: &Status| check_error::<()>(Err(refused.clone()), EtcdError::LeaseNotFound);
+    let lease = retry(async || {
         let lease = client.grant(4, 0).await;
-        match client.kv.put(leased_put("a", "leased", lease.id)).await {
-            Ok(_) => break lease,
-            refused => check_error(refused, EtcdError::LeaseNotFound),
-        }
-        assert!(Instant::now() < deadline, "no lease lasts for a put");
-    };
-    while client.get("a").await.is_some() {
-        assert!(Instant::now() < deadline, "the lease has not expired");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    assert_eq!(time_to_live(&mut client, lease.id).await.ttl, -1);
+        let put = client.kv.put(leased_put("a", "leased", lease.id)).await;
+        put.inspect_err(has_expired).map(|_| lease)
+    })
+    .await;
+    eventually("the lease expires", async || client.get("a").await.is_none()).await;
+    assert_eq!(client.time_to_live(lease.id).await.ttl, -1);
 }
 
 #[tokio::test]
@@ -144,7 +123,7 @@ async fn a_lease_outlives_the_leader() {
     let lease = client.grant(1000, 0).await;
     put_leased(&mut client, "a", lease.id).await;
     cluster.stop(leader).await;
-    let left = time_to_live(&mut client, lease.id).await;
+    let left = client.time_to_live(lease.id).await;
     assert!((900..=1000).contains(&left.ttl), "{}", left.ttl);
     assert!(client.get("a").await.is_some());
 }
@@ -161,28 +140,12 @@ async fn check_restart_of_all(snapshot_count: u64) {
     let granted = Instant::now();
     let lease = client.grant(1000, 0).await;
     // Each entry is a checkpoint, and each after the first reports at least a second.
-    let mut index = async || {
-        client
-            .maintenance
-            .status(StatusRequest {})
-            .await
-            .unwrap()
-            .into_inner()
-            .raft_index
-    };
-    let first = index().await;
-    while index().await < first + 8 {
-        assert!(granted.elapsed() < PATIENCE, "there are no checkpoints");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let last = client.status().await.raft_index + 8;
+    eventually("checkpoints", async || client.status().await.raft_index >= last).await;
+    cluster.stop_all().await;
+    cluster.restart_all().await;
     for member in 0..3 {
-        cluster.stop(member).await;
-    }
-    for member in 0..3 {
-        cluster.restart(member).await;
-    }
-    for member in 0..3 {
-        let left = time_to_live(&mut cluster.client(member), lease.id).await.ttl;
+        let left = cluster.client(member).time_to_live(lease.id).await.ttl;
         let truth = 999 - i64::try_from(granted.elapsed().as_secs()).unwrap();
         assert!(
             (truth..=997).contains(&left),
@@ -209,26 +172,13 @@ async fn many_leases_that_expire_together_end_with_a_revision_each() {
         .collect()
         .await;
     // Renewals that arrive together give all leases nearly the same deadline.
-    let requests = futures::stream::iter((1..=LEASES).map(|id| LeaseKeepAliveRequest { id }));
-    let renewed = client
-        .lease
-        .lease_keep_alive(requests)
-        .await
-        .unwrap()
-        .into_inner();
-    let ids: Vec<i64> = renewed.map(|renewed| renewed.unwrap().id).collect().await;
+    let renewed = client.keep_alive(&Vec::from_iter(1..=LEASES)).await;
+    let ids = Vec::from_iter(renewed.into_iter().map(|renewed| renewed.unwrap().id));
     assert_eq!(ids, Vec::from_iter(1..=LEASES));
-    let deadline = Instant::now() + PATIENCE;
-    let mut all = client.range(range("\0", "\0")).await;
-    while all.count > 0 {
-        assert!(Instant::now() < deadline, "{} leases have not expired", all.count);
-        tokio::time::sleep(Duration::from_millis(250)).await;
-        all = client
-            .range(RangeRequest {
-                count_only: true,
-                ..range("\0", "\0")
-            })
-            .await;
-    }
+    let count = RangeRequest {
+        count_only: true,
+        ..range("\0", "\0")
+    };
+    let all = until(async || client.range(count.clone()).await, |all| all.count == 0).await;
     assert_eq!(all.header.unwrap().revision, 1 + 2 * keys.iter().sum::<i64>());
 }

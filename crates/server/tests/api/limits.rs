@@ -2,17 +2,19 @@
 
 use std::net::TcpListener;
 
-use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::AutoCompaction;
-use quorate_server::{Server, StartError};
+use quorate_server::StartError;
 use tokio::io::AsyncReadExt;
-use tonic::metadata::MetadataValue;
-use tonic::{Code, Request};
+use tonic::Code;
 
-use crate::harness::{Cluster, check_error, put, put_op, range, txn_of};
-use crate::users::watch_create;
+use crate::harness::{
+    Client, Cluster, check_error, check_says, eventually, own_url, put, put_op, range, range_at, refusal_of,
+    retry, txn_of, watch, with_metadata,
+};
+use crate::http::{ask, fetch, get, request};
+use crate::watch::Stream;
 
 #[tokio::test]
 async fn a_request_above_the_limit_is_too_large_and_one_below_is_not() {
@@ -41,15 +43,8 @@ async fn whoever_requires_a_leader_is_refused_without_one() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
-    while cluster.server(0).has_leader() {
-        assert!(std::time::Instant::now() < deadline, "a leader without a quorum");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    let mut request = Request::new(range("a", ""));
-    request
-        .metadata_mut()
-        .insert("hasleader", MetadataValue::from_static("true"));
+    eventually("no leader", async || !cluster.server(0).has_leader()).await;
+    let request = with_metadata(range("a", ""), "hasleader", "true");
     check_error(cluster.client(0).kv.range(request).await, EtcdError::NoLeader);
 
     let mut local = range("a", "");
@@ -64,10 +59,7 @@ async fn start_error(change: impl FnOnce(&mut quorate_server::ServerConfig)) -> 
     let mut config = cluster.config(0).clone();
     cluster.stop(0).await;
     change(&mut config);
-    let error = Server::start(config)
-        .await
-        .err()
-        .expect("the start should have failed");
+    let error = refusal_of(config).await;
     assert!(!error.to_string().contains('\n'), "{error}");
     cluster.restart(0).await;
     cluster.server(0).ready().await;
@@ -92,13 +84,8 @@ async fn a_port_in_use_is_named() {
 async fn a_locked_directory_is_named() {
     let cluster = Cluster::start(1).await;
     let mut config = cluster.config(0).clone();
-    let host = crate::harness::own_host();
-    let port = crate::harness::free_ports(&host, 1)[0];
-    config.listen_peer_urls = vec![format!("http://{host}:{port}").parse().unwrap()];
-    let error = Server::start(config)
-        .await
-        .err()
-        .expect("two servers over one directory");
+    config.listen_peer_urls = vec![own_url()];
+    let error = refusal_of(config).await;
     let dir = cluster.config(0).data_dir.display().to_string();
     assert!(error.to_string().contains(&dir), "{error}");
     cluster.client(0).put("a", "1").await;
@@ -118,45 +105,20 @@ async fn a_configuration_that_makes_no_sense_is_refused() {
 #[tokio::test]
 async fn an_address_has_so_many_connections() {
     let cluster = Cluster::start_with(1, |config| config.limits.max_connections_per_address = 3).await;
-    let addr = cluster.server(0).client_addr();
     let mut held = Vec::new();
     for _ in 0..3 {
-        held.push(tokio::net::TcpStream::connect(addr).await.unwrap());
+        held.push(cluster.connect(0).await);
     }
     // The system accepts one connection more, and the server closes it at once.
-    let mut fourth = tokio::net::TcpStream::connect(addr).await.unwrap();
+    let mut fourth = cluster.connect(0).await;
     let mut nothing = Vec::new();
     let closed = tokio::time::timeout(crate::harness::PATIENCE, fourth.read_to_end(&mut nothing)).await;
     assert!(closed.is_ok() && nothing.is_empty());
-    let metrics = ask_on(held.remove(0), "GET /metrics HTTP/1.1\r\nhost: a\r\n").await;
-    assert!(
-        metrics.contains("quorate_connections_refused_total 1\n"),
-        "{metrics}"
-    );
+    let metrics = ask(held.remove(0), &request("GET", "/metrics", "", "")).await;
+    check_says(metrics.unwrap().body, &["quorate_connections_refused_total 1\n"]);
     held.clear();
     // Connections are refused until the server has seen the end of the others.
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
-    while let Err(status) = cluster.client(0).kv.put(put("a", "1")).await {
-        assert!(std::time::Instant::now() < deadline, "{status}");
-    }
-}
-
-/// Requests a page over HTTP/1.1.
-async fn get_page(addr: std::net::SocketAddr, path: &str) -> String {
-    request_page(addr, &format!("GET {path} HTTP/1.1\r\nhost: a\r\n")).await
-}
-
-async fn request_page(addr: std::net::SocketAddr, head: &str) -> String {
-    ask_on(tokio::net::TcpStream::connect(addr).await.unwrap(), head).await
-}
-
-async fn ask_on(mut stream: tokio::net::TcpStream, head: &str) -> String {
-    use tokio::io::AsyncWriteExt;
-    let request = format!("{head}connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    text
+    retry(async || cluster.client(0).kv.put(put("a", "1")).await).await;
 }
 
 #[tokio::test]
@@ -168,14 +130,11 @@ async fn watchers_are_bounded_by_stream_and_in_all() {
     .await;
     let mut client = cluster.client(0);
     let mut open = async |count: usize| {
-        let requests: Vec<_> = (0..count).map(|n| watch_create(&format!("{n}"), "")).collect();
-        let requests = futures::stream::iter(requests).chain(futures::stream::pending());
-        let mut answers = client.watch.watch(requests).await.unwrap().into_inner();
-        let mut reasons = Vec::new();
-        for _ in 0..count {
-            reasons.push(answers.next().await.unwrap().unwrap().cancel_reason);
+        let (mut stream, mut reasons) = (Stream::open(&mut client).await, Vec::new());
+        for n in 0..count {
+            reasons.push(stream.ask_for(watch(&n.to_string(), "")).await.cancel_reason);
         }
-        (answers, reasons)
+        (stream, reasons)
     };
     let (_first, reasons) = open(3).await;
     assert_eq!(reasons[..2], ["", ""]);
@@ -228,38 +187,28 @@ async fn history_is_compacted_by_itself() {
     let mut client = cluster.client(0);
     let old = client.put("a", "1").await;
     client.put("a", "2").await;
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
-    loop {
-        let mut request = range("a", "");
-        request.revision = old;
-        match client.kv.range(request).await {
-            Err(status) if status.message() == EtcdError::Compacted.message() => break,
-            outcome => assert!(std::time::Instant::now() < deadline, "{outcome:?}"),
-        }
+    eventually("a compaction", async || {
+        let outcome = client.kv.range(range_at("a", old)).await;
         client.put("a", "3").await;
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        outcome.is_err_and(|status| status.message() == EtcdError::Compacted.message())
+    })
+    .await;
     assert!(client.get("a").await.is_some());
 }
 
 #[tokio::test]
 async fn metrics_have_a_port_of_their_own_that_serves_nothing_else() {
-    let host = crate::harness::own_host();
-    let port = crate::harness::free_ports(&host, 1)[0];
-    let cluster = Cluster::start_with(1, |config| {
-        config.listen_metrics_urls = vec![format!("http://{host}:{port}").parse().unwrap()];
-    })
-    .await;
-    let addr = format!("{host}:{port}").parse().unwrap();
-    assert!(
-        get_page(addr, "/metrics")
-            .await
-            .contains("etcd_server_has_leader")
-    );
-    assert!(get_page(addr, "/health").await.contains(r#"{"health":"true""#));
-    assert!(get_page(addr, "/v3/kv/range").await.starts_with("HTTP/1.1 404"));
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{addr}")).unwrap();
-    let mut grpc = crate::harness::Client::new(endpoint.connect_lazy());
+    let url = own_url();
+    let cluster = Cluster::start_with(1, |config| config.listen_metrics_urls = vec![url.clone()]).await;
+    let addr = url.authority().parse().unwrap();
+    let get = async |path| {
+        let stream = tokio::net::TcpStream::connect(addr).await.unwrap();
+        ask(stream, &request("GET", path, "", "")).await.unwrap()
+    };
+    check_says(get("/metrics").await.body, &["etcd_server_has_leader"]);
+    check_says(get("/health").await.body, &[r#"{"health":"true""#]);
+    assert_eq!(get("/v3/kv/range").await.status, 404);
+    let mut grpc = Client::at(addr);
     assert!(grpc.kv.put(put("a", "1")).await.is_err());
     cluster.client(0).put("a", "1").await;
 }
@@ -271,32 +220,24 @@ async fn browsers_are_told_who_may_read_and_foreign_names_are_not_answered() {
         config.web.hosts = ["a.example".to_owned()].into();
     })
     .await;
-    let addr = cluster.server(0).client_addr();
-    let ask = async |host: &str, origin: &str| {
-        let head = format!("GET /version HTTP/1.1\r\nhost: {host}:1\r\norigin: {origin}\r\n");
-        request_page(addr, &head).await
+    let page = async |line: &str, host: &str, origin: &str| {
+        let head =
+            format!("{line} HTTP/1.1\r\nhost: {host}\r\norigin: {origin}\r\nconnection: close\r\n\r\n");
+        ask(cluster.connect(0).await, &head).await.unwrap()
     };
-    let known = ask("a.example", "http://a.example").await;
-    assert!(
-        known.contains("access-control-allow-origin: http://a.example"),
-        "{known}"
-    );
-    let unknown = ask("a.example", "http://b.example").await;
-    assert!(
-        unknown.starts_with("HTTP/1.1 200") && !unknown.contains("access-control"),
-        "{unknown}"
-    );
-    let foreign = ask("b.example", "http://a.example").await;
-    assert!(
-        foreign.starts_with("HTTP/1.1 421") && foreign.contains("--host-whitelist"),
-        "{foreign}"
-    );
-    let question = "OPTIONS /v3/kv/put HTTP/1.1\r\nhost: a.example\r\norigin: http://b.example\r\n";
-    let refused = request_page(addr, question).await;
-    assert!(
-        refused.starts_with("HTTP/1.1 200") && !refused.contains("access-control"),
-        "{refused}"
-    );
+    let known = page("GET /version", "a.example:1", "http://a.example").await;
+    check_says(known.head, &["access-control-allow-origin: http://a.example"]);
+    for (line, host) in [
+        ("GET /version", "a.example:1"),
+        ("OPTIONS /v3/kv/put", "a.example"),
+    ] {
+        let unknown = page(line, host, "http://b.example").await;
+        assert_eq!(unknown.status, 200, "{unknown:?}");
+        assert!(!unknown.head.contains("access-control"), "{unknown:?}");
+    }
+    let foreign = page("GET /version", "b.example:1", "http://a.example").await;
+    assert_eq!(foreign.status, 421);
+    check_says(foreign.body, &["--host-whitelist"]);
     // Browsers cannot use gRPC, so these rules do not apply to it.
     cluster.client(0).put("a", "1").await;
 }
@@ -304,17 +245,15 @@ async fn browsers_are_told_who_may_read_and_foreign_names_are_not_answered() {
 #[tokio::test]
 async fn the_gateway_can_be_left_out() {
     let cluster = Cluster::start_with(1, |config| config.web.gateway = false).await;
-    let addr = cluster.server(0).client_addr();
-    let head = "POST /v3/kv/range HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n";
-    assert!(request_page(addr, head).await.starts_with("HTTP/1.1 404"));
-    assert!(get_page(addr, "/version").await.contains("etcdserver"));
+    assert_eq!(fetch(&cluster, 0, "POST", "/v3/kv/range", "").await.status, 404);
+    check_says(get(&cluster, 0, "/version").await.1, &["etcdserver"]);
 }
 
 #[tokio::test]
 async fn a_port_is_shared_only_if_that_was_asked_for() {
     for reuse in [true, false] {
         let cluster = Cluster::start_with(1, |config| config.reuse_port = reuse).await;
-        let addr = cluster.server(0).client_addr();
+        let addr = cluster.addr(0);
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_reuseport(true).unwrap();
         assert_eq!(socket.bind(addr).is_ok(), reuse);
@@ -324,7 +263,6 @@ async fn a_port_is_shared_only_if_that_was_asked_for() {
 #[tokio::test]
 async fn there_are_no_pages_for_debugging() {
     let cluster = Cluster::start(1).await;
-    let addr = cluster.server(0).client_addr();
     for path in [
         "/debug/pprof/",
         "/debug/requests",
@@ -333,7 +271,6 @@ async fn there_are_no_pages_for_debugging() {
         "/config",
         "/v2/keys",
     ] {
-        let page = get_page(addr, path).await;
-        assert!(page.starts_with("HTTP/1.1 404"), "{path}: {page}");
+        assert_eq!(get(&cluster, 0, path).await.0, 404, "{path}");
     }
 }

@@ -47,21 +47,15 @@ async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     client.grant(100, 0xabc).await;
-    let locked = locks(&cluster, 0)
-        .lock(request("l", 0xabc))
-        .await
-        .unwrap()
-        .into_inner();
+    let mut service = locks(&cluster, 0);
+    let mut lock = async || service.lock(request("l", 0xabc)).await.unwrap().into_inner();
+    let locked = lock().await;
     assert_eq!(locked.key, "l/abc");
     let kv = client.get("l/abc").await.unwrap();
     assert_eq!((kv.lease, kv.value.len()), (0xabc, 0));
     assert_eq!(locked.header.unwrap().revision, kv.create_revision);
 
-    let again = locks(&cluster, 0)
-        .lock(request("l", 0xabc))
-        .await
-        .unwrap()
-        .into_inner();
+    let again = lock().await;
     assert_eq!(again.key, "l/abc");
     assert_eq!(
         client.get("l/abc").await.unwrap().version,

@@ -6,17 +6,7 @@ use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::*;
 use tonic::Code;
 
-use std::time::{Duration, Instant};
-
-use crate::harness::{Cluster, PATIENCE, check_error, put};
-
-fn alarm(action: AlarmAction, alarm: AlarmType) -> AlarmRequest {
-    AlarmRequest {
-        action: action.into(),
-        member_id: 0,
-        alarm: alarm.into(),
-    }
-}
+use crate::harness::{Cluster, alarm, check_error, put, until};
 
 #[tokio::test]
 async fn the_status_has_what_etcdctl_shows() {
@@ -28,8 +18,7 @@ async fn the_status_has_what_etcdctl_shows() {
         let mut client = cluster.client(member);
         // The status is that of this member, which may be behind until it has served a read.
         client.get("a").await;
-        let response = client.maintenance.status(StatusRequest {}).await.unwrap();
-        let status = response.into_inner();
+        let status = client.status().await;
         assert_eq!(status.version, "3.7.1");
         assert!(status.db_size_quota > status.db_size);
         assert_eq!(status.downgrade_info, Some(DowngradeInfo::default()));
@@ -48,8 +37,7 @@ async fn the_status_has_what_etcdctl_shows() {
 #[tokio::test]
 async fn a_cluster_without_keys_has_a_size() {
     let cluster = Cluster::start(1).await;
-    let status = cluster.client(0).maintenance.status(StatusRequest {}).await;
-    let status = status.unwrap().into_inner();
+    let status = cluster.client(0).status().await;
     assert!(status.db_size > 0, "{status:?}");
     assert_eq!(status.db_size_in_use * 100 / status.db_size, 100);
 }
@@ -63,12 +51,7 @@ async fn history_is_in_use() {
     for _ in 0..20 {
         client.put("a", &"x".repeat(10_000)).await;
     }
-    let status = client
-        .maintenance
-        .status(StatusRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let status = client.status().await;
     assert!(status.db_size > 200_000, "{status:?}");
     assert_eq!(status.db_size_in_use, status.db_size);
 }
@@ -79,19 +62,9 @@ async fn history_is_in_use() {
 async fn the_version_of_the_cluster_is_that_of_all_members() {
     let cluster = Cluster::start(3).await;
     for member in 0..3 {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let status = cluster.client(member).maintenance.status(StatusRequest {}).await;
-            let version = status.unwrap().into_inner().storage_version;
-            if version == "3.7.0" {
-                break;
-            }
-            assert!(
-                version == "3.5.0" && Instant::now() < deadline,
-                "member {member}: {version}"
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let look = async || cluster.client(member).status().await.storage_version;
+        let risen = until(look, |version| version != "3.5.0").await;
+        assert_eq!(risen, "3.7.0", "member {member}");
     }
 }
 
@@ -133,8 +106,7 @@ async fn all_members_have_the_same_hash() {
     for member in 0..3 {
         let mut client = cluster.client(member);
         client.get("k0").await;
-        let request = HashKvRequest { revision };
-        let response = client.maintenance.hash_kv(request).await.unwrap().into_inner();
+        let response = client.hash(revision).await;
         assert_eq!(response.hash_revision, revision);
         hashes.push(response.hash);
     }
@@ -155,15 +127,9 @@ async fn an_alarm_of_space_stops_writes_until_it_is_disarmed() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     client.put("a", "1").await;
-    let none = client
-        .maintenance
-        .alarm(alarm(AlarmAction::Get, AlarmType::None))
-        .await
-        .unwrap();
-    assert!(none.into_inner().alarms.is_empty());
+    assert!(client.alarms().await.is_empty());
 
-    let activate = alarm(AlarmAction::Activate, AlarmType::Nospace);
-    client.maintenance.alarm(activate).await.unwrap();
+    client.raise_alarm(0, AlarmType::Nospace).await;
     check_error(client.kv.put(put("b", "1")).await, EtcdError::NoSpace);
     check_error(
         client
@@ -174,17 +140,9 @@ async fn an_alarm_of_space_stops_writes_until_it_is_disarmed() {
     );
     assert!(client.get("a").await.is_some());
     assert_eq!(client.delete("a", "").await.deleted, 1);
-    let listed = client
-        .maintenance
-        .alarm(alarm(AlarmAction::Get, AlarmType::None))
-        .await
-        .unwrap();
-    assert_eq!(listed.into_inner().alarms[0].alarm(), AlarmType::Nospace);
+    assert_eq!(client.alarms().await[0].alarm(), AlarmType::Nospace);
 
-    let disarm = AlarmRequest {
-        member_id: 0,
-        ..alarm(AlarmAction::Deactivate, AlarmType::Nospace)
-    };
+    let disarm = alarm(AlarmAction::Deactivate, 0, AlarmType::Nospace);
     client.maintenance.alarm(disarm).await.unwrap();
     client.put("b", "1").await;
 }
@@ -192,19 +150,16 @@ async fn an_alarm_of_space_stops_writes_until_it_is_disarmed() {
 #[tokio::test]
 async fn alarms_are_listed_by_a_majority() {
     let mut cluster = Cluster::start(3).await;
-    let activate = alarm(AlarmAction::Activate, AlarmType::Nospace);
-    cluster.client(0).maintenance.alarm(activate).await.unwrap();
-    let list = alarm(AlarmAction::Get, AlarmType::None);
+    cluster.client(0).raise_alarm(0, AlarmType::Nospace).await;
+    let list = alarm(AlarmAction::Get, 0, AlarmType::None);
     for member in 0..3 {
-        let listed = cluster.client(member).maintenance.alarm(list).await.unwrap();
-        assert_eq!(listed.into_inner().alarms.len(), 1, "member {member}");
+        assert_eq!(cluster.client(member).alarms().await.len(), 1, "member {member}");
     }
     cluster.stop(0).await;
     cluster.stop(1).await;
     let listed = cluster.client(2).maintenance.alarm(list).await;
     check_error(listed, EtcdError::Timeout);
-    let status = cluster.client(2).maintenance.status(StatusRequest {}).await;
-    let errors = status.unwrap().into_inner().errors;
+    let errors = cluster.client(2).status().await.errors;
     assert!(errors.iter().any(|error| error.contains("NOSPACE")), "{errors:?}");
 }
 
@@ -213,25 +168,20 @@ async fn status_tells_alarms_as_etcd_does() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
     for member_id in [0, 7] {
-        let activate = AlarmRequest {
-            member_id,
-            ..alarm(AlarmAction::Activate, AlarmType::Nospace)
-        };
-        client.maintenance.alarm(activate).await.unwrap();
+        client.raise_alarm(member_id, AlarmType::Nospace).await;
     }
-    let status = client.maintenance.status(StatusRequest {}).await.unwrap();
     let expected = ["alarm:NOSPACE ", "memberID:7 alarm:NOSPACE "];
-    assert_eq!(status.into_inner().errors, expected);
+    assert_eq!(client.status().await.errors, expected);
 }
 
 #[tokio::test]
 async fn there_is_no_alarm_of_no_kind() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
-    let deactivate = alarm(AlarmAction::Deactivate, AlarmType::None);
+    let deactivate = alarm(AlarmAction::Deactivate, 0, AlarmType::None);
     let ended = client.maintenance.alarm(deactivate).await.unwrap();
     assert!(ended.into_inner().alarms.is_empty());
-    let activate = alarm(AlarmAction::Activate, AlarmType::None);
+    let activate = alarm(AlarmAction::Activate, 0, AlarmType::None);
     let raised = client.maintenance.alarm(activate).await;
     assert_eq!(raised.unwrap_err().code(), Code::InvalidArgument);
 }
@@ -291,13 +241,13 @@ async fn there_is_no_version_to_go_back_to() {
 #[tokio::test]
 async fn what_is_not_served_says_so() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client(0);
-    let mut auth = auth_client::AuthClient::new(client.channel.clone());
-    let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
+    let mut client = cluster.client(0);
+    let status = client
+        .auth
+        .auth_status(AuthStatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
     assert!(!status.enabled);
-    let login = AuthenticateRequest {
-        name: "root".to_owned(),
-        password: "x".to_owned(),
-    };
-    check_error(auth.authenticate(login).await, EtcdError::AuthNotEnabled);
+    check_error(client.log_in("root", "x").await, EtcdError::AuthNotEnabled);
 }

@@ -1,14 +1,14 @@
 //! The metrics of members, and their list in docs/metrics.md.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::exposition::Exposition;
-use crate::harness::{Client, Cluster, PATIENCE, put, put_op, range, txn_of};
+use crate::exposition::{Exposition, until_metric};
+use crate::harness::{Client, Cluster, put, put_op, range, retry, txn_of, watch};
 use crate::http::{fetch, get};
-use crate::users::watch_create;
+use crate::watch::Stream;
 
 /// The expected growth of a series.
 type Grown<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
@@ -31,12 +31,10 @@ async fn work(client: &mut Client) {
 }
 
 async fn watch_one_event(client: &mut Client) {
-    let request = watch_create("a", "");
-    let requests = futures::StreamExt::chain(futures::stream::iter([request]), futures::stream::pending());
-    let mut responses = client.watch.watch(requests).await.unwrap().into_inner();
-    assert!(responses.message().await.unwrap().unwrap().created);
+    let mut stream = Stream::open(client).await;
+    stream.create(watch("a", "")).await;
     client.put("a", "two").await;
-    assert_eq!(responses.message().await.unwrap().unwrap().events.len(), 1);
+    assert_eq!(stream.next().await.events.len(), 1);
 }
 
 #[tokio::test]
@@ -191,7 +189,7 @@ async fn what_alerts_ask_for_is_told_of_each_member() {
     let mut leaders = 0.0;
     for member in 0..3 {
         let told = Exposition::of(&cluster, member).await;
-        let id = format!("{:x}", cluster.server(member).identity().member_id);
+        let id = format!("{:x}", cluster.id(member));
         assert_eq!(told.sum("etcd_server_has_leader", &[]), 1.0);
         assert_eq!(told.sum("etcd_server_is_learner", &[]), 0.0);
         assert_eq!(told.sum("etcd_server_id", &[("server_id", &id)]), 1.0);
@@ -226,30 +224,23 @@ async fn a_write_whose_client_waits_no_longer_has_failed() {
     let before = Exposition::of(&cluster, 0).await;
     let mut client = cluster.client(0);
     let write = client.kv.put(put("a", "1"));
-    let is_pending = async {
-        while Exposition::of(&cluster, 0)
-            .await
-            .sum("etcd_server_proposals_pending", &[])
-            < 1.0
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
+    let is_pending = until_metric(&cluster, 0, "etcd_server_proposals_pending", &[], |count| {
+        count >= 1.0
+    });
     tokio::select! {
         outcome = write => panic!("{outcome:?}"),
-        () = is_pending => {}
+        _ = is_pending => {}
     }
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let after = Exposition::of(&cluster, 0).await;
-        let name = "etcd_server_proposals_failed_total";
-        if after.sum(name, &[]) - before.sum(name, &[]) == 1.0 {
-            assert_eq!(after.sum("etcd_server_proposals_pending", &[]), 0.0);
-            return;
-        }
-        assert!(Instant::now() < deadline, "nobody counts it");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let name = "etcd_server_proposals_failed_total";
+    let failed = before.sum(name, &[]) + 1.0;
+    let after = retry(async || {
+        let page = Exposition::of(&cluster, 0).await;
+        (page.sum(name, &[]) == failed)
+            .then_some(page)
+            .ok_or("nobody counts it")
+    })
+    .await;
+    assert_eq!(after.sum("etcd_server_proposals_pending", &[]), 0.0);
 }
 
 #[tokio::test]
@@ -318,11 +309,7 @@ async fn the_docs_list_what_there_is() {
     let leader = cluster.leader().await;
     let mut client = cluster.client(leader);
     work(&mut client).await;
-    let unknown = client
-        .cluster
-        .member_promote(MemberPromoteRequest { id: 1 })
-        .await;
-    assert!(unknown.is_err());
+    assert!(client.promote(1).await.is_err());
     client.raise_alarm(1, AlarmType::Corrupt).await;
     get(&cluster, leader, "/readyz").await;
     let mut printed = Listed::new();

@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use quorate_etcd_api::etcdserverpb::RangeResponse;
 use quorate_server::{Entries, Losses, OfflineState, ServerConfig};
 
-use crate::backup::{again, client};
-use crate::harness::{Cluster, Scratch, put, range};
+use crate::backup::again;
+use crate::harness::{Cluster, Scratch, check_says, eventually, put, range};
 
 /// The directory of a single member with two snapshots, whose log reaches back before both.
 async fn filled() -> (Cluster, RangeResponse) {
@@ -22,7 +22,7 @@ async fn filled() -> (Cluster, RangeResponse) {
     }
     let all = client.range(range("\0", "\0")).await;
     let snapshots = data_dir(&cluster).join("snapshots");
-    crate::harness::eventually("two snapshots of the state", || {
+    eventually("two snapshots of the state", async || {
         let names = names(&snapshots);
         names.len() == 2 && !names[0].contains("00000000000000000000-") && cluster.snapshot_index(0) > 310
     })
@@ -56,7 +56,7 @@ fn copy(from: &Path) -> Scratch {
     dir
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries
         .flat_map(|path| match path.is_dir() {
@@ -80,6 +80,10 @@ fn traces(dir: &Path) -> Vec<(PathBuf, SystemTime, Vec<u8>)> {
 
 fn read(dir: &Path) -> Result<OfflineState, String> {
     OfflineState::read(dir, Entries::All, Losses::Refused).map_err(|error| error.to_string())
+}
+
+fn refusal(dir: &Path) -> String {
+    read(dir).err().expect("it was read")
 }
 
 fn saved(state: &OfflineState) -> Vec<u8> {
@@ -144,10 +148,10 @@ async fn a_directory_gives_its_state_whatever_keeps_its_member_from_starting() {
         );
         let bytes = saved(&state);
         assert!(traces(dir.path()) == before, "{case}: the directory was changed");
-        let restored = again(&cluster, &bytes, &[0], |_| {}).await;
-        let now = client(&restored.servers[0]).range(range("\0", "\0")).await;
+        let mut restored = again(&cluster, &bytes, 1).await;
+        let now = restored.client(0).range(range("\0", "\0")).await;
         assert_eq!(now.kvs, all.kvs, "{case}");
-        restored.shutdown().await;
+        restored.stop_all().await;
     }
 }
 
@@ -175,11 +179,8 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
         .unwrap();
     fs::write(&segment, &whole).unwrap();
     flip(&segment, at);
-    let refused = read(dir.path()).map(|_| ()).unwrap_err();
-    assert!(
-        refused.contains("is damaged at byte") && refused.contains("--partial"),
-        "{refused}"
-    );
+    let refused = refusal(dir.path());
+    check_says(&refused, &["is damaged at byte", "--partial"]);
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert_eq!(state.revision(), revision - 1, "only the damaged entry is lost");
     assert_eq!(state.notes().len(), 2, "{:?}", state.notes());
@@ -189,19 +190,15 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
     let mut snapshots = files(&dir.path().join("snapshots"));
     flip(&snapshots.pop().unwrap(), 1000);
     snapshots.iter().for_each(|older| fs::remove_file(older).unwrap());
-    let refused = read(dir.path()).map(|_| ()).unwrap_err();
-    assert!(
-        refused.contains("checksum") && refused.contains("--partial"),
-        "{refused}"
-    );
+    let refused = refusal(dir.path());
+    check_says(&refused, &["checksum", "--partial"]);
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
     let whole = read(data_dir(&cluster)).unwrap();
     assert!(saved(&state) == saved(&whole), "{:?}", state.notes());
 
     let dir = copy(data_dir(&cluster));
     fs::remove_dir_all(dir.path().join("wal")).unwrap();
-    let refused = read(dir.path()).map(|_| ()).unwrap_err();
-    assert!(refused.contains("no log"), "{refused}");
+    check_says(refusal(dir.path()), &["no log"]);
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert!(state.revision() >= 300, "{}", state.revision());
 }
@@ -219,14 +216,13 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
     let refused = tokio::time::timeout(std::time::Duration::from_secs(2), kv.put(put("b", "in doubt"))).await;
     assert!(!matches!(refused, Ok(Ok(_))), "{refused:?}");
     let config: ServerConfig = cluster.config(leader).clone();
-    let in_use = read(&config.data_dir).map(|_| ()).unwrap_err();
-    assert!(in_use.contains("in use"), "{in_use}");
+    check_says(refusal(&config.data_dir), &["in use"]);
     cluster.stop(leader).await;
 
     let state = read(&config.data_dir).unwrap();
     assert!(state.uncommitted() > 0);
-    let restored = again(&cluster, &saved(&state), &[0, 1, 2], |_| {}).await;
-    let mut client = client(&restored.servers[1]);
+    let restored = again(&cluster, &saved(&state), 3).await;
+    let mut client = restored.client(1);
     assert_eq!(client.get("a").await.unwrap().value, "acknowledged");
     let committed = OfflineState::read(&config.data_dir, Entries::Committed, Losses::Refused).unwrap();
     assert_eq!(committed.uncommitted(), 0);
@@ -236,10 +232,8 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_members_data_is_told_apart() {
     let dir = Scratch::new();
-    let nothing = read(dir.path()).map(|_| ()).unwrap_err();
-    assert!(nothing.contains("has no data of a node"), "{nothing}");
-    let missing = read(&dir.path().join("missing")).map(|_| ()).unwrap_err();
-    assert!(missing.contains("missing"), "{missing}");
+    check_says(refusal(dir.path()), &["has no data of a node"]);
+    check_says(refusal(&dir.path().join("missing")), &["missing"]);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
     let witness = |config: &mut ServerConfig| {
@@ -249,6 +243,5 @@ async fn what_is_no_members_data_is_told_apart() {
     let mut cluster = Cluster::start_with(3, witness).await;
     cluster.client(0).put("a", "1").await;
     cluster.stop(2).await;
-    let refused = read(&cluster.config(2).data_dir).map(|_| ()).unwrap_err();
-    assert!(refused.contains("witness"), "{refused}");
+    check_says(refusal(&cluster.config(2).data_dir), &["witness"]);
 }

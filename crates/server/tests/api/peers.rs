@@ -1,37 +1,15 @@
 //! Metrics of the connections between members.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::exposition::Exposition;
+use crate::exposition::{Exposition, until_metric};
 use crate::harness::{Cluster, PATIENCE, own_url};
 
-/// Waits until a series of a member has the expected value, and returns it.
-async fn value(
-    cluster: &Cluster,
-    member: usize,
-    name: &str,
-    labels: &[(&str, &str)],
-    is_right: impl Fn(f64) -> bool,
-) -> f64 {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let value = Exposition::of(cluster, member).await.sum(name, labels);
-        if is_right(value) {
-            return value;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "{name} {labels:?} of {member} is {value}"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 fn id(cluster: &Cluster, member: usize) -> String {
-    format!("{:x}", cluster.server(member).identity().member_id)
+    format!("{:x}", cluster.id(member))
 }
 
 const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
@@ -48,7 +26,7 @@ async fn each_member_measures_its_way_to_each_other() {
         for member in 0..3 {
             for other in (0..3).filter(|other| *other != member) {
                 let id = id(&cluster, other);
-                value(&cluster, member, &count, &[("To", &id)], |count| count >= least).await;
+                until_metric(&cluster, member, &count, &[("To", &id)], |count| count >= least).await;
             }
         }
     }
@@ -76,20 +54,20 @@ async fn a_member_that_is_gone_is_missed_and_comes_back() {
     let (gone, ids) = ((leader + 1) % 3, [0, 1, 2].map(|member| id(&cluster, member)));
     let pair = [("Local", ids[leader].as_str()), ("Remote", ids[gone].as_str())];
     let to = [("To", ids[gone].as_str())];
-    value(&cluster, leader, ACTIVE, &pair, |active| active == 1.0).await;
+    until_metric(&cluster, leader, ACTIVE, &pair, |active| active == 1.0).await;
     let page = Exposition::of(&cluster, leader).await;
     let (ended, failed) = (page.sum(DISCONNECTED, &pair), page.sum(SENT_FAILURES, &to));
 
     cluster.stop(gone).await;
-    value(&cluster, leader, ACTIVE, &pair, |active| active == 0.0).await;
-    value(&cluster, leader, DISCONNECTED, &pair, |now| now > ended).await;
+    until_metric(&cluster, leader, ACTIVE, &pair, |active| active == 0.0).await;
+    until_metric(&cluster, leader, DISCONNECTED, &pair, |now| now > ended).await;
     // Heartbeats are still sent, but not accepted.
-    let failing = value(&cluster, leader, SENT_FAILURES, &to, |now| now > failed).await;
-    value(&cluster, leader, SENT_FAILURES, &to, |now| now > failing).await;
+    let failing = until_metric(&cluster, leader, SENT_FAILURES, &to, |now| now > failed).await;
+    until_metric(&cluster, leader, SENT_FAILURES, &to, |now| now > failing).await;
 
     cluster.restart(gone).await;
-    value(&cluster, leader, ACTIVE, &pair, |active| active == 1.0).await;
-    value(&cluster, leader, ACTIVE, &[], |active| active == 2.0).await;
+    until_metric(&cluster, leader, ACTIVE, &pair, |active| active == 1.0).await;
+    until_metric(&cluster, leader, ACTIVE, &[], |active| active == 2.0).await;
 }
 
 #[tokio::test]
@@ -113,7 +91,7 @@ async fn a_snapshot_is_counted_at_either_end() {
     cluster.restart(behind).await;
     cluster.server(behind).ready().await;
     let received = "etcd_network_snapshot_receive_success";
-    value(&cluster, behind, received, &[], |count| count >= 1.0).await;
+    until_metric(&cluster, behind, received, &[], |count| count >= 1.0).await;
     let page = Exposition::of(&cluster, behind).await;
     let has_sent = |member: &usize| page.sum(received, &[("From", &ids[*member])]) >= 1.0;
     let leader = others.into_iter().find(has_sent).unwrap();
@@ -123,8 +101,8 @@ async fn a_snapshot_is_counted_at_either_end() {
     ] {
         let name = |what: &str| format!("etcd_network_snapshot_{way}_{what}");
         let labels = [(label, ids[other].as_str())];
-        let success = value(&cluster, member, &name("success"), &labels, |sent| sent >= 1.0).await;
-        value(&cluster, member, &name("inflights_total"), &labels, |inflight| {
+        let success = until_metric(&cluster, member, &name("success"), &labels, |sent| sent >= 1.0).await;
+        until_metric(&cluster, member, &name("inflights_total"), &labels, |inflight| {
             inflight == 0.0
         })
         .await;
@@ -155,7 +133,7 @@ async fn connections_to_the_peer_port_are_bounded_as_configured() {
         ended = first.read_u8() => panic!("the second one is not closed: {ended:?}"),
     }
     let refused = "quorate_peer_connections_refused_total";
-    value(&cluster, 0, refused, &[], |refused| refused == 1.0).await;
+    until_metric(&cluster, 0, refused, &[], |refused| refused == 1.0).await;
     drop(first);
 }
 

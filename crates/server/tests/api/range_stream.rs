@@ -5,7 +5,7 @@ use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::*;
 use tonic::Code;
 
-use crate::harness::{Client, Cluster, check_error, put, range};
+use crate::harness::{Client, Cluster, check_error, put, range, range_at};
 
 async fn pieces(client: &mut Client, request: RangeRequest) -> Vec<RangeResponse> {
     let mut stream = client.kv.range_stream(request).await.unwrap().into_inner();
@@ -126,10 +126,7 @@ async fn what_needs_the_whole_range_first_is_refused() {
         assert!(!status.message().contains("etcdserver"), "{status}");
     }
     check_error(client.kv.range_stream(range("", "")).await, EtcdError::EmptyKey);
-    let future = RangeRequest {
-        revision: 99,
-        ..range("k", "")
-    };
+    let future = range_at("k", 99);
     check_error(client.kv.range_stream(future).await, EtcdError::FutureRev);
 }
 

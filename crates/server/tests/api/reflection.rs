@@ -65,12 +65,8 @@ async fn a_symbol_has_its_file() {
     let file = FileDescriptorProto::decode(files.file_descriptor_proto[0].as_slice()).unwrap();
     assert_eq!((file.package(), file.service[0].method.len()), ("v3lockpb", 2));
     let unknown = MessageRequest::FileContainingSymbol("v3lockpb.Nothing".to_owned());
-    let client = ask_for_status(&cluster, unknown).await;
-    assert_eq!(client, tonic::Code::NotFound);
-}
-
-async fn ask_for_status(cluster: &Cluster, request: MessageRequest) -> tonic::Code {
-    try_ask(cluster, request).await.unwrap_err().code()
+    let status = try_ask(&cluster, unknown).await.unwrap_err();
+    assert_eq!(status.code(), tonic::Code::NotFound);
 }
 
 #[tokio::test]

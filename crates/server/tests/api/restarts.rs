@@ -1,25 +1,27 @@
 //! Restarted members: they never return older data than before, and do not answer until that is certain.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use http::Request;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_server::{ServerConfig, Url};
+use quorate_server::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::transport::Channel;
-use tower::Service;
+use tower::ServiceExt;
 
-use crate::harness::{Client, Cluster, PATIENCE, free_ports, own_host, put, range};
-use crate::http::get;
-use crate::users::{User, cheap, check, guard, watch, watch_create};
+use crate::harness::{
+    Client, Cluster, PATIENCE, check_error, check_says, eventually, own_url, peer_url, put, range, watch,
+};
+use crate::hostile_http::{PREFACE, frame};
+use crate::http::{ask, get, request};
+use crate::users::{cheap, guard};
+use crate::watch::Stream;
 
 /// Starts members with fixed client ports, whose logs reach far behind their snapshots.
 async fn cluster(size: usize) -> Cluster {
@@ -28,9 +30,7 @@ async fn cluster(size: usize) -> Cluster {
 
 async fn cluster_with(size: usize, change: impl Fn(&mut ServerConfig)) -> Cluster {
     Cluster::start_with(size, |config| {
-        let host = own_host();
-        let port = free_ports(&host, 1)[0];
-        config.listen_client_urls = vec![Url::new(host, port)];
+        config.listen_client_urls = vec![own_url()];
         config.snapshot_count = 300;
         if size == 1 {
             // The member waits this long before it becomes leader at each start.
@@ -70,11 +70,9 @@ impl Load {
 
     /// Waits for some more writes.
     async fn go_on(&self) {
-        let (before, deadline) = (self.written.load(Ordering::Relaxed), Instant::now() + PATIENCE);
-        while self.written.load(Ordering::Relaxed) < before + 5 {
-            assert!(Instant::now() < deadline, "nothing is written any more");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let written = || self.written.load(Ordering::Relaxed);
+        let goal = written() + 5;
+        eventually("more writes", async || written() >= goal).await;
     }
 }
 
@@ -131,14 +129,13 @@ async fn check_known_revision(mut client: Client, told: Told) {
     assert_eq!(answer.into_inner().kvs[0].value, told.round.to_string());
 }
 
-async fn check_watch(mut user: User, told: Told) {
-    let (_open, mut responses) = watch(&mut user, vec![watch_create("", "\0")]).await;
-    let created = responses.next().await.unwrap().unwrap();
+async fn check_watch(mut client: Client, told: Told) {
+    let mut stream = Stream::open(&mut client).await;
+    let created = stream.ask_for(watch("", "\0")).await;
     assert!(created.created && created.header.unwrap().revision >= told.revision);
-    user.client.put_again_and_again("news", "1").await;
+    client.put_again_and_again("news", "1").await;
     loop {
-        let events = responses.next().await.unwrap().unwrap().events;
-        for event in events {
+        for event in stream.next().await.events {
             let event = event.kv.unwrap();
             assert!(
                 event.mod_revision > told.revision,
@@ -158,8 +155,7 @@ async fn check_leases(mut client: Client, told: Told) {
 }
 
 async fn check_members(mut client: Client, size: usize) {
-    let request = MemberListRequest { linearizable: false };
-    let members = client.members(request).await;
+    let members = client.known_members().await;
     assert_eq!(members.len(), size);
     for member in members {
         assert!(
@@ -183,7 +179,7 @@ async fn restart_again_and_again(size: usize, rounds: i64) {
         tokio::join!(
             check_reads(client(), told),
             check_known_revision(client(), told),
-            check_watch(User::nobody(&cluster, member), told),
+            check_watch(client(), told),
             check_leases(client(), told),
             check_members(client(), size),
         );
@@ -218,50 +214,36 @@ async fn take_and_give_a_right(rounds: usize) {
     let mut cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
     for round in 0..rounds {
-        let mut alice = User::named(&cluster, 0, "alice").await;
+        let mut alice = cluster.user(0, "alice").await;
         match round % 2 {
             0 => root.permit("r", Type::Read, "b", "").await.unwrap(),
             _ => root.forbid("r", "b", "").await.unwrap(),
         }
         cluster.stop(0).await;
         cluster.restart(0).await;
-        root = root.at(&cluster, 0);
-        alice = alice.at(&cluster, 0);
-        let request = alice.with_token(local("b"));
-        let answer = alice.client.kv.range(request).await;
+        root = root.moved_to(&cluster, 0);
+        alice = alice.moved_to(&cluster, 0);
+        let answer = alice.kv.range(local("b")).await;
         match round % 2 {
             0 => drop(answer.expect("she was given the right")),
-            _ => check(answer, EtcdError::PermissionDenied),
+            _ => check_error(answer, EtcdError::PermissionDenied),
         }
-        let anonymous = User::nobody(&cluster, 0).client.kv.range(local("b")).await;
-        check(anonymous, EtcdError::UserEmpty);
+        let anonymous = cluster.client(0).kv.range(local("b")).await;
+        check_error(anonymous, EtcdError::UserEmpty);
     }
 }
 
 /// Opens a connection and sends the HTTP/2 preface with an empty SETTINGS frame.
-async fn dial(address: SocketAddr) -> TcpStream {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    let begun = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat();
+async fn dial(cluster: &Cluster) -> TcpStream {
+    let mut stream = cluster.connect(0).await;
+    let begun = [PREFACE, &frame(4, 0, 0, &[])].concat();
     stream.write_all(&begun).await.unwrap();
     stream
 }
 
-async fn post(address: SocketAddr, path: &str, json: &str) -> String {
-    let mut answer = String::new();
-    let mut stream = begin_post(address, path, json).await;
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
-}
-
-async fn begin_post(address: SocketAddr, path: &str, json: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let length = json.len();
-    let request = format!(
-        "POST {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{json}"
-    );
-    stream.write_all(request.as_bytes()).await.unwrap();
-    stream
+/// A request to the gateway for the key `a`.
+fn read_by_gateway() -> String {
+    request("POST", "/v3/kv/range", "", r#"{"key":"YQ=="}"#)
 }
 
 /// A cluster of three with one running member. It had all data, and cannot know whether that is still true.
@@ -269,9 +251,7 @@ async fn begin_post(address: SocketAddr, path: &str, json: &str) -> TcpStream {
 async fn survivor(leader_patience: Duration) -> Cluster {
     let mut cluster = cluster_with(3, |config| config.leader_patience = leader_patience).await;
     cluster.client(0).put("a", "1").await;
-    for member in 0..3 {
-        cluster.stop(member).await;
-    }
+    cluster.stop_all().await;
     cluster.restart(0).await;
     cluster
 }
@@ -279,10 +259,10 @@ async fn survivor(leader_patience: Duration) -> Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_comes_early_waits_and_is_served() {
     let mut cluster = survivor(PATIENCE).await;
-    let address = cluster.server(0).client_addr();
-    let mut early = dial(address).await;
-    let gone = dial(address).await;
-    let by_gateway = tokio::spawn(async move { post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#).await });
+    let mut early = dial(&cluster).await;
+    let gone = dial(&cluster).await;
+    let stream = cluster.connect(0).await;
+    let by_gateway = tokio::spawn(async move { ask(stream, &read_by_gateway()).await.unwrap() });
     let mut by_grpc = cluster.client(0);
     let by_grpc = tokio::spawn(async move { by_grpc.get("a").await });
 
@@ -295,11 +275,9 @@ async fn whoever_comes_early_waits_and_is_served() {
     assert_eq!(get(&cluster, 0, "/livez").await.0, 200);
     assert_eq!(get(&cluster, 0, "/readyz").await.0, 503);
     assert!(get(&cluster, 0, "/version").await.1.contains("not_decided"));
-    assert!(
-        get(&cluster, 0, "/metrics")
-            .await
-            .1
-            .contains("etcd_server_has_leader 0")
+    check_says(
+        get(&cluster, 0, "/metrics").await.1,
+        &["etcd_server_has_leader 0"],
     );
     assert!(!by_gateway.is_finished() && !by_grpc.is_finished());
     let nothing = early.try_read(&mut [0; 100]).map_err(|error| error.kind());
@@ -315,20 +293,15 @@ async fn whoever_comes_early_waits_and_is_served() {
     early.read_exact(&mut settings).await.unwrap();
     assert_eq!(settings[3], 4, "settings come first: {settings:?}");
     let answer = by_gateway.await.unwrap();
-    assert!(
-        answer.starts_with("HTTP/1.1 200") && answer.contains(r#""value":"MQ==""#),
-        "{answer}"
-    );
+    assert_eq!(answer.status, 200);
+    check_says(answer.body, &[r#""value":"MQ==""#]);
     assert_eq!(by_grpc.await.unwrap().unwrap().value, "1");
 }
 
 /// Requests a page over HTTP/2, as `curl` does from `https://` URLs, and returns its status.
-async fn page_by_http2(channel: &mut Channel, method: &str, path: &str) -> u16 {
-    std::future::poll_fn(|context| channel.poll_ready(context))
-        .await
-        .unwrap();
+async fn page_by_http2(channel: &Channel, method: &str, path: &str) -> u16 {
     let request = Request::builder().method(method).uri(path);
-    let answer = channel.call(request.body(Body::empty()).unwrap());
+    let answer = channel.clone().oneshot(request.body(Body::empty()).unwrap());
     let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
     answer.expect("no answer comes").unwrap().status().as_u16()
 }
@@ -344,13 +317,12 @@ async fn pages_are_answered_early_by_http_2_and_calls_wait() {
         ("GET", "/metrics", 200),
         ("HEAD", "/metrics", 200),
     ] {
-        let mut channel = cluster.client(0).channel;
-        let answered = page_by_http2(&mut channel, method, path).await;
+        let answered = page_by_http2(&cluster.client(0).channel, method, path).await;
         assert_eq!(answered, status, "{method} {path}");
     }
     // A call waits even on a connection that has brought a page.
     let mut client = cluster.client(0);
-    page_by_http2(&mut client.channel.clone(), "GET", "/livez").await;
+    page_by_http2(&client.channel, "GET", "/livez").await;
     let call = tokio::spawn(async move { client.range(local("a")).await });
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!call.is_finished());
@@ -361,9 +333,9 @@ async fn pages_are_answered_early_by_http_2_and_calls_wait() {
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_waits_is_let_go_when_the_member_stops() {
     let mut cluster = survivor(PATIENCE).await;
-    let address = cluster.server(0).client_addr();
-    let mut early = dial(address).await;
-    let mut by_gateway = begin_post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#).await;
+    let mut early = dial(&cluster).await;
+    let mut by_gateway = cluster.connect(0).await;
+    by_gateway.write_all(read_by_gateway().as_bytes()).await.unwrap();
     // The response is to a later connection, so the earlier ones have been accepted by then.
     assert_eq!(get(&cluster, 0, "/livez").await.0, 200);
     cluster.stop(0).await;
@@ -416,7 +388,7 @@ async fn a_slow_election_is_awaited() {
 pub(crate) async fn left_behind(meanwhile: impl AsyncFnOnce(&Cluster, u64)) -> Cluster {
     let mut cluster = cluster_with(3, |config| config.leader_patience = Duration::from_millis(10)).await;
     cluster.client(2).put("a", "1").await;
-    let member_id = cluster.server(2).identity().member_id;
+    let member_id = cluster.id(2);
     cluster.stop(2).await;
     meanwhile(&cluster, member_id).await;
     cluster.stop(0).await;
@@ -431,15 +403,12 @@ pub(crate) async fn left_behind(meanwhile: impl AsyncFnOnce(&Cluster, u64)) -> C
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_left_behind_lets_no_stranger_change_the_members() {
     let mut cluster = left_behind(async |cluster, _| drop(guard(cluster).await)).await;
-    let same_as_before = MemberUpdateRequest {
-        id: cluster.server(2).identity().member_id,
-        peer_ur_ls: vec![cluster.config(2).initial_advertise_peer_urls[0].to_string()],
-    };
+    let (id, same_as_before) = (cluster.id(2), peer_url(cluster.config(2)));
     let mut stranger = cluster.client(2);
     assert_eq!(stranger.range(local("a")).await.kvs[0].value, "1");
-    let update = tokio::spawn(async move { stranger.cluster.member_update(same_as_before).await });
+    let update = tokio::spawn(async move { stranger.update(id, &[&same_as_before]).await });
     tokio::time::sleep(Duration::from_millis(200)).await;
     cluster.restart(0).await;
     cluster.restart(1).await;
-    check(update.await.unwrap(), EtcdError::UserEmpty);
+    check_error(update.await.unwrap(), EtcdError::UserEmpty);
 }

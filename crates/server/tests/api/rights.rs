@@ -7,9 +7,10 @@ use quorate_etcd_api::v3electionpb::*;
 use quorate_etcd_api::v3lockpb::*;
 
 use self::Needs::{Login, Nothing, Read, Root, Write};
-use crate::demands::call;
-use crate::harness::{leased_put, op, put, range, txn_of};
-use crate::users::{User, cluster, guard};
+use crate::grpc::error_of;
+use crate::harness::{alarm, leased_put, op, put, range, txn_of};
+use crate::users::{cluster, guard};
+use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 
 /// The right that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,11 +122,7 @@ fn leases() -> Vec<Row> {
 }
 
 fn members_and_maintenance() -> Vec<Row> {
-    let alarm = |action: alarm_request::AlarmAction| AlarmRequest {
-        action: action.into(),
-        alarm: AlarmType::Nospace.into(),
-        ..Default::default()
-    };
+    let alarm = |action| alarm(action, 0, AlarmType::Nospace).encode_to_vec();
     vec![
         ("etcdserverpb.Cluster/MemberList", vec![], Login),
         ("etcdserverpb.Cluster/MemberAdd", vec![], Root),
@@ -133,19 +130,15 @@ fn members_and_maintenance() -> Vec<Row> {
         ("etcdserverpb.Cluster/MemberUpdate", vec![], Root),
         ("etcdserverpb.Cluster/MemberPromote", vec![], Root),
         ("etcdserverpb.Maintenance/Status", vec![], Login),
+        ("etcdserverpb.Maintenance/Alarm", alarm(AlarmAction::Get), Login),
         (
             "etcdserverpb.Maintenance/Alarm",
-            alarm(alarm_request::AlarmAction::Get).encode_to_vec(),
-            Login,
-        ),
-        (
-            "etcdserverpb.Maintenance/Alarm",
-            alarm(alarm_request::AlarmAction::Deactivate).encode_to_vec(),
+            alarm(AlarmAction::Deactivate),
             Root,
         ),
         (
             "etcdserverpb.Maintenance/Alarm",
-            alarm(alarm_request::AlarmAction::Activate).encode_to_vec(),
+            alarm(AlarmAction::Activate),
             Root,
         ),
         ("etcdserverpb.Maintenance/Defragment", vec![], Root),
@@ -243,27 +236,24 @@ async fn each_request_needs_what_etcd_asks_for() {
     root.user_add("bob").await.unwrap();
     root.role_add("of-bob").await.unwrap();
     root.grant_role("bob", "of-bob").await.unwrap();
-    let mut channel = cluster.client(0).channel;
+    let channel = cluster.client(0).channel;
     for (path, message, needs) in requests() {
         // Restores what the request of the previous row has revoked or deleted.
         for id in [LEASE, FREE_LEASE] {
-            let grant = root.with_token(LeaseGrantRequest { ttl: 600, id });
-            let _exists = root.client.lease.lease_grant(grant).await;
+            let _exists = root.lease.lease_grant(LeaseGrantRequest { ttl: 600, id }).await;
         }
-        let attached = leased_put(SECRET, "1", LEASE);
-        let attach = root.with_token(attached);
-        root.client.kv.put(attach).await.unwrap();
-        let bob = User::named(&cluster, 0, "bob").await;
+        root.kv.put(leased_put(SECRET, "1", LEASE)).await.unwrap();
+        let bob = cluster.user(0, "bob").await;
 
         let path = format!("/{path}");
-        let answer = call(&mut channel, &path, None, &message).await;
+        let answer = error_of(&channel, &path, None, &message).await;
         let is_refused = answer == EtcdError::UserEmpty.message();
         assert_eq!(
             is_refused,
             needs != Nothing,
             "{path} {needs:?}, by nobody: {answer:?}"
         );
-        let answer = call(&mut channel, &path, bob.token.as_deref(), &message).await;
+        let answer = error_of(&channel, &path, bob.token(), &message).await;
         let is_refused = answer == EtcdError::PermissionDenied.message();
         let is_for_bob = [Nothing, Login].contains(&needs);
         assert_eq!(is_refused, !is_for_bob, "{path} {needs:?}, by bob: {answer:?}");
@@ -278,23 +268,12 @@ async fn each_request_needs_what_etcd_asks_for() {
 async fn leases_are_listed_to_whom_may_read_their_keys() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut alice = cluster.user(0, "alice").await;
     for (key, is_listed) in [("a/1", true), (SECRET, false)] {
-        let grant = root.with_token(LeaseGrantRequest { ttl: 600, id: 0 });
-        let lease = root
-            .client
-            .lease
-            .lease_grant(grant)
-            .await
-            .unwrap()
-            .into_inner()
-            .id;
-        let attached = leased_put(key, "1", lease);
-        let attach = root.with_token(attached);
-        root.client.kv.put(attach).await.unwrap();
+        let lease = root.grant(600, 0).await.id;
+        root.kv.put(leased_put(key, "1", lease)).await.unwrap();
         for (user, expected) in [(&mut root, true), (&mut alice, is_listed)] {
-            let list = user.with_token(LeaseLeasesRequest {});
-            let listed = user.client.lease.lease_leases(list).await;
+            let listed = user.lease.lease_leases(LeaseLeasesRequest {}).await;
             assert_eq!(listed.is_ok(), expected, "{key}: {listed:?}");
         }
     }

@@ -1,26 +1,16 @@
 //! Clients that begin a request and do not finish it.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::harness::{Cluster, PATIENCE};
+use crate::hostile_http::exchange;
 
 /// The bytes that a client sends before it goes silent, and the response it gets before the connection is
 /// closed.
-async fn send_and_wait(addr: SocketAddr, sent: &[u8]) -> String {
-    let mut stream = TcpStream::connect(addr).await.unwrap();
-    stream.write_all(sent).await.unwrap();
-    let mut answer = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-    assert!(
-        ended.is_ok(),
-        "it is still open: {:?}",
-        String::from_utf8_lossy(sent)
-    );
-    String::from_utf8(answer).unwrap()
+async fn send_and_wait(cluster: &Cluster, sent: &[u8]) -> String {
+    String::from_utf8(exchange(cluster, sent).await).unwrap()
 }
 
 /// Starts a cluster of one member with short deadlines for clients.
@@ -30,13 +20,12 @@ async fn impatient_cluster() -> Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_begins_and_does_not_go_on_is_cut() {
-    let cluster = impatient_cluster().await;
-    let addr = cluster.server(0).client_addr();
+    let cluster = &impatient_cluster().await;
     let mut client = cluster.client(0);
     client.put("a", "1").await;
     let silent = ["", "PRI * HT", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r"];
-    let silent = silent.map(|sent| send_and_wait(addr, sent.as_bytes()));
-    let header = send_and_wait(addr, b"POST /v3/kv/range HTTP/1.1\r\nhost: a");
+    let silent = silent.map(|sent| send_and_wait(cluster, sent.as_bytes()));
+    let header = send_and_wait(cluster, b"POST /v3/kv/range HTTP/1.1\r\nhost: a");
     let bodies = [
         ("kv/range", "", "HTTP/1.1 408"),
         ("kv/range", "{\"key\":", "HTTP/1.1 408"),
@@ -47,7 +36,7 @@ async fn whoever_begins_and_does_not_go_on_is_cut() {
     ];
     let stalled = bodies.map(|(path, body, expected)| async move {
         let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: 100\r\n\r\n");
-        let answer = send_and_wait(addr, format!("{head}{body}").as_bytes()).await;
+        let answer = send_and_wait(cluster, format!("{head}{body}").as_bytes()).await;
         assert!(answer.starts_with(expected), "{path} {body:?}: {answer}");
         assert!(
             answer.contains("\"message\":\"quorate: "),
@@ -66,16 +55,15 @@ async fn whoever_begins_and_does_not_go_on_is_cut() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_by_the_gateway_may_be_silent_between_two_messages() {
-    let cluster = impatient_cluster().await;
-    let addr = cluster.server(0).client_addr();
-    let mut stream = TcpStream::connect(addr).await.unwrap();
+    let cluster = &impatient_cluster().await;
+    let mut stream = cluster.connect(0).await;
     let message = r#"{"create_request":{"key":"YQ=="}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
     let first = format!("{head}{:x}\r\n{message}\r\n", message.len());
     stream.write_all(first.as_bytes()).await.unwrap();
     // Meanwhile other silent connections are closed one after the other.
     for _ in 0..2 {
-        send_and_wait(addr, b"").await;
+        send_and_wait(cluster, b"").await;
     }
     cluster.client(0).put("a", "1").await;
     let mut answer = Vec::new();

@@ -7,7 +7,7 @@ use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::ServerConfig;
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, put};
+use crate::harness::{Client, Cluster, PATIENCE, alarm, check_error, eventually, peer_url, put, until};
 use crate::http::get;
 use crate::restarts::left_behind;
 
@@ -30,38 +30,26 @@ async fn fill(client: &mut Client, prefix: &str) -> usize {
     unreachable!("there is an end to every quota")
 }
 
-async fn alarms(client: &mut Client) -> Vec<AlarmMember> {
-    let list = AlarmRequest {
-        action: AlarmAction::Get.into(),
-        ..AlarmRequest::default()
-    };
-    client.maintenance.alarm(list).await.unwrap().into_inner().alarms
+async fn wait_until_it_is_lifted(client: &mut Client) {
+    until(async || client.alarms().await, Vec::is_empty).await;
 }
 
-async fn wait_until_it_is_lifted(client: &mut Client) {
-    let deadline = Instant::now() + PATIENCE;
-    while !alarms(client).await.is_empty() {
-        assert!(Instant::now() < deadline, "nobody lifts the alarm");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+async fn wait_until_it_is_raised(client: &mut Client) {
+    eventually("an alarm", async || !client.alarms().await.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reported_size_leaves_out_the_deletions_of_the_compacted_revision() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
-    let size = async |client: &mut Client| {
-        let status = client.maintenance.status(StatusRequest {}).await;
-        status.unwrap().into_inner().db_size
-    };
-    let empty = size(&mut client).await;
+    let empty = client.status().await.db_size;
     for number in 0..20 {
         client.put(&format!("{number:01000}"), "").await;
     }
     let deleted = client.delete("\0", "\0").await;
-    assert!(size(&mut client).await > empty + 40_000);
+    assert!(client.status().await.db_size > empty + 40_000);
     client.compact(deleted.header.unwrap().revision).await;
-    assert_eq!(size(&mut client).await, empty);
+    assert_eq!(client.status().await.db_size, empty);
 }
 
 #[tokio::test]
@@ -77,12 +65,9 @@ async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room(
     let count = fill(&mut client, "a").await;
     assert!((40..=52).contains(&count), "{count} keys of 20 kB in 1 MiB");
 
-    let deadline = Instant::now() + PATIENCE;
-    while alarms(&mut client).await.is_empty() {
-        assert!(Instant::now() < deadline, "no alarm is raised");
-    }
-    let raised = alarms(&mut client).await;
-    assert_eq!(raised[0].member_id, cluster.server(0).identity().member_id);
+    wait_until_it_is_raised(&mut client).await;
+    let raised = client.alarms().await;
+    assert_eq!(raised[0].member_id, cluster.id(0));
     assert_eq!((raised.len(), raised[0].alarm()), (1, AlarmType::Nospace));
     for member in 0..3 {
         let mut client = cluster.client(member);
@@ -91,9 +76,7 @@ async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room(
         check_error(client.lease.lease_grant(grant).await, EtcdError::NoSpace);
         assert!(client.get("a0").await.is_some());
     }
-    let keep_alive = futures::stream::iter([LeaseKeepAliveRequest { id: 7 }]);
-    let kept = client.lease.lease_keep_alive(keep_alive).await.unwrap();
-    assert_eq!(kept.into_inner().message().await.unwrap().unwrap().ttl, 600);
+    assert_eq!(client.keep_alive(&[7]).await.remove(0).unwrap().ttl, 600);
 
     let deleted = client.delete("a", "b").await;
     assert_eq!(deleted.deleted, i64::try_from(count).unwrap());
@@ -143,11 +126,7 @@ async fn what_the_memory_has_no_room_for_is_refused() {
         count += 1;
     }
     assert!((1..52).contains(&count), "{count} keys of 20 kB in 1 MiB");
-    let disarm = AlarmRequest {
-        action: AlarmAction::Deactivate.into(),
-        member_id: cluster.server(0).identity().member_id,
-        alarm: AlarmType::Nospace.into(),
-    };
+    let disarm = alarm(AlarmAction::Deactivate, cluster.id(0), AlarmType::Nospace);
     // Deactivating the alarm by hand has no lasting effect while the quota is still reached.
     client.maintenance.alarm(disarm).await.unwrap();
     check_error(
@@ -164,27 +143,20 @@ async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority
         client.put(&format!("{number:x<20000}"), "").await;
     }
     config.limits.memory_bytes = Some(1 << 20);
-    let add = crate::cluster::add(&[&config.initial_advertise_peer_urls[0].to_string()]);
-    client.cluster.member_add(add).await.unwrap();
+    client.add_voter(peer_url(&config)).await.unwrap();
     cluster.join(config).await;
     // It looks once a second.
     tokio::time::sleep(Duration::from_secs(3)).await;
     client.put("b", "1").await;
     cluster.stop(1).await;
-    let is_raised = async { while alarms(&mut client).await.is_empty() {} };
-    tokio::time::timeout(PATIENCE, is_raised).await.unwrap();
+    wait_until_it_is_raised(&mut client).await;
 }
 
 /// The alarm is in the part of the log that the member does not have yet when it begins to look for space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_left_behind_lifts_its_alarm() {
     let mut cluster = left_behind(async |cluster, member_id| {
-        let alarm = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id,
-            alarm: AlarmType::Nospace.into(),
-        };
-        cluster.client(0).maintenance.alarm(alarm).await.unwrap();
+        cluster.client(0).raise_alarm(member_id, AlarmType::Nospace).await;
     })
     .await;
     // It looks once a second.
@@ -204,10 +176,7 @@ async fn one_without_room() -> (Cluster, Client) {
     .await;
     fill(&mut cluster.client(2), "a").await;
     let mut client = cluster.client(0);
-    let deadline = Instant::now() + PATIENCE;
-    while alarms(&mut client).await.is_empty() {
-        assert!(Instant::now() < deadline, "no alarm is raised");
-    }
+    wait_until_it_is_raised(&mut client).await;
     (cluster, client)
 }
 
@@ -217,12 +186,7 @@ async fn time_until_writes(client: &mut Client) -> Duration {
     let (mut term, mut elected) = (0, begun);
     while let Err(status) = client.kv.put(put("b", "1")).await {
         assert!(begun.elapsed() < PATIENCE, "writes have not resumed: {status}");
-        let status = client
-            .maintenance
-            .status(StatusRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let status = client.status().await;
         if status.raft_term != term {
             (term, elected) = (status.raft_term, Instant::now());
         }
@@ -234,11 +198,11 @@ async fn time_until_writes(client: &mut Client) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn health_says_on_all_members_who_has_no_room_and_why() {
     let (cluster, _client) = one_without_room().await;
-    let id = cluster.server(2).identity().member_id;
+    let id = cluster.id(2);
     let cause = format!("m3 ({id:016x}): its keys take up its quota");
     for member in 0..3 {
         // A probe tells the alarms that this member has applied.
-        alarms(&mut cluster.client(member)).await;
+        cluster.client(member).alarms().await;
         let (status, health) = get(&cluster, member, "/health").await;
         let health: serde_json::Value = serde_json::from_str(&health).unwrap();
         assert_eq!(
@@ -251,18 +215,12 @@ async fn health_says_on_all_members_who_has_no_room_and_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alarms_of_a_member_go_with_it() {
     let (cluster, mut client) = one_without_room().await;
-    let gone = cluster.server(2).identity().member_id;
-    let corrupt = AlarmRequest {
-        action: AlarmAction::Activate.into(),
-        member_id: gone,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    client.maintenance.alarm(corrupt).await.unwrap();
-    let remove = MemberRemoveRequest { id: gone };
-    client.cluster.member_remove(remove).await.unwrap();
+    let gone = cluster.id(2);
+    client.raise_alarm(gone, AlarmType::Corrupt).await;
+    client.remove(gone).await.unwrap();
     let waited = time_until_writes(&mut client).await;
     assert!(waited < Duration::from_secs(10), "{waited:?}");
-    assert_eq!(alarms(&mut client).await, []);
+    assert_eq!(client.alarms().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -292,9 +250,7 @@ async fn one_deletion_and_one_compaction_end_the_alarm_of_small_keys() {
         while client.kv.put(put(&key(count), "")).await.is_ok() {
             count += 1;
         }
-        while alarms(&mut client).await.is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_until_it_is_raised(&mut client).await;
         let deleted = client.delete("\0", end).await;
         client.compact(deleted.header.unwrap().revision).await;
         wait_until_it_is_lifted(&mut client).await;

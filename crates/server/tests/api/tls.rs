@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::authpb::{Permission, permission::Type};
-use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
+use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::{
     ClientTls, Clients, CommonNames, InitialCluster, KeyPairFiles, MemberTls, PeerTls, Scheme, ServerConfig,
@@ -20,8 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Scratch, *};
-use crate::users::{cheap, watch_create};
+use crate::harness::*;
+use crate::http::{ask, request};
+use crate::users::{cheap, password};
+use crate::watch::Stream;
 
 /// A certificate authority for clients and one for peers, with the directory of their certificates.
 struct World {
@@ -79,6 +80,11 @@ impl World {
         self.connector_with(pair)
     }
 
+    /// A client of the first member that presents `leaf`.
+    fn client(&self, cluster: &Cluster, leaf: Leaf) -> Client {
+        Client::new(channel(cluster, 0, self.connector(Some(&leaf))))
+    }
+
     fn connector_with(&self, pair: Option<KeyPairFiles>) -> Connector {
         let trust = Trust::CertifiedBy(self.clients.write(self.path(), "trusted"));
         Connector::open(pair, &trust, &[b"h2"]).unwrap()
@@ -104,7 +110,7 @@ fn https_peers(config: &mut ServerConfig) {
 
 /// Opens a TLS channel to a member.
 fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
-    let addr = cluster.server(member).client_addr();
+    let addr = cluster.addr(member);
     let connector = Arc::new(connector);
     let connect = move |_: Uri| {
         let connector = Arc::clone(&connector);
@@ -147,9 +153,7 @@ async fn members_and_clients_by_tls_with_authorities_of_their_own() {
             .await
             .unwrap();
     }
-    let mut client = Client::new(channel(&cluster, 0, world.connector(Some(&Leaf::named("alice")))));
-    let request = quorate_etcd_api::etcdserverpb::MemberListRequest { linearizable: true };
-    let members = client.members(request).await;
+    let members = world.client(&cluster, Leaf::named("alice")).members().await;
     for member in &members {
         let urls = member.peer_ur_ls.iter().chain(&member.client_ur_ls);
         assert!(urls.clone().count() == 2, "{member:?}");
@@ -179,10 +183,7 @@ async fn a_client_without_a_good_certificate_is_refused() {
         let refused = put_over(channel(&cluster, 0, connector), "key").await;
         assert!(refused.is_err(), "{what}");
     }
-    let addr = cluster.server(0).client_addr();
-    let plain = Endpoint::from_shared(format!("http://{addr}"))
-        .unwrap()
-        .connect_lazy();
+    let plain = cluster.client(0).channel;
     assert!(put_over(plain, "key").await.is_err(), "plain text");
     let good = world.connector(Some(&Leaf::named("root")));
     put_over(channel(&cluster, 0, good), "key").await.unwrap();
@@ -192,10 +193,9 @@ async fn a_client_without_a_good_certificate_is_refused() {
 async fn whoever_stalls_is_cut_and_harms_nobody() {
     let world = World::new();
     let cluster = Cluster::start_with(1, |config| world.secure_clients(config)).await;
-    let addr = cluster.server(0).client_addr();
     let mut stalled = Vec::new();
     for _ in 0..50 {
-        let mut stream = TcpStream::connect(addr).await.unwrap();
+        let mut stream = cluster.connect(0).await;
         // The beginning of a TLS handshake.
         stream.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
         stalled.push(stream);
@@ -222,15 +222,11 @@ async fn new_certificates_count_while_it_runs() {
     next.issue(world.path(), "server", &Leaf::for_hosts(["127.0.0.1"]));
     let ca = next.write(world.path(), "client-ca");
     let pair = next.issue(world.path(), "client", &Leaf::named("alice"));
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    retry(async || {
         let connector = Connector::open(Some(pair.clone()), &Trust::CertifiedBy(ca.clone()), &[b"h2"]);
-        match put_over(channel(&cluster, 0, connector.unwrap()), "key").await {
-            Ok(()) => break,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        put_over(channel(&cluster, 0, connector.unwrap()), "key").await
+    })
+    .await;
     let late = world.connector(Some(&Leaf::named("alice")));
     assert!(put_over(channel(&cluster, 0, late), "key").await.is_err());
     put_over(old, "key")
@@ -262,42 +258,20 @@ async fn a_member_that_joins_asks_by_tls() {
     let mut config = cluster.room("m2");
     world.secure_peers(&mut config);
     let mut client = cluster.client(0);
-    let add = |urls: &[quorate_server::Url]| quorate_etcd_api::etcdserverpb::MemberAddRequest {
-        peer_ur_ls: urls.iter().map(ToString::to_string).collect(),
-        is_learner: false,
-    };
-    let plain: Vec<_> = config
-        .listen_peer_urls
-        .iter()
-        .cloned()
-        .map(|url| url.with_scheme(Scheme::Http))
-        .collect();
-    let refused = client.cluster.member_add(add(&plain)).await.unwrap_err();
-    assert!(refused.message().contains("https://HOST:PORT"), "{refused}");
-    client
-        .cluster
-        .member_add(add(&config.listen_peer_urls))
-        .await
-        .unwrap();
-    let place = cluster.join(config).await;
-    cluster.server(place).ready().await;
+    let url = config.listen_peer_urls[0].clone();
+    let refused = client.add_voter(url.clone().with_scheme(Scheme::Http)).await;
+    check_says(refused.unwrap_err().message(), &["https://HOST:PORT"]);
+    client.add_voter(url).await.unwrap();
+    let place = cluster.join_ready(config).await;
     cluster.client(place).put_again_and_again("key", "1").await;
     // Before a third member is added, each voter is contacted over TLS.
     let third = own_url().with_scheme(Scheme::Https);
     for asked in [0, place] {
-        let mut client = cluster.client(asked).cluster;
+        let mut client = cluster.client(asked);
         // The member judges the change by the members that it knows, so it must have heard of the last removal.
-        let current = quorate_etcd_api::etcdserverpb::MemberListRequest { linearizable: true };
-        client.member_list(current).await.unwrap();
-        let added = client
-            .member_add(add(std::slice::from_ref(&third)))
-            .await
-            .unwrap();
-        let id = added.into_inner().member.unwrap().id;
-        client
-            .member_remove(quorate_etcd_api::etcdserverpb::MemberRemoveRequest { id })
-            .await
-            .unwrap();
+        client.members().await;
+        let added = client.add_voter(&third).await.unwrap();
+        client.remove(added.member.unwrap().id).await.unwrap();
     }
 }
 
@@ -317,169 +291,89 @@ async fn certificates_that_cannot_be_used_are_named_before_anything_is_made() {
         names: CommonNames::Unused,
     });
     let data_dir = config.data_dir.clone();
-    match quorate_server::Server::start(config).await {
-        Err(error @ StartError::Tls(_)) => assert!(error.to_string().contains("no-such.pem"), "{error}"),
-        Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it started"),
-    }
+    let error = refusal_of(config).await;
+    assert!(matches!(error, StartError::Tls(_)), "{error}");
+    check_says(error, &["no-such.pem"]);
     assert!(!data_dir.exists());
 }
 
-/// Creates the users root and alice, who may write from `a` to `c`, and turns authentication on.
-async fn guard(channel: Channel) {
-    let mut auth = AuthClient::new(channel);
-    for (name, role) in [("root", "root"), ("alice", "writer")] {
-        let add = AuthUserAddRequest {
-            name: name.to_owned(),
-            password: "secret".to_owned(),
-            ..Default::default()
-        };
-        auth.user_add(add).await.unwrap();
-        let role = role.to_owned();
-        // The role root always exists, or is created by the client that turns authentication on.
-        let _ = auth.role_add(AuthRoleAddRequest { name: role.clone() }).await;
-        let user = name.to_owned();
-        auth.user_grant_role(AuthUserGrantRoleRequest { user, role })
-            .await
-            .unwrap();
-    }
-    permit(&mut auth, "a", "c").await;
-    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
-}
-
-async fn permit(auth: &mut AuthClient<Channel>, key: &str, end: &str) {
-    let permission = Permission {
-        perm_type: Type::Readwrite.into(),
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-    };
-    let request = AuthRoleGrantPermissionRequest {
-        name: "writer".to_owned(),
-        perm: Some(permission),
-    };
-    auth.role_grant_permission(request).await.unwrap();
+/// Starts a member that asks clients for certificates, with the users root and alice. Returns it with a client that has
+/// the certificate of root.
+async fn guarded(world: &World, common_names: CommonNames) -> (Cluster, Client) {
+    let cluster = Cluster::start_with(1, |config| {
+        world.secure_clients(config);
+        cheap(config);
+        if let Some(ClientTls::Certificate { names, .. }) = &mut config.client_tls {
+            *names = common_names;
+        }
+    })
+    .await;
+    let mut root = world.client(&cluster, Leaf::named("root"));
+    // The role root always exists, or is created by the client that turns authentication on.
+    root.role_add("root").await.unwrap();
+    root.set_up_users().await;
+    (cluster, root)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_name_in_a_certificate_is_the_user_of_who_shows_no_token() {
     let world = World::new();
-    let cluster = Cluster::start_with(1, |config| {
-        world.secure_clients(config);
-        cheap(config);
-    })
-    .await;
-    let as_who = |leaf: Leaf| channel(&cluster, 0, world.connector(Some(&leaf)));
-    let (root, alice) = (as_who(Leaf::named("root")), as_who(Leaf::named("alice")));
-    guard(root.clone()).await;
+    let (cluster, mut root) = guarded(&world, CommonNames::Users).await;
 
-    let mut alices = Client::new(alice.clone());
-    alices.put("b", "1").await;
+    let mut alices = world.client(&cluster, Leaf::named("alice"));
+    alices.put("a/1", "1").await;
     check_error(alices.kv.put(put("x", "1")).await, EtcdError::PermissionDenied);
-    let mut auth = AuthClient::new(alice);
     check_error(
-        auth.user_list(AuthUserListRequest {}).await,
+        alices.auth.user_list(AuthUserListRequest {}).await,
         EtcdError::PermissionDenied,
     );
     // Changes of users and roles require no new login.
-    permit(&mut AuthClient::new(root.clone()), "x", "").await;
+    root.permit("r", Type::Readwrite, "x", "").await.unwrap();
     alices.put("x", "1").await;
 
-    let mut mallory = Client::new(as_who(Leaf::named("mallory")));
-    check_error(mallory.kv.put(put("b", "1")).await, EtcdError::PermissionDenied);
+    let mut mallory = world.client(&cluster, Leaf::named("mallory"));
+    check_error(mallory.try_put("a/1").await, EtcdError::PermissionDenied);
     for leaf in [Leaf::default(), Leaf::named("alice").and_named("root")] {
-        let mut nobody = Client::new(as_who(leaf));
-        check_error(nobody.kv.put(put("b", "1")).await, EtcdError::UserEmpty);
+        let mut nobody = world.client(&cluster, leaf);
+        check_error(nobody.try_put("a/1").await, EtcdError::UserEmpty);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_goes_before_a_certificate() {
     let world = World::new();
-    let cluster = Cluster::start_with(1, |config| {
-        world.secure_clients(config);
-        cheap(config);
-    })
-    .await;
-    let root = channel(&cluster, 0, world.connector(Some(&Leaf::named("root"))));
-    guard(root.clone()).await;
-    let mut auth = AuthClient::new(root.clone());
-    let login = AuthenticateRequest {
-        name: "alice".to_owned(),
-        password: "secret".to_owned(),
-    };
-    let token = auth.authenticate(login).await.unwrap().into_inner().token;
-    let put_with = |key, token: &str| with_token(put(key, "1"), token);
-    let mut client = Client::new(root);
-    client.put("x", "1").await;
-    check_error(
-        client.kv.put(put_with("x", &token)).await,
-        EtcdError::PermissionDenied,
-    );
-    client.kv.put(put_with("b", &token)).await.unwrap();
-    let stale = client.kv.put(put_with("b", "no-token")).await;
+    let (_cluster, mut root) = guarded(&world, CommonNames::Users).await;
+    let mut alice = root.clone();
+    alice.log_in("alice", &password("alice")).await.unwrap();
+    root.put("x", "1").await;
+    check_error(alice.try_put("x").await, EtcdError::PermissionDenied);
+    alice.put("a/1", "1").await;
+    let stale = root.showing(Some("no-token")).try_put("a/1").await;
     check_error(stale, EtcdError::InvalidAuthToken);
-}
-
-/// The gateway's response to a put by a client with the certificate `leaf`.
-async fn put_by_gateway(cluster: &Cluster, connector: Connector) -> String {
-    let addr = cluster.server(0).client_addr();
-    let stream = TcpStream::connect(addr).await.unwrap();
-    let mut stream = connector.connect("127.0.0.1", stream, PATIENCE).await.unwrap();
-    let body = r#"{"key":"Yg==","value":"MQ=="}"#;
-    let request = format!(
-        "POST /v3/kv/put HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).await.unwrap();
-    stream.flush().await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_makes_nobody_a_user_by_a_certificate() {
     let world = World::new();
-    let cluster = Cluster::start_with(1, |config| {
-        world.secure_clients(config);
-        cheap(config);
-    })
-    .await;
-    let root = channel(&cluster, 0, world.connector(Some(&Leaf::named("root"))));
-    guard(root.clone()).await;
-    let http = |leaf: Leaf| {
-        let pair = world.clients.issue(world.path(), "http", &leaf);
-        let trust = Trust::CertifiedBy(world.clients.write(world.path(), "trusted"));
-        Connector::open(Some(pair), &trust, &[b"http/1.1"]).unwrap()
-    };
-    let answer = put_by_gateway(&cluster, http(Leaf::named("alice"))).await;
-    assert!(answer.contains("user name is empty"), "{answer}");
+    let (cluster, mut root) = guarded(&world, CommonNames::Users).await;
+    let pair = world.clients.issue(world.path(), "http", &Leaf::named("alice"));
+    let trust = Trust::CertifiedBy(world.clients.write(world.path(), "trusted"));
+    let connector = Connector::open(Some(pair), &trust, &[b"http/1.1"]).unwrap();
+    let stream = connector.connect("127.0.0.1", cluster.connect(0).await, PATIENCE);
+    let put_a_1 = request("POST", "/v3/kv/put", "", r#"{"key":"YS8x","value":"MQ=="}"#);
+    let answer = ask(stream.await.unwrap(), &put_a_1).await.unwrap();
+    check_says(answer.body, &["user name is empty"]);
 
     // As in etcd, a client may claim that its call comes from the gateway, since it gains nothing by that.
-    let mut request = tonic::Request::new(put("b", "1"));
-    request
-        .metadata_mut()
-        .insert("grpcgateway-accept", "*/*".parse().unwrap());
-    check_error(Client::new(root).kv.put(request).await, EtcdError::UserEmpty);
+    let request = with_metadata(put("b", "1"), "grpcgateway-accept", "*/*");
+    check_error(root.kv.put(request).await, EtcdError::UserEmpty);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_in_certificates_mean_nothing_unless_they_are_asked_for() {
     let world = World::new();
-    let cluster = Cluster::start_with(1, |config| {
-        world.secure_clients(config);
-        cheap(config);
-        if let Some(ClientTls::Certificate { names, .. }) = &mut config.client_tls {
-            *names = CommonNames::Unused;
-        }
-    })
-    .await;
-    let root = channel(&cluster, 0, world.connector(Some(&Leaf::named("root"))));
-    guard(root.clone()).await;
-    check_error(
-        Client::new(root).kv.put(put("b", "1")).await,
-        EtcdError::UserEmpty,
-    );
+    let (_cluster, mut root) = guarded(&world, CommonNames::Unused).await;
+    check_error(root.try_put("b").await, EtcdError::UserEmpty);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -501,20 +395,16 @@ async fn whoever_was_revoked_is_refused_at_every_listener() {
         let pair = world.clients.issue(world.path(), "client", leaf);
         let connector = Connector::open(Some(pair), &Trust::Anyone, &[b"http/1.1"]).unwrap();
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
-        let mut stream = connector
-            .connect(&host, stream, PATIENCE)
-            .await
-            .map_err(std::io::Error::other)?;
-        let request = b"GET /health HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        stream.write_all(request).await?;
-        stream.flush().await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let stream = connector.connect(&host, stream, PATIENCE).await;
+        ask(
+            stream.map_err(std::io::Error::other)?,
+            &request("GET", "/health", "", ""),
+        )
+        .await
     };
     for port in &ports {
         let good = page(port, &Leaf::named("alice").numbered(8)).await.unwrap();
-        assert!(good.starts_with("HTTP/1.1 200"), "{good}");
+        assert_eq!(good.status, 200, "{good:?}");
         assert!(
             page(port, &Leaf::named("alice").numbered(7)).await.is_err(),
             "{port}"
@@ -534,21 +424,19 @@ async fn a_connection_ends_when_its_certificate_is_revoked() {
     })
     .await;
     let watch = async |leaf: Leaf| {
-        let mut client = Client::new(channel(&cluster, 0, world.connector(Some(&leaf))));
-        let create = watch_create("key", "");
-        let requests = futures::StreamExt::chain(futures::stream::iter([create]), futures::stream::pending());
-        let mut answers = client.watch.watch(requests).await.unwrap().into_inner();
-        assert!(answers.message().await.unwrap().unwrap().created);
-        (client, answers)
+        let mut client = world.client(&cluster, leaf);
+        let mut stream = Stream::open(&mut client).await;
+        stream.create(watch("key", "")).await;
+        (client, stream)
     };
     let (_bob, mut bobs) = watch(Leaf::named("bob").numbered(7)).await;
     let (mut alice, mut alices) = watch(Leaf::named("alice").numbered(8)).await;
     world.clients.revoke(world.path(), "revoked", &[9, 7]);
-    let ended = tokio::time::timeout(PATIENCE, bobs.message()).await;
+    let ended = tokio::time::timeout(PATIENCE, bobs.responses.message()).await;
     let ended = ended.expect("the connection of a revoked certificate goes on");
     assert!(ended.is_err(), "{ended:?}");
     alice.put("key", "1").await;
-    let told = alices.message().await.unwrap().unwrap();
+    let told = alices.next().await;
     assert_eq!(told.events.len(), 1, "{told:?}");
 }
 

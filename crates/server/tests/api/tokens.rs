@@ -2,57 +2,57 @@
 
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::UserAddOptions;
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::TokenKind;
-use tonic::Code;
 
-use crate::harness::{Cluster, PATIENCE, Scratch};
-use crate::users::{User, cheap, check, cluster, guard, password, watch, watch_create};
+use crate::harness::{Client, Cluster, PATIENCE, Scratch, check_error, watch};
+use crate::offline::files;
+use crate::users::{cheap, cluster, guard, password};
+use crate::watch::Stream;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_cannot_show_a_password_gets_no_token() {
     let cluster = cluster(1).await;
     let mut root = guard(&cluster).await;
-    let mut user = User::nobody(&cluster, 0);
+    let mut user = cluster.client(0);
     for (name, password) in [("alice", "wrong"), ("alice", ""), ("mallory", "x"), ("", "x")] {
-        check(user.log_in(name, password).await, EtcdError::AuthFailed);
+        check_error(user.log_in(name, password).await, EtcdError::AuthFailed);
     }
-    let no_password = root.with_token(AuthUserAddRequest {
+    let no_password = AuthUserAddRequest {
         name: "certified".to_owned(),
         options: Some(UserAddOptions { no_password: true }),
         ..Default::default()
-    });
+    };
     root.auth.user_add(no_password).await.unwrap();
-    check(user.log_in("certified", "").await, EtcdError::AuthFailed);
+    check_error(user.log_in("certified", "").await, EtcdError::AuthFailed);
     // A user without a password, like `etcdctl user add NAME:` creates for logins by certificate.
     root.user_add_with("empty", "").await.unwrap();
-    check(user.log_in("empty", "").await, EtcdError::AuthFailed);
+    check_error(user.log_in("empty", "").await, EtcdError::AuthFailed);
     root.user_add("bob").await.unwrap();
     user.log_in("bob", &password("bob")).await.unwrap();
-    let change = root.with_token(AuthUserChangePasswordRequest {
+    let change = AuthUserChangePasswordRequest {
         name: "bob".to_owned(),
         ..Default::default()
-    });
+    };
     root.auth.user_change_password(change).await.unwrap();
     for password in ["", &password("bob")] {
-        check(user.log_in("bob", password).await, EtcdError::AuthFailed);
+        check_error(user.log_in("bob", password).await, EtcdError::AuthFailed);
     }
 
     for token in ["x", &"0".repeat(64), "abcdefghijklmnop.12"] {
-        user.token = Some(token.to_owned());
-        let again = user.with_token(AuthenticateRequest {
+        user = user.showing(Some(token));
+        let again = AuthenticateRequest {
             name: "alice".to_owned(),
             password: password("alice"),
-        });
+        };
         user.auth
             .authenticate(again)
             .await
             .expect("whoever logs in needs no token");
-        check(user.put("a/1").await, EtcdError::InvalidAuthToken);
+        check_error(user.try_put("a/1").await, EtcdError::InvalidAuthToken);
     }
 }
 
@@ -62,30 +62,19 @@ async fn a_token_is_good_at_every_member() {
     let mut cluster = cluster(3).await;
     guard(&cluster).await;
     for member in 0..3 {
-        let alice = User::named(&cluster, member, "alice").await;
+        let alice = cluster.user(member, "alice").await;
         for other in 0..3 {
-            alice.at(&cluster, other).put("a/1").await.unwrap();
+            alice.moved_to(&cluster, other).try_put("a/1").await.unwrap();
         }
     }
-    let alice = User::named(&cluster, 0, "alice").await;
+    let alice = cluster.user(0, "alice").await;
     let member = (cluster.leader().await + 1) % 3;
     cluster.stop(member).await;
     cluster.restart(member).await;
-    let mut alice = alice.at(&cluster, member);
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(status) = alice.put("a/1").await {
-        assert_eq!(
-            status.code(),
-            Code::Unavailable,
-            "only for want of a leader: {status}"
-        );
-        assert!(Instant::now() < deadline, "{status}");
-    }
-    check(alice.put("b").await, EtcdError::PermissionDenied);
-    check(
-        User::nobody(&cluster, member).put("a/1").await,
-        EtcdError::UserEmpty,
-    );
+    let mut alice = alice.moved_to(&cluster, member);
+    alice.put_again_and_again("a/1", "value").await;
+    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
+    check_error(cluster.client(member).try_put("a/1").await, EtcdError::UserEmpty);
 }
 
 /// Users change on one member while clients call the others, which apply the change a little later.
@@ -94,8 +83,8 @@ async fn a_token_is_good_while_other_users_change() {
     let cluster = cluster(3).await;
     let mut root = guard(&cluster).await;
     root.role_add("other").await.unwrap();
-    let mut alice = User::named(&cluster, 0, "alice").await;
-    alice.put("a/1").await.unwrap();
+    let mut alice = cluster.user(0, "alice").await;
+    alice.try_put("a/1").await.unwrap();
     let changes = async {
         for turn in 0..CHANGES {
             root.permit("other", Type::Read, &format!("other/{turn}"), "")
@@ -103,20 +92,15 @@ async fn a_token_is_good_while_other_users_change() {
                 .unwrap();
         }
     };
-    let mut members = [0, 1, 2].map(|member| alice.at(&cluster, member));
+    let mut members = [0, 1, 2].map(|member| alice.moved_to(&cluster, member));
     let calls = async {
         loop {
             for alice in &mut members {
-                alice.put("a/1").await.unwrap();
-                assert_eq!(alice.get("a/1", "").await.unwrap(), 1);
-                check(alice.get("b", "").await, EtcdError::PermissionDenied);
-                let nobodys = futures::stream::iter([LeaseKeepAliveRequest { id: 404 }]);
-                let request = alice.with_token(nobodys);
-                let answers = alice.client.lease.lease_keep_alive(request).await.unwrap();
-                answers.into_inner().next().await.unwrap().unwrap();
-                let (_open, mut responses) = watch(alice, vec![watch_create("a/1", "")]).await;
-                let created = responses.next().await.unwrap().unwrap();
-                assert!(created.created && !created.canceled, "{}", created.cancel_reason);
+                alice.try_put("a/1").await.unwrap();
+                assert_eq!(alice.count("a/1", "").await.unwrap(), 1);
+                check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
+                alice.keep_alive(&[404]).await.remove(0).unwrap();
+                Stream::open(alice).await.create(watch("a/1", "")).await;
             }
         }
     };
@@ -132,29 +116,27 @@ async fn a_token_is_good_while_other_users_change() {
 async fn a_token_is_looked_at_as_soon_as_authentication_is_on() {
     let cluster = cluster(3).await;
     let mut root = guard(&cluster).await;
-    let mut nobody = User::nobody(&cluster, 0);
-    let mut forger = User::nobody(&cluster, 0);
-    forger.token = Some("0".repeat(64));
+    let mut nobody = cluster.client(0);
+    let forger = cluster.client(0).showing(Some(&"0".repeat(64)));
     let turns = async {
         for _ in 0..20 {
-            let disable = root.with_token(AuthDisableRequest {});
-            root.auth.auth_disable(disable).await.unwrap();
+            root.auth.auth_disable(AuthDisableRequest {}).await.unwrap();
             nobody.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
             for member in [1, 2] {
-                check(
-                    forger.at(&cluster, member).put("a/1").await,
+                check_error(
+                    forger.moved_to(&cluster, member).try_put("a/1").await,
                     EtcdError::InvalidAuthToken,
                 );
             }
             root.log_in("root", &password("root")).await.unwrap();
         }
     };
-    let mut members = [1, 2].map(|member| forger.at(&cluster, member));
+    let mut members = [1, 2].map(|member| forger.moved_to(&cluster, member));
     let calls = async {
         loop {
             for forger in &mut members {
                 // These puts succeed while authentication is off.
-                if let Err(status) = forger.put("a/1").await {
+                if let Err(status) = forger.try_put("a/1").await {
                     assert_eq!(status.message(), EtcdError::InvalidAuthToken.message());
                 }
             }
@@ -177,30 +159,30 @@ async fn a_token_runs_out_and_is_taken_back() {
     })
     .await;
     let mut root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut alice = cluster.user(0, "alice").await;
     use_for_longer_than(&mut alice, cluster.config(0).auth.simple_ttl).await;
     tokio::time::sleep(Duration::from_millis(4500)).await;
-    check(alice.put("a/1").await, EtcdError::InvalidAuthToken);
+    check_error(alice.try_put("a/1").await, EtcdError::InvalidAuthToken);
 
     alice.log_in("alice", &password("alice")).await.unwrap();
     root.log_in("root", &password("root")).await.unwrap();
-    let change = root.with_token(AuthUserChangePasswordRequest {
+    let change = AuthUserChangePasswordRequest {
         name: "alice".to_owned(),
         password: "new".to_owned(),
         ..Default::default()
-    });
+    };
     root.auth.user_change_password(change).await.unwrap();
-    check(alice.put("a/1").await, EtcdError::InvalidAuthToken);
-    check(
+    check_error(alice.try_put("a/1").await, EtcdError::InvalidAuthToken);
+    check_error(
         alice.log_in("alice", &password("alice")).await,
         EtcdError::AuthFailed,
     );
     alice.log_in("alice", "new").await.unwrap();
-    alice.put("a/1").await.unwrap();
+    alice.try_put("a/1").await.unwrap();
 }
 
 /// Uses alice's token for longer than its `ttl`. If the machine pauses for so long that it runs out, she begins again.
-async fn use_for_longer_than(alice: &mut User, ttl: Duration) {
+async fn use_for_longer_than(alice: &mut Client, ttl: Duration) {
     let deadline = Instant::now() + PATIENCE;
     let (mut used, mut uses) = (Instant::now(), 0);
     while uses < 10 {
@@ -210,10 +192,10 @@ async fn use_for_longer_than(alice: &mut User, ttl: Duration) {
         }
         tokio::time::sleep(ttl / 8).await;
         let asked = Instant::now();
-        match alice.put("a/1").await {
+        match alice.try_put("a/1").await {
             Ok(()) => (used, uses) = (asked, uses + 1),
             refused => {
-                check(refused, EtcdError::InvalidAuthToken);
+                check_error(refused, EtcdError::InvalidAuthToken);
                 assert!(
                     used.elapsed() >= ttl && asked < deadline,
                     "it is used, so it lives"
@@ -236,13 +218,9 @@ async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
         (Some("x".to_owned()), invalid),
         (None, empty),
     ] {
-        let mut user = User::nobody(&cluster, 0);
-        user.token = token;
-        let (_open, mut responses) = watch(&mut user, vec![watch_create("a/1", ""); 2]).await;
+        let mut stream = Stream::open(&mut cluster.client(0).showing(token.as_deref())).await;
         for _ in 0..2 {
-            let refused = responses.next().await.unwrap().unwrap();
-            assert!(refused.created && refused.canceled);
-            assert_eq!((refused.watch_id, refused.cancel_reason.as_str()), (-1, reason));
+            stream.check_refused(watch("a/1", ""), reason).await;
         }
     }
 }
@@ -251,7 +229,7 @@ async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
 async fn many_right_logins_on_one_connection_all_succeed() {
     let cluster = cluster(1).await;
     guard(&cluster).await;
-    let connection = User::nobody(&cluster, 0).auth;
+    let connection = cluster.client(0).auth;
     let logins = (0..300).map(async |_| {
         let (name, password) = ("alice".to_owned(), password("alice"));
         let request = AuthenticateRequest { name, password };
@@ -268,12 +246,12 @@ async fn a_restart_revives_no_token() {
     })
     .await;
     guard(&cluster).await;
-    let alice = User::named(&cluster, 0, "alice").await;
+    let alice = cluster.user(0, "alice").await;
     cluster.stop(0).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.restart(0).await;
-    check(
-        alice.at(&cluster, 0).put("a/1").await,
+    check_error(
+        alice.moved_to(&cluster, 0).try_put("a/1").await,
         EtcdError::InvalidAuthToken,
     );
 }
@@ -291,16 +269,16 @@ async fn signed_tokens_are_void_when_users_change() {
     })
     .await;
     let mut root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 1, "alice").await;
+    let mut alice = cluster.user(1, "alice").await;
     for member in 0..3 {
-        alice.at(&cluster, member).put("a/1").await.unwrap();
+        alice.moved_to(&cluster, member).try_put("a/1").await.unwrap();
     }
     root.user_add("bob").await.unwrap();
-    check(alice.put("a/1").await, EtcdError::AuthOldRevision);
+    check_error(alice.try_put("a/1").await, EtcdError::AuthOldRevision);
     alice.log_in("alice", &password("alice")).await.unwrap();
-    alice.put("a/1").await.unwrap();
+    alice.try_put("a/1").await.unwrap();
 
-    let token = alice.token.clone().unwrap();
+    let token = alice.token().unwrap();
     let (head, signature) = token.rsplit_once('.').unwrap();
     let (header, claims) = head.split_once('.').unwrap();
     let forged = [
@@ -311,8 +289,10 @@ async fn signed_tokens_are_void_when_users_change() {
         String::from("."),
     ];
     for forged in forged {
-        alice.token = Some(forged);
-        check(alice.put("a/1").await, EtcdError::InvalidAuthToken);
+        check_error(
+            alice.showing(Some(&forged)).try_put("a/1").await,
+            EtcdError::InvalidAuthToken,
+        );
     }
 }
 
@@ -321,14 +301,14 @@ async fn whoever_guesses_passwords_must_wait_and_locks_out_nobody() {
     let cluster = cluster(1).await;
     guard(&cluster).await;
     // Repeating the same old password counts as one guess.
-    let mut guesser = User::nobody(&cluster, 0);
+    let mut guesser = cluster.client(0);
     let started = Instant::now();
     for _ in 0..50 {
-        check(guesser.log_in("alice", "old").await, EtcdError::AuthFailed);
+        check_error(guesser.log_in("alice", "old").await, EtcdError::AuthFailed);
     }
     for guess in 0..15 {
         let guessed = guesser.log_in("alice", &format!("guess {guess}")).await;
-        check(guessed, EtcdError::AuthFailed);
+        check_error(guessed, EtcdError::AuthFailed);
     }
     assert!(
         started.elapsed() >= Duration::from_secs(5),
@@ -337,10 +317,10 @@ async fn whoever_guesses_passwords_must_wait_and_locks_out_nobody() {
     let guessing = tokio::spawn(async move {
         for guess in 0_u64.. {
             let guessed = guesser.log_in("alice", &format!("one more {guess}")).await;
-            check(guessed, EtcdError::AuthFailed);
+            check_error(guessed, EtcdError::AuthFailed);
         }
     });
-    let mut beside = User::nobody(&cluster, 0);
+    let mut beside = cluster.client(0);
     for user in ["root", "alice"] {
         let right = beside.log_in(user, &password(user)).await;
         right.expect("a right password is taken, whatever others try");
@@ -351,20 +331,14 @@ async fn whoever_guesses_passwords_must_wait_and_locks_out_nobody() {
 
 /// True if a file below this directory contains these bytes.
 fn is_on_disk(directory: &std::path::Path, bytes: &[u8]) -> bool {
-    std::fs::read_dir(directory).unwrap().any(|entry| {
-        let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => is_on_disk(&path, bytes),
-            false => {
-                let content = std::fs::read(&path).unwrap_or_default();
-                // Most of the log is preallocated and empty.
-                let written: Vec<_> = content.chunks(4096).filter(|page| **page != [0; 4096]).collect();
-                written
-                    .concat()
-                    .windows(bytes.len())
-                    .any(|window| window == bytes)
-            }
-        }
+    files(directory).iter().any(|path| {
+        let content = std::fs::read(path).unwrap_or_default();
+        // Most of the log is preallocated and empty.
+        let written: Vec<_> = content.chunks(4096).filter(|page| **page != [0; 4096]).collect();
+        written
+            .concat()
+            .windows(bytes.len())
+            .any(|window| window == bytes)
     })
 }
 
@@ -379,7 +353,7 @@ async fn no_password_and_no_token_is_on_the_disk() {
         is_on_disk(directory, b"the value"),
         "it is not looked at where it is written"
     );
-    for secret in [password("root"), password("alice"), root.token.unwrap()] {
+    for secret in [&password("root"), &password("alice"), root.token().unwrap()] {
         assert!(!is_on_disk(directory, secret.as_bytes()), "{secret}");
     }
 }

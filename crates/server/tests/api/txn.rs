@@ -6,9 +6,17 @@ use quorate_etcd_api::etcdserverpb::request_op::Request as Op;
 use quorate_etcd_api::etcdserverpb::response_op::Response as Answer;
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, leased_put, op, put_op, range, text, txn_of};
+use crate::harness::{Cluster, check_error, leased_put, op, put_op, range, range_at, text, txn_of};
 
-fn compare(key: &str, target: CompareTarget, result: CompareResult, union: TargetUnion) -> Compare {
+/// A comparison of the target that `union` has a value for.
+fn compare(key: &str, result: CompareResult, union: TargetUnion) -> Compare {
+    let target = match union {
+        TargetUnion::Version(_) => CompareTarget::Version,
+        TargetUnion::CreateRevision(_) => CompareTarget::Create,
+        TargetUnion::ModRevision(_) => CompareTarget::Mod,
+        TargetUnion::Value(_) => CompareTarget::Value,
+        TargetUnion::Lease(_) => CompareTarget::Lease,
+    };
     Compare {
         key: key.to_owned().into(),
         target: target.into(),
@@ -19,8 +27,7 @@ fn compare(key: &str, target: CompareTarget, result: CompareResult, union: Targe
 }
 
 fn missing(key: &str) -> Compare {
-    let union = TargetUnion::CreateRevision(0);
-    compare(key, CompareTarget::Create, CompareResult::Equal, union)
+    compare(key, CompareResult::Equal, TargetUnion::CreateRevision(0))
 }
 
 #[tokio::test]
@@ -36,7 +43,7 @@ async fn a_transaction_takes_one_branch_and_one_revision() {
         ],
         failure: vec![op(Op::RequestRange(range("a", "")))],
     };
-    let response = client.kv.txn(txn.clone()).await.unwrap().into_inner();
+    let response = client.txn(txn.clone()).await;
     assert!(response.succeeded);
     assert_eq!(response.header.unwrap().revision, 2);
     let Some(Answer::ResponseRange(inner)) = &response.responses[1].response else {
@@ -54,7 +61,7 @@ async fn a_transaction_takes_one_branch_and_one_revision() {
         (2, 0, 0, 0)
     );
 
-    let response = client.kv.txn(txn).await.unwrap().into_inner();
+    let response = client.txn(txn).await;
     assert!(!response.succeeded);
     assert_eq!(
         (response.header.unwrap().revision, response.responses.len()),
@@ -68,56 +75,26 @@ async fn every_target_compares() {
     let mut client = cluster.client(0);
     let revision = client.put("a", "m").await;
     let holds = [
-        compare(
-            "a",
-            CompareTarget::Version,
-            CompareResult::Equal,
-            TargetUnion::Version(1),
-        ),
-        compare(
-            "a",
-            CompareTarget::Create,
-            CompareResult::Equal,
-            TargetUnion::CreateRevision(revision),
-        ),
-        compare(
-            "a",
-            CompareTarget::Mod,
-            CompareResult::Less,
-            TargetUnion::ModRevision(revision + 1),
-        ),
-        compare(
-            "a",
-            CompareTarget::Value,
-            CompareResult::Greater,
-            TargetUnion::Value("l".into()),
-        ),
-        compare(
-            "a",
-            CompareTarget::Lease,
-            CompareResult::NotEqual,
-            TargetUnion::Lease(1),
-        ),
+        compare("a", CompareResult::Equal, TargetUnion::Version(1)),
+        compare("a", CompareResult::Equal, TargetUnion::CreateRevision(revision)),
+        compare("a", CompareResult::Less, TargetUnion::ModRevision(revision + 1)),
+        compare("a", CompareResult::Greater, TargetUnion::Value("l".into())),
+        compare("a", CompareResult::NotEqual, TargetUnion::Lease(1)),
     ];
     for compare in holds {
         let txn = TxnRequest {
             compare: vec![compare.clone()],
             ..Default::default()
         };
-        let response = client.kv.txn(txn).await.unwrap().into_inner();
+        let response = client.txn(txn).await;
         assert!(response.succeeded, "{compare:?}");
     }
-    let never = compare(
-        "none",
-        CompareTarget::Value,
-        CompareResult::NotEqual,
-        TargetUnion::Value("x".into()),
-    );
+    let never = compare("none", CompareResult::NotEqual, TargetUnion::Value("x".into()));
     let txn = TxnRequest {
         compare: vec![never],
         ..Default::default()
     };
-    assert!(!client.kv.txn(txn).await.unwrap().into_inner().succeeded);
+    assert!(!client.txn(txn).await.succeeded);
 }
 
 #[tokio::test]
@@ -130,7 +107,7 @@ async fn transactions_nest() {
         ..Default::default()
     };
     let txn = txn_of(vec![put_op("a", "outer"), op(Op::RequestTxn(inner))]);
-    let response = client.kv.txn(txn).await.unwrap().into_inner();
+    let response = client.txn(txn).await;
     let Some(Answer::ResponseTxn(inner)) = &response.responses[1].response else {
         panic!("the second answer is no transaction: {response:?}");
     };
@@ -168,10 +145,7 @@ async fn bad_transactions_get_etcds_errors_and_change_nothing() {
     let leased = leased_put("z", "1", 404);
     let half_bad = vec![put_op("a", "1"), op(Op::RequestPut(leased))];
     check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::LeaseNotFound);
-    let future = RangeRequest {
-        revision: 99,
-        ..range("a", "")
-    };
+    let future = range_at("a", 99);
     let half_bad = vec![put_op("a", "1"), op(Op::RequestRange(future))];
     check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::FutureRev);
     assert_eq!(client.range(range("\0", "\0")).await.count, 0);
@@ -189,7 +163,7 @@ async fn a_transaction_that_only_reads_spends_no_revision() {
         success: vec![],
         failure: vec![op(Op::RequestRange(range("a", "")))],
     };
-    let response = client.kv.txn(txn).await.unwrap().into_inner();
+    let response = client.txn(txn).await;
     assert!(!response.succeeded);
     assert_eq!(response.header.unwrap().revision, revision);
     let Some(Answer::ResponseRange(inner)) = &response.responses[0].response else {

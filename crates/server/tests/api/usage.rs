@@ -5,20 +5,13 @@ use quorate_etcd_api::etcdserverpb::SnapshotRequest;
 use serde_json::{Value, json};
 
 use crate::dashboard::call;
-use crate::harness::{Cluster, PATIENCE};
-use crate::users::{User, cluster, guard};
+use crate::harness::{Cluster, until};
+use crate::users::{cluster, guard};
 
 /// Asks for a report until it is as wanted, because a call counts only once its response has left.
 async fn report_when(cluster: &Cluster, token: Option<&str>, name: &str, is_so: fn(&Value) -> bool) -> Value {
-    let deadline = std::time::Instant::now() + PATIENCE;
-    loop {
-        let (_, report) = call(cluster, token, name, &json!({"seconds": 900})).await;
-        if is_so(&report) {
-            return report;
-        }
-        assert!(std::time::Instant::now() < deadline, "{report}");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    let request = json!({"seconds": 900});
+    until(async || call(cluster, token, name, &request).await.1, is_so).await
 }
 
 fn find<'a>(list: &'a Value, path: &str, wanted: &str) -> Option<&'a Value> {
@@ -30,12 +23,12 @@ fn find<'a>(list: &'a Value, path: &str, wanted: &str) -> Option<&'a Value> {
 async fn callers_and_failures_are_named_to_root_only() {
     let cluster = cluster(1).await;
     let root = guard(&cluster).await;
-    let mut alice = User::named(&cluster, 0, "alice").await;
+    let mut alice = cluster.user(0, "alice").await;
     for key in ["a/x/1", "a/x/2", "a/x/3"] {
         alice.put_value(key, "confidential").await.unwrap();
     }
     alice.put_value("b/\x1b", "confidential").await.unwrap_err();
-    let top = report_when(&cluster, root.token.as_deref(), "top", |top| {
+    let top = report_when(&cluster, root.token(), "top", |top| {
         let has_all = find(&top["callers"], "/caller/user", "alice").is_some_and(|row| row["writes"] == 4);
         has_all && find(&top["failed"], "/caller/user", "alice").is_some()
     })
@@ -55,18 +48,18 @@ async fn callers_and_failures_are_named_to_root_only() {
 
     let prefix = |text: &str| json!({"prefix": BASE64_STANDARD.encode(text)});
     for (token, name, request, status) in [
-        (&alice.token, "top", json!({}), 403),
-        (&alice.token, "du", prefix(""), 403),
-        (&alice.token, "du", prefix("a"), 403),
-        (&alice.token, "du", prefix("a/"), 200),
-        (&alice.token, "events", json!({}), 200),
-        (&None, "events", json!({}), 400),
-        (&None, "load", json!({}), 400),
-        (&root.token, "du", json!({"prefix": "?"}), 400),
-        (&root.token, "top", json!({"seconds": -1}), 400),
-        (&root.token, "top", json!({"seconds": u64::MAX}), 200),
+        (alice.token(), "top", json!({}), 403),
+        (alice.token(), "du", prefix(""), 403),
+        (alice.token(), "du", prefix("a"), 403),
+        (alice.token(), "du", prefix("a/"), 200),
+        (alice.token(), "events", json!({}), 200),
+        (None, "events", json!({}), 400),
+        (None, "load", json!({}), 400),
+        (root.token(), "du", json!({"prefix": "?"}), 400),
+        (root.token(), "top", json!({"seconds": -1}), 400),
+        (root.token(), "top", json!({"seconds": u64::MAX}), 200),
     ] {
-        let (found, answer) = call(&cluster, token.as_deref(), name, &request).await;
+        let (found, answer) = call(&cluster, token, name, &request).await;
         assert_eq!(found, status, "{name} {request}: {answer}");
     }
 }
@@ -96,8 +89,8 @@ async fn the_history_survives_a_restart_and_hides_clients_from_users() {
 
     let has_backup = |report: &Value| find(&report["events"], "/kind", "backup").is_some();
     for (user, sees_clients) in [("root", true), ("alice", false)] {
-        let token = User::named(&cluster, 0, user).await.token;
-        let report = report_when(&cluster, token.as_deref(), "events", has_backup).await;
+        let user = cluster.user(0, user).await;
+        let report = report_when(&cluster, user.token(), "events", has_backup).await;
         assert_eq!(report.to_string().contains("10.0.0.7"), sees_clients, "{report}");
     }
 }

@@ -1,34 +1,38 @@
 //! Watches: history, order, filters, progress, cancellation.
 
 use futures::StreamExt;
-use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use quorate_etcd_api::etcdserverpb::watch_create_request::FilterType;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::event::EventType;
-use tonic::Streaming;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Streaming};
 
-use crate::harness::{Client, Cluster, PATIENCE, put_op, text, txn_of, watch, watch_from};
-use crate::http::get;
+use crate::exposition::until_metric;
+use crate::harness::{Client, Cluster, PATIENCE, put_op, text, txn_of, watch, watch_from, with_metadata};
 
 /// A watch stream.
-struct Stream {
+pub(crate) struct Stream {
     requests: UnboundedSender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    pub(crate) responses: Streaming<WatchResponse>,
 }
 
+type Requests = UnboundedReceiver<WatchRequest>;
+
 impl Stream {
-    async fn open(client: &mut Client) -> Stream {
-        Stream::open_with(client, |_| {}).await
+    /// Opens a stream, which stays open until it is dropped.
+    pub(crate) async fn open(client: &mut Client) -> Stream {
+        Stream::open_with(client, Request::new).await
     }
 
-    /// Opens a stream with metadata changed by `change`.
-    async fn open_with(client: &mut Client, change: impl FnOnce(&mut MetadataMap)) -> Stream {
+    /// Opens a stream that ends when its member has no leader.
+    async fn requiring_leader(client: &mut Client) -> Stream {
+        Stream::open_with(client, |requests| with_metadata(requests, "hasleader", "true")).await
+    }
+
+    async fn open_with(client: &mut Client, call: fn(Requests) -> Request<Requests>) -> Stream {
         let (requests, receiver) = unbounded();
-        let mut request = tonic::Request::new(receiver);
-        change(request.metadata_mut());
-        let responses = client.watch.watch(request).await.unwrap().into_inner();
+        let responses = client.watch.watch(call(receiver)).await.unwrap().into_inner();
         Stream { requests, responses }
     }
 
@@ -39,22 +43,34 @@ impl Stream {
         self.requests.unbounded_send(request).unwrap();
     }
 
-    async fn next(&mut self) -> WatchResponse {
+    pub(crate) async fn next(&mut self) -> WatchResponse {
         let next = tokio::time::timeout(PATIENCE, self.responses.next()).await;
         next.expect("no response came")
             .expect("the stream ended")
             .unwrap()
     }
 
-    /// Creates a watcher and returns its id.
-    async fn create(&mut self, request: WatchCreateRequest) -> i64 {
+    /// Asks for a watcher and returns the next response.
+    pub(crate) async fn ask_for(&mut self, request: WatchCreateRequest) -> WatchResponse {
         self.send(RequestUnion::CreateRequest(request));
-        let created = self.next().await;
+        self.next().await
+    }
+
+    /// Creates a watcher and returns its id.
+    pub(crate) async fn create(&mut self, request: WatchCreateRequest) -> i64 {
+        let created = self.ask_for(request).await;
         assert!(
             created.created && !created.canceled && created.events.is_empty(),
             "{created:?}"
         );
         created.watch_id
+    }
+
+    /// Checks that a watcher is created and canceled at once, for this reason.
+    pub(crate) async fn check_refused(&mut self, request: WatchCreateRequest, reason: &str) {
+        let response = self.ask_for(request.clone()).await;
+        assert!(response.created && response.canceled, "{request:?}: {response:?}");
+        assert_eq!((response.watch_id, response.cancel_reason.as_str()), (-1, reason));
     }
 
     /// Waits for `count` events and returns them in the form "PUT a=1@2".
@@ -107,15 +123,9 @@ async fn a_watcher_outlives_the_requests_of_its_stream() {
 }
 
 /// Waits until the only member reports this number of open streams.
-async fn wait_for_streams(cluster: &Cluster, count: usize) {
-    let line = format!("etcd_debugging_mvcc_watch_stream_total {count}");
-    let counted = async {
-        while !get(cluster, 0, "/metrics").await.1.lines().any(|has| has == line) {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    let counted = tokio::time::timeout(PATIENCE, counted).await;
-    counted.unwrap_or_else(|_| panic!("the member never said {line:?}"));
+async fn wait_for_streams(cluster: &Cluster, count: u8) {
+    let name = "etcd_debugging_mvcc_watch_stream_total";
+    until_metric(cluster, 0, name, &[], |open| open == f64::from(count)).await;
 }
 
 #[tokio::test]
@@ -240,10 +250,7 @@ async fn what_cannot_be_watched_is_created_and_canceled_with_a_reason() {
         ),
     ];
     for (request, reason) in bad {
-        stream.send(RequestUnion::CreateRequest(request));
-        let response = stream.next().await;
-        assert!(response.created && response.canceled, "{response:?}");
-        assert_eq!((response.watch_id, response.cancel_reason.as_str()), (-1, reason));
+        stream.check_refused(request, reason).await;
     }
 }
 
@@ -320,10 +327,7 @@ async fn a_stream_ends_when_its_server_does() {
     let mut client = cluster.client(0);
     let mut streams = Vec::new();
     for _ in 0..20 {
-        let mut stream = Stream::open_with(&mut client, |metadata| {
-            metadata.insert("hasleader", MetadataValue::from_static("true"));
-        })
-        .await;
+        let mut stream = Stream::requiring_leader(&mut client).await;
         stream.create(watch("a", "")).await;
         streams.push(stream);
     }
@@ -345,10 +349,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one_and_another_does_not()
     let mut client = cluster.client(0);
     let mut patient = Stream::open(&mut client).await;
     patient.create(watch("a", "")).await;
-    let mut strict = Stream::open_with(&mut client, |metadata| {
-        metadata.insert("hasleader", MetadataValue::from_static("true"));
-    })
-    .await;
+    let mut strict = Stream::requiring_leader(&mut client).await;
     strict.create(watch("a", "")).await;
     cluster.stop(1).await;
     cluster.stop(2).await;

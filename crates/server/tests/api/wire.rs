@@ -90,7 +90,7 @@ async fn outcome(stream: &mut TcpStream) -> u8 {
 async fn a_connection_outlives_many_requests_that_are_taken_back() {
     const PING: u8 = 6;
     let cluster = Cluster::start(1).await;
-    let mut stream = TcpStream::connect(cluster.server(0).client_addr()).await.unwrap();
+    let mut stream = cluster.connect(0).await;
     stream.write_all(&taken_back(200)).await.unwrap();
     let outcome = tokio::time::timeout(PATIENCE, outcome(&mut stream)).await;
     assert_eq!(outcome.unwrap(), PING);
