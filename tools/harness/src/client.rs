@@ -6,15 +6,18 @@ use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, Targ
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::request_op::Request;
+use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{
     Compare, HashKvRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    StatusRequest, StatusResponse, TxnRequest,
+    StatusRequest, StatusResponse, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use quorate_etcd_api::mvccpb::KeyValue;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
+use tonic::codegen::Bytes;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
 
 /// The time that a client waits for an answer. A member gives up sooner, so a busy machine alone ends no call.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -83,14 +86,8 @@ impl Client {
     ///
     /// If the write was not acknowledged; it may have happened all the same.
     pub async fn put(&self, key: &str, value: &str) -> anyhow::Result<i64> {
-        let request = PutRequest {
-            key: key.to_string().into(),
-            value: value.to_string().into(),
-            ..PutRequest::default()
-        };
-        let response = timeout(self.deadline, self.kv().put(request))
-            .await??
-            .into_inner();
+        let request = put_request(key, value.to_owned());
+        let response = answer(self.deadline, self.kv().put(request)).await?;
         revision(response.header.as_ref())
     }
 
@@ -160,9 +157,7 @@ impl Client {
             success,
             failure: Vec::new(),
         };
-        let response = timeout(self.deadline, self.kv().txn(request))
-            .await??
-            .into_inner();
+        let response = answer(self.deadline, self.kv().txn(request)).await?;
         Ok((response.succeeded, revision(response.header.as_ref())?))
     }
 
@@ -232,9 +227,7 @@ impl Client {
     /// If the node does not answer.
     pub async fn status(&self) -> anyhow::Result<StatusResponse> {
         let mut client = MaintenanceClient::new(self.channel.clone());
-        Ok(timeout(self.deadline, client.status(StatusRequest {}))
-            .await??
-            .into_inner())
+        answer(self.deadline, client.status(StatusRequest {})).await
     }
 
     /// The node's own hash of its history up to `revision`.
@@ -245,16 +238,11 @@ impl Client {
     pub async fn hash(&self, revision: i64) -> anyhow::Result<u32> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         let request = HashKvRequest { revision };
-        Ok(timeout(self.deadline, client.hash_kv(request))
-            .await??
-            .into_inner()
-            .hash)
+        Ok(answer(self.deadline, client.hash_kv(request)).await?.hash)
     }
 
     async fn range(&self, request: RangeRequest) -> anyhow::Result<RangeResponse> {
-        Ok(timeout(self.deadline, self.kv().range(request))
-            .await??
-            .into_inner())
+        answer(self.deadline, self.kv().range(request)).await
     }
 
     fn kv(&self) -> KvClient<Channel> {
@@ -262,17 +250,36 @@ impl Client {
     }
 }
 
+/// A request that puts a key.
+pub fn put_request(key: &str, value: impl Into<Bytes>) -> PutRequest {
+    PutRequest {
+        key: key.to_string().into(),
+        value: value.into(),
+        ..PutRequest::default()
+    }
+}
+
+/// The request that creates a watcher.
+pub fn watch_request(create: WatchCreateRequest) -> WatchRequest {
+    WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    }
+}
+
 /// The operation of a transaction that puts a key.
 #[must_use]
 pub fn put_op(key: &str, value: &str) -> RequestOp {
-    let put = PutRequest {
-        key: key.to_string().into(),
-        value: value.to_string().into(),
-        ..PutRequest::default()
-    };
     RequestOp {
-        request: Some(Request::RequestPut(put)),
+        request: Some(Request::RequestPut(put_request(key, value.to_owned()))),
     }
+}
+
+/// The response to a call that ends within `deadline`.
+pub(crate) async fn answer<T>(
+    deadline: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> anyhow::Result<T> {
+    Ok(timeout(deadline, call).await??.into_inner())
 }
 
 fn revision(header: Option<&ResponseHeader>) -> anyhow::Result<i64> {

@@ -7,10 +7,12 @@ use super::process::Process;
 use crate::{eventually, run};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
+use std::future::ready;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
 
 pub use super::limits::Limits;
 pub use super::network::{Cut, Place, loopback_network};
@@ -268,9 +270,7 @@ impl Cluster {
     pub fn restart_with(&mut self, node: usize, flags: &[&str]) -> anyhow::Result<()> {
         let mut words = self.command(node);
         words.extend(flags.iter().map(ToString::to_string));
-        let log = self.dir.path().join(format!("{}.log", self.nodes[node].name));
-        self.nodes[node].process = Some(Process::spawn(&words, &log)?);
-        Ok(())
+        self.spawn(node, &words)
     }
 
     /// Fails if a node that should run has ended by itself.
@@ -294,9 +294,48 @@ impl Cluster {
     /// If the shell cannot be run.
     pub fn restart_by(&mut self, node: usize, line: &str) -> anyhow::Result<()> {
         let program = format!("quorate() {{ exec {} \"$@\"; }}; {line}", self.binary.display());
-        let words = ["sh".to_string(), "-c".to_string(), program];
-        let log = self.dir.path().join(format!("{}.log", self.nodes[node].name));
-        self.nodes[node].process = Some(Process::spawn(&words, &log)?);
+        self.spawn(node, &["sh".to_string(), "-c".to_string(), program])
+    }
+
+    fn spawn(&mut self, node: usize, words: &[String]) -> anyhow::Result<()> {
+        self.nodes[node].process = Some(Process::spawn(words, &self.log_file(node))?);
+        Ok(())
+    }
+
+    fn log_file(&self, node: usize) -> PathBuf {
+        self.dir.path().join(format!("{}.log", self.nodes[node].name))
+    }
+
+    /// Restarts each node behind a relay, which listens at the node's address for peers until the runtime ends. `carry`
+    /// gets each connection of a peer, and one to the node.
+    ///
+    /// # Errors
+    ///
+    /// If a node does not run, or its address is taken.
+    pub async fn interpose<F>(
+        &mut self,
+        carry: impl Fn(TcpStream, TcpStream) -> F + Clone + Send + 'static,
+    ) -> anyhow::Result<()>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        (0..self.size()).try_for_each(|node| self.kill(node))?;
+        for node in 0..self.size() {
+            let address = self.nodes[node].address;
+            let listener = TcpListener::bind((address, PEER_PORT)).await?;
+            let behind = SocketAddr::new(address.into(), PEER_PORT + 1);
+            let carry = carry.clone();
+            tokio::spawn(async move {
+                while let Ok((near, _)) = listener.accept().await {
+                    if let Ok(far) = TcpStream::connect(behind).await
+                        && near.set_nodelay(true).and(far.set_nodelay(true)).is_ok()
+                    {
+                        tokio::spawn(carry(near, far));
+                    }
+                }
+            });
+            self.restart_with(node, &["--listen-peer-urls", &format!("http://{behind}")])?;
+        }
         Ok(())
     }
 
@@ -306,8 +345,7 @@ impl Cluster {
     ///
     /// If its log cannot be read.
     pub fn log(&self, node: usize) -> anyhow::Result<String> {
-        let log = self.dir.path().join(format!("{}.log", self.nodes[node].name));
-        Ok(std::fs::read_to_string(log)?)
+        Ok(std::fs::read_to_string(self.log_file(node))?)
     }
 
     /// Waits until the log of a node has `words`. A line is written some time after what it tells of.
@@ -324,14 +362,16 @@ impl Cluster {
         .await
     }
 
-    /// The exit status of a node that has ended by itself.
+    /// Waits until a node has ended by itself, and returns its exit status and its last lines.
     ///
     /// # Errors
     ///
-    /// If it runs, or was stopped.
-    pub fn exit_status(&mut self, node: usize) -> anyhow::Result<ExitStatus> {
-        let process = self.nodes[node].process.as_mut().context("it was stopped")?;
-        process.ended()?.context("it runs")
+    /// If it goes on, or was stopped.
+    pub async fn until_ended(&mut self, node: usize) -> anyhow::Result<(ExitStatus, String)> {
+        let mut process = self.nodes[node].process.take().context("it was stopped")?;
+        let has_ended = || ready(process.ended().and_then(|status| status.context("it runs")));
+        let status = eventually("the end of the node", has_ended).await?;
+        Ok((status, process.last_words()))
     }
 
     /// The last lines of a node that has ended by itself.
@@ -484,7 +524,8 @@ impl Cluster {
         words
     }
 
-    fn initial_cluster(&self, named: usize) -> String {
+    /// The value of `--initial-cluster` that names the first nodes.
+    pub fn initial_cluster(&self, named: usize) -> String {
         let members: Vec<String> = self
             .nodes
             .iter()

@@ -7,6 +7,7 @@
 pub mod client;
 pub mod cluster;
 pub mod faults;
+mod gap;
 mod limits;
 pub mod living;
 pub mod network;
@@ -16,6 +17,7 @@ pub mod verify;
 pub mod workload;
 
 use anyhow::{Context, bail};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The time that a test waits for what must happen before it gives up.
@@ -68,4 +70,9 @@ pub fn run(command: &mut std::process::Command) -> anyhow::Result<String> {
         );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Locks a mutex, even if a task has panicked with it.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

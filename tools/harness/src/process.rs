@@ -2,6 +2,8 @@
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
+use std::ffi::OsStr;
+use std::fmt::Debug;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -19,7 +21,7 @@ impl Process {
     /// # Errors
     ///
     /// If the program cannot be run.
-    pub fn spawn(words: &[String], log: &Path) -> anyhow::Result<Self> {
+    pub fn spawn(words: &[impl AsRef<OsStr> + Debug], log: &Path) -> anyhow::Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
         // Unoptimized members of tests that run at once pause for longer than a learned patience. A flag overrides this.
         let timeout = cfg!(debug_assertions).then_some(("ETCD_ELECTION_TIMEOUT", "1000"));
@@ -36,6 +38,15 @@ impl Process {
             child,
             log: log.to_path_buf(),
         })
+    }
+
+    /// Like [`Process::spawn`], with the words in one line.
+    ///
+    /// # Errors
+    ///
+    /// If the program cannot be run.
+    pub fn spawn_line(line: &str, log: &Path) -> anyhow::Result<Self> {
+        Self::spawn(&Vec::from_iter(line.split_whitespace()), log)
     }
 
     /// The process id.
@@ -55,7 +66,12 @@ impl Process {
         Ok(())
     }
 
-    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    /// Sends a signal to the process.
+    ///
+    /// # Errors
+    ///
+    /// If it is gone.
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
@@ -66,6 +82,15 @@ impl Process {
     /// If it does not end.
     pub fn terminate(mut self) -> anyhow::Result<ExitStatus> {
         self.signal(Signal::TERM)?;
+        self.wait().context("after SIGTERM")
+    }
+
+    /// Waits until the process has ended.
+    ///
+    /// # Errors
+    ///
+    /// If it does not end.
+    pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
         let started = Instant::now();
         while started.elapsed() < super::PATIENCE {
             if let Some(status) = self.child.try_wait()? {
@@ -73,7 +98,7 @@ impl Process {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        bail!("the process does not end on SIGTERM: {}", self.last_words())
+        bail!("the process does not end: {}", self.last_words())
     }
 
     /// The exit status, if the process has ended.

@@ -10,10 +10,11 @@
 //!   began, and what was attempted before it ended.
 
 use super::client::{Client, Consistency};
-use super::eventually;
+use super::gap::Gap;
+use super::{eventually, lock};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// A workload that runs until it is stopped.
@@ -51,12 +52,6 @@ struct Shared {
     unknown: AtomicU64,
     violations: Mutex<Vec<String>>,
     gap: Mutex<Gap>,
-}
-
-/// The longest time without an acknowledged write.
-struct Gap {
-    last: Instant,
-    longest: Duration,
 }
 
 #[derive(Default)]
@@ -124,8 +119,7 @@ impl Workload {
 
     /// The longest time without an acknowledged write since [`Workload::watch_gap`].
     pub fn longest_gap(&self) -> Duration {
-        let gap = lock(&self.shared.gap);
-        gap.longest.max(gap.last.elapsed())
+        lock(&self.shared.gap).longest_so_far()
     }
 
     /// Writes that were acknowledged so far.
@@ -142,20 +136,6 @@ impl Record {
     /// Writes that were acknowledged.
     pub fn acknowledged(&self) -> usize {
         self.writers.iter().map(|writer| writer.acknowledged.len()).sum()
-    }
-}
-
-impl Gap {
-    fn new() -> Self {
-        Self {
-            last: Instant::now(),
-            longest: Duration::ZERO,
-        }
-    }
-
-    fn acknowledged(&mut self) {
-        self.longest = self.longest.max(self.last.elapsed());
-        self.last = Instant::now();
     }
 }
 
@@ -248,10 +228,6 @@ pub fn log_key(writer: usize, number: u64) -> String {
 /// A number whose text sorts as it does.
 pub fn number(number: u64) -> String {
     format!("{number:020}")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The pause between two requests of one task, so that a long run stays small.

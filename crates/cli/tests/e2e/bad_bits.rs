@@ -4,12 +4,11 @@
 //! `QUORATE_BAD_BITS=10` flips that many bits in each kind of place, and not one in every fifth kind.
 //! `QUORATE_BAD_BITS_WRITER` names another program, such as an earlier release, to write the directory.
 
-use crate::binary;
-use crate::faults::{TIMING, in_turn};
 use crate::harness::client::{Client, Consistency};
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{eventually, run};
+use crate::support::{TIMING, binary, in_turn, launch};
 use crate::way_back::{between, newest, shell};
 use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
@@ -30,18 +29,14 @@ struct Subject {
 
 impl Subject {
     async fn new() -> anyhow::Result<Self> {
-        let flags = [
-            TIMING.as_slice(),
-            &["--snapshot-count", "100", "--snapshot-catchup-entries", "10"],
-        ]
-        .concat();
+        let flags = format!("{TIMING} --snapshot-count 100 --snapshot-catchup-entries 10");
         let program = std::env::var_os("QUORATE_BAD_BITS_WRITER").map_or(binary().to_owned(), PathBuf::from);
-        let mut writer = Cluster::start(&program, 1, Place::Loopback, &flags)?;
+        let mut writer = launch(&program, 1, &flags)?;
         writer.leader().await?;
         let keys = write(&writer.client(0)).await?;
         let revision = writer.client(0).revision(Consistency::Linearizable).await?;
         writer.terminate(0)?;
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &flags)?;
+        let mut cluster = launch(binary(), 1, &flags)?;
         cluster.kill(0)?;
         let sound = writer.data_dir(0);
         Ok(Self {
@@ -193,7 +188,7 @@ fn kinds(file: &Path) -> anyhow::Result<Vec<(&'static str, Range<usize>)>> {
     Ok(kinds)
 }
 
-fn change(file: &Path, bytes: Range<usize>, change: impl Fn(u8) -> u8) -> anyhow::Result<()> {
+pub(crate) fn change(file: &Path, bytes: Range<usize>, change: impl Fn(u8) -> u8) -> anyhow::Result<()> {
     let (file, mut found) = (
         File::options().read(true).write(true).open(file)?,
         vec![0; bytes.len()],

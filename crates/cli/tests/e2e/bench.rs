@@ -1,9 +1,9 @@
 //! `quorate bench` against real nodes.
 
-use crate::binary;
 use crate::harness::block_on;
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::run;
+use crate::support::{binary, started};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -13,27 +13,11 @@ use std::process::{Command, Stdio};
 #[test]
 fn bench_writes_what_it_reads_and_counts_it() {
     block_on(async {
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
-        cluster.leader().await?;
-        let endpoint = cluster.endpoint(0).to_string();
-        let bench = |workload: &str| {
-            let common = [
-                "--total",
-                "300",
-                "--clients",
-                "7",
-                "--conns",
-                "2",
-                "--key-space",
-                "50",
-            ];
-            let output = ["--output", "json", "--endpoints", endpoint.as_str()];
-            let mut command = Command::new(binary());
-            command.args(["bench", workload]).args(common).args(output);
-            anyhow::Ok(serde_json::from_str::<Value>(&run(&mut command)?)?)
-        };
+        let cluster = started(1, "").await?;
+        let flags = "--total 300 --clients 7 --conns 2 --key-space 50 --output json";
         for workload in ["put", "range"] {
-            let figures = bench(workload)?;
+            let line = format!("bench {workload} {flags} --endpoints {}", cluster.endpoint(0));
+            let figures: Value = serde_json::from_str(&run(Command::new(binary()).args(line.split(' ')))?)?;
             ensure!(figures["answered"] == 300 && figures["failed"] == 0, "{figures}");
             ensure!(figures["missing"] == 0, "{figures}");
             ensure!(
@@ -62,8 +46,7 @@ fn bench(cluster: &Cluster, line: &str) -> Command {
 #[test]
 fn each_workload_is_answered_and_keeps_to_its_prefix() {
     block_on(async {
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
-        cluster.leader().await?;
+        let cluster = started(1, "").await?;
         for (line, requests, events) in [
             ("fill --objects", 2, None),
             ("list --total 9 --page 40 --small-reads", 9, None),
@@ -95,7 +78,7 @@ fn each_workload_is_answered_and_keeps_to_its_prefix() {
 #[test]
 fn watchers_outlive_the_leader_and_an_interrupted_run_reports() {
     block_on(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
+        let mut cluster = started(3, "").await?;
         let leader = cluster.leader().await?;
         let mut command = bench(&cluster, "watch --watchers 30 --duration 2m --progress json");
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -1,14 +1,12 @@
 //! Members whose data differ, though every checksum is right: one value is edited as a broken machine might.
 
-use crate::binary;
-use crate::faults::{TIMING, in_turn};
 use crate::harness::client::Client;
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::storage::segments;
+use crate::support::{TIMING, assert_refused, assert_says, in_turn, started, write_until_snapshots};
 use anyhow::{Context, ensure};
 use quorate_wal::{Options, OsDisk, Record, Wal};
-use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -23,9 +21,8 @@ struct Divergent {
 }
 
 /// Starts a cluster, and writes the right value.
-async fn with_value(flags: &[&str]) -> anyhow::Result<(Cluster, usize)> {
-    let flags = [&TIMING[..], flags].concat();
-    let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
+async fn with_value(flags: &str) -> anyhow::Result<(Cluster, usize)> {
+    let mut cluster = started(3, &format!("{TIMING} {flags}")).await?;
     let leader = cluster.leader().await?;
     let right = std::str::from_utf8(RIGHT)?;
     cluster.client(leader).put_until_answered("key", right).await?;
@@ -33,23 +30,14 @@ async fn with_value(flags: &[&str]) -> anyhow::Result<(Cluster, usize)> {
 }
 
 /// Changes the value in a segment, long after it was applied.
-async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
-    let (mut cluster, leader) = with_value(&[&["--snapshot-count", "20"], flags].concat()).await?;
+async fn diverge(flags: &str) -> anyhow::Result<Divergent> {
+    let (mut cluster, leader) = with_value(&format!("--snapshot-count 20 {flags}")).await?;
     let (wrong, client) = (cluster.others(leader)[0], cluster.client(leader));
     for number in 0..100 {
         client.put_until_answered("other", &number.to_string()).await?;
     }
 
-    eventually("a snapshot with the value", async || {
-        // A follower that was behind may have received a snapshot instead, and saves one only after more writes.
-        client.put("other", "more").await?;
-        ensure!(
-            cluster.log(wrong)?.contains("a snapshot was saved"),
-            "there is none"
-        );
-        Ok(())
-    })
-    .await?;
+    write_until_snapshots(&cluster, &client, "more", wrong, 0).await?;
     let status = cluster.client(wrong).status().await?;
     let member = status.header.context("the status has no header")?.member_id;
     cluster.terminate(wrong)?;
@@ -68,7 +56,7 @@ async fn diverge(flags: &[&str]) -> anyhow::Result<Divergent> {
 #[test]
 fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
     in_turn(async {
-        let mut divergent = diverge(&["--corrupt-check-time", "1s"]).await?;
+        let mut divergent = diverge("--corrupt-check-time 1s").await?;
         let (wrong, member) = (divergent.wrong, divergent.member);
         let cluster = &mut divergent.cluster;
         let other = cluster.client(cluster.others(wrong)[0]);
@@ -81,12 +69,10 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
             Ok(())
         })
         .await?;
-        let refused = other
-            .put_until_answered("key", "more")
-            .await
-            .err()
-            .context("writes go on")?;
-        ensure!(format!("{refused:#}").contains("corrupt cluster"), "{refused:#}");
+        assert_refused(
+            other.put_until_answered("key", "more").await,
+            &["corrupt cluster"],
+        );
         // The leader may have raised the alarm before the member itself knows.
         let name = cluster.name(wrong);
         let told = format!("the data of {name} ({member:016x}) differ from those of the majority");
@@ -98,14 +84,13 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
 #[test]
 fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
     in_turn(async {
-        let (mut cluster, leader) = with_value(&["--feature-gates=InitialCorruptCheck=true"]).await?;
+        let (mut cluster, leader) = with_value("--feature-gates=InitialCorruptCheck=true").await?;
         let wrong = cluster.others(leader)[0];
         cluster.caught_up(wrong).await?;
         cluster.terminate(wrong)?;
         edit_log(&cluster.data_dir(wrong))?;
         cluster.restart(wrong)?;
-        let words = eventually("its end", || ready(cluster.last_words_of_ended(wrong))).await?;
-        ensure!(words.contains("does not serve"), "{words}");
+        assert_says(cluster.until_ended(wrong).await?.1, &["does not serve"]);
         let others = cluster.others(wrong);
         let other = cluster.client(others[0]);
         other.put_until_answered("key", "more").await?;
@@ -174,19 +159,11 @@ fn edit(file: &Path) -> anyhow::Result<bool> {
     bytes[at..at + WRONG.len()].copy_from_slice(WRONG);
     let mut record = 0..64;
     while !record.contains(&at) {
-        record = record.end..record.end + number(&bytes, record.end + 4);
+        let length = u32::from_le_bytes(bytes[record.end + 4..][..4].try_into()?);
+        record = record.end..record.end + length as usize;
     }
     let checksum = crc32c::crc32c(&bytes[record.start + 4..record.end]);
-    set(&mut bytes, record.start, checksum);
+    bytes[record.start..][..4].copy_from_slice(&checksum.to_le_bytes());
     std::fs::write(file, bytes)?;
     Ok(true)
-}
-
-fn number(bytes: &[u8], at: usize) -> usize {
-    let number = u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
-    usize::try_from(number).unwrap()
-}
-
-fn set(bytes: &mut [u8], at: usize, number: u32) {
-    bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
 }

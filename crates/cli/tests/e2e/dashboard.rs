@@ -1,16 +1,11 @@
 //! `quorate dashboard` in front of real members. tests/browser has the tests of its page.
 
-use crate::binary;
-use crate::harness::cluster::{Cluster, Place};
 use crate::harness::process::Process;
 use crate::harness::{block_on, eventually, run};
+use crate::support::{Site, assert_refused, binary, endpoints, http, quorate, started};
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
-use tempfile::TempDir;
 
 /// A running `quorate dashboard`.
 struct Dashboard {
@@ -18,18 +13,15 @@ struct Dashboard {
     /// The secret path, with both slashes.
     root: String,
     _process: Process,
-    _directory: TempDir,
+    _site: Site,
 }
 
 impl Dashboard {
-    async fn start(flags: &[&str]) -> Result<Self> {
-        let directory = tempfile::tempdir()?;
-        let (log, program) = (directory.path().join("log"), binary().display().to_string());
-        let words = [&[program.as_str(), "dashboard", "--command-timeout=60s"], flags].concat();
-        let words: Vec<_> = words.into_iter().map(str::to_owned).collect();
-        let process = Process::spawn(&words, &log)?;
+    async fn start(flags: &str) -> Result<Self> {
+        let site = Site::new();
+        let process = site.spawn(&format!("dashboard --command-timeout=60s {flags}"))?;
         let address = eventually("the address is printed", async || {
-            let printed = std::fs::read_to_string(&log)?;
+            let printed = site.log()?;
             let rest = printed
                 .split_once("is at http://")
                 .and_then(|(_, rest)| rest.split_once('\n'));
@@ -41,22 +33,16 @@ impl Dashboard {
             host: host.to_owned(),
             root: root.to_owned(),
             _process: process,
-            _directory: directory,
+            _site: site,
         })
     }
 
     /// The status and the body of the response to a POST.
     fn post(&self, path: &str, headers: &str, body: &Value) -> Result<(u16, String)> {
-        let (mut stream, body, mut response) =
-            (TcpStream::connect(&self.host)?, body.to_string(), String::new());
         let head = format!("POST {path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
-        stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-        stream.read_to_string(&mut response)?;
-        let (head, body) = response.split_once("\r\n\r\n").context("no body")?;
-        Ok((
-            head.split(' ').nth(1).context("no status")?.parse()?,
-            body.to_owned(),
-        ))
+        let (status, response) = http(&self.host, &head, &body.to_string())?;
+        let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
+        Ok((status, body.to_owned()))
     }
 
     fn call(&self, name: &str, body: &Value) -> Result<Value> {
@@ -69,12 +55,12 @@ impl Dashboard {
 #[test]
 fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() {
     block_on(async {
-        let flags = ["--enable-grpc-gateway=false", "--enable-dashboard=false"];
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
+        let flags = "--enable-grpc-gateway=false --enable-dashboard=false";
+        let mut cluster = started(3, flags).await?;
         let leader = cluster.leader().await?;
         let frozen = cluster.others(leader)[0];
-        let endpoint = |node| format!("--endpoints={}", cluster.endpoint(node));
-        let page = Dashboard::start(&[&endpoint(leader), "--read-only"]).await?;
+        let endpoint = |node| endpoints(&cluster, [node]);
+        let page = Dashboard::start(&format!("{} --read-only", endpoint(leader))).await?;
         let mut ids = Vec::new();
         for node in 0..3 {
             let report = async || {
@@ -105,15 +91,11 @@ fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() {
             );
         }
         for name in ["v3/kv/txn", "undo/write"] {
-            ensure!(
-                page.call(name, &json!({}))
-                    .is_err_and(|error| error.to_string().contains("--read-only"))
-            );
+            assert_refused(page.call(name, &json!({})), &["--read-only"]);
         }
 
-        let both = Dashboard::start(&[&endpoint(frozen), &endpoint(leader)]).await?;
-        let pid = Pid::from_raw(cluster.process_id(frozen)?.try_into()?).context("no process")?;
-        kill_process(pid, Signal::STOP)?;
+        let both = Dashboard::start(&format!("{} {}", endpoint(frozen), endpoint(leader))).await?;
+        cluster.freeze(frozen)?;
         let named = format!("{} sends no report", cluster.name(frozen));
         eventually("the frozen member is named", async || {
             let error = page.call("status", &json!({"member": ids[frozen]})).err();
@@ -132,24 +114,15 @@ fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() {
 
 #[test]
 fn the_page_is_served_on_loopback_only() {
-    let mut command = Command::new(binary());
-    let output = command
-        .args(["dashboard", "--listen=0.0.0.0:0"])
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        !output.status.success() && said.contains("is not a loopback address"),
-        "{said}"
-    );
+    let outcome = run(&mut quorate("dashboard --listen=0.0.0.0:0"));
+    assert_refused(outcome, &["is not a loopback address"]);
 }
 
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_login_outlasts_the_majority_and_is_renewed_when_its_token_ends() {
     block_on(async {
-        let mut cluster = Cluster::start(binary(), 2, Place::Loopback, &["--bcrypt-cost=4"])?;
-        cluster.leader().await?;
+        let mut cluster = started(2, "--bcrypt-cost=4").await?;
         let endpoints = format!("--endpoints={},{}", cluster.endpoint(0), cluster.endpoint(1));
         let ctl_at = |endpoints: &str, words: &str| {
             let flags = ["ctl", "--command-timeout=60s", "--user=root:secret", endpoints];
@@ -163,7 +136,7 @@ fn a_login_outlasts_the_majority_and_is_renewed_when_its_token_ends() {
         for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
             ctl(words)?;
         }
-        let page = Dashboard::start(&[&endpoints, "--user=root:secret"]).await?;
+        let page = Dashboard::start(&format!("{endpoints} --user=root:secret")).await?;
         // This ends all tokens.
         ctl("auth disable")?;
         ctl("auth enable")?;

@@ -1,57 +1,29 @@
 //! `quorate dev`: starts, serves on three endpoints, stops on a signal, finds its data.
 
-use crate::binary;
-use crate::harness::client::{Client, Consistency};
-use crate::harness::cluster::loopback_network;
-use crate::harness::process::Process;
+use crate::harness::client::Consistency;
 use crate::harness::{block_on, eventually};
-use anyhow::{Context, ensure};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::Path;
-
-struct Dev {
-    process: Process,
-    clients: Vec<Client>,
-}
-
-impl Dev {
-    fn start(dir: &Path, address: Ipv4Addr) -> anyhow::Result<Self> {
-        let words = [
-            binary().display().to_string(),
-            "dev".to_string(),
-            "--data-dir".to_string(),
-            dir.join("data").display().to_string(),
-            "--listen-client".to_string(),
-            format!("{address}:2379"),
-        ];
-        let process = Process::spawn(&words, &dir.join("log"))?;
-        let endpoint = |port| Client::new(SocketAddr::new(address.into(), port));
-        let clients = [2379, 22379, 32379]
-            .into_iter()
-            .map(endpoint)
-            .collect::<anyhow::Result<_>>()?;
-        Ok(Self { process, clients })
-    }
-}
+use crate::support::{Site, assert_says, http};
+use anyhow::ensure;
+use std::net::TcpListener;
 
 #[test]
 fn dev_stops_on_a_signal_and_finds_its_data_again() {
     block_on(async {
-        let dir = tempfile::tempdir()?;
-        let address = Ipv4Addr::from_bits(loopback_network());
-        let dev = Dev::start(dir.path(), address)?;
-        eventually("a first write", || dev.clients[0].put("hello", "world")).await?;
-        let status = dev.process.terminate()?;
+        let site = Site::new();
+        let dev = site.spawn(&site.dev_line())?;
+        let clients = || [2379, 22379, 32379].map(|port| site.client(port));
+        let [first, ..] = clients();
+        eventually("a first write", || first.put("hello", "world")).await?;
+        let status = dev.terminate()?;
         ensure!(status.success(), "it ended with {status}");
 
-        let dev = Dev::start(dir.path(), address)?;
-        for client in &dev.clients {
+        let dev = site.spawn(&site.dev_line())?;
+        for client in clients() {
             let read = || client.get("hello", Consistency::Linearizable);
             let value = eventually("an answer after the restart", read).await?;
             ensure!(value.as_deref() == Some("world"), "found {value:?}");
         }
-        ensure!(dev.process.terminate()?.success(), "it ended with a failure");
+        ensure!(dev.terminate()?.success(), "it ended with a failure");
         Ok(())
     });
 }
@@ -59,24 +31,17 @@ fn dev_stops_on_a_signal_and_finds_its_data_again() {
 #[test]
 fn dev_says_what_to_type_next() {
     block_on(async {
-        let dir = tempfile::tempdir()?;
-        let address = Ipv4Addr::from_bits(loopback_network());
-        let dev = Dev::start(dir.path(), address)?;
-        let text = eventually("the text at the start", async || greeting(dir.path())).await?;
-        let data = dir.path().join("data").display().to_string();
+        let site = Site::new();
+        let dev = site.spawn(&site.dev_line())?;
+        let text = greeting(&site).await?;
+        let (data, address) = (site.file("data"), site.address);
         let all = format!("{address}:2379,{address}:22379,{address}:32379");
-        for part in [
-            "node1",
-            "node3",
-            "quorate ctl put",
-            ":2379/dashboard/",
-            "curl",
-            data.as_str(),
-            all.as_str(),
-        ] {
-            ensure!(text.contains(part), "{part:?} is missing in: {text}");
-        }
-        ensure!(dev.process.terminate()?.success(), "it ended with a failure");
+        assert_says(
+            &text,
+            &["node1", "node3", "quorate ctl put", ":2379/dashboard/", "curl"],
+        );
+        assert_says(&text, &[&data, &all]);
+        ensure!(dev.terminate()?.success(), "it ended with a failure");
         Ok(())
     });
 }
@@ -84,20 +49,14 @@ fn dev_says_what_to_type_next() {
 #[test]
 fn a_taken_port_leaves_the_directory_as_it_was() {
     block_on(async {
-        let dir = tempfile::tempdir()?;
-        let address = Ipv4Addr::from_bits(loopback_network());
+        let site = Site::new();
         for port in [32379, 32380] {
-            let _taken = TcpListener::bind((address, port))?;
-            let mut dev = Dev::start(dir.path(), address)?;
-            let has_ended =
-                || std::future::ready(dev.process.ended().and_then(|ended| ended.context("it runs")));
-            eventually("its end", has_ended).await?;
-            let said = dev.process.last_words();
-            ensure!(
-                said.contains(&format!("{address}:{port}: Address already in use")),
-                "{said}"
-            );
-            ensure!(!dir.path().join("data").exists(), "it has left a directory");
+            let _taken = TcpListener::bind((site.address, port))?;
+            let mut dev = site.spawn(&site.dev_line())?;
+            dev.wait()?;
+            let taken = format!("{}:{port}: Address already in use", site.address);
+            assert_says(dev.last_words(), &[&taken]);
+            ensure!(!site.path("data").exists(), "it has left a directory");
         }
         Ok(())
     });
@@ -106,29 +65,28 @@ fn a_taken_port_leaves_the_directory_as_it_was() {
 #[test]
 fn on_loopback_only_names_of_loopback_are_served() {
     block_on(async {
-        let dir = tempfile::tempdir()?;
-        let address = Ipv4Addr::from_bits(loopback_network());
-        let _dev = Dev::start(dir.path(), address)?;
-        eventually("the text at the start", async || greeting(dir.path())).await?;
+        let site = Site::new();
+        let _dev = site.spawn(&site.dev_line())?;
+        greeting(&site).await?;
         for (host, status) in [
             ("localhost", 200),
             ("[::1]", 200),
-            (&address.to_string(), 200),
+            (&site.address.to_string(), 200),
             ("rebound.example", 421),
         ] {
-            let mut stream = TcpStream::connect((address, 22379))?;
-            write!(stream, "GET /dashboard/ HTTP/1.0\r\nHost: {host}:22379\r\n\r\n")?;
-            let mut line = [0; 12];
-            stream.read_exact(&mut line)?;
-            let line = String::from_utf8_lossy(&line);
-            ensure!(line.ends_with(&status.to_string()), "{host}: {line}");
+            let head = format!("GET /dashboard/ HTTP/1.0\r\nHost: {host}:22379\r\n");
+            ensure!(http((site.address, 22379), &head, "")?.0 == status, "{host}");
         }
         Ok(())
     });
 }
 
-fn greeting(dir: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(dir.join("log")).context("nothing was printed yet")?;
-    ensure!(text.contains("Ctrl-C"), "so far: {text}");
-    Ok(text)
+/// Waits for the text that is printed at the start.
+async fn greeting(site: &Site) -> anyhow::Result<String> {
+    eventually("the text at the start", async || {
+        let text = site.log()?;
+        ensure!(text.contains("Ctrl-C"), "so far: {text}");
+        Ok(text)
+    })
+    .await
 }

@@ -1,10 +1,9 @@
 //! A node starts with the settings that well-known installers, charts and guides give to etcd. Only the
 //! program behind the name `etcd` is another.
 
-use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, run};
-use crate::{binary, patient_command};
+use crate::support::{Site, binary, patient_command};
 use anyhow::ensure;
 use quorate_tls::testing::{Authority, Leaf};
 use std::net::Ipv4Addr;
@@ -41,8 +40,10 @@ fn a_node_starts_as_an_etcd_does() {
 
 /// Starts a node, and asks it for its members and for what was written to it.
 fn start(guide: &Guide) -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let address = Ipv4Addr::from_bits(loopback_network());
+    let Site {
+        dir: directory,
+        address,
+    } = Site::new();
     // While a socket is bound to the port, the system gives it to nobody. The node can use it, as nothing listens there.
     let reserved = TcpSocket::new_v4()?;
     reserved.set_reuseaddr(true)?;
@@ -91,19 +92,10 @@ fn start(guide: &Guide) -> anyhow::Result<()> {
 
 /// Runs a command of etcdctl's.
 fn ask(directory: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
-    let mut command = patient_command();
-    command
-        .current_dir(directory)
-        .args(["ctl", "--endpoints", endpoint]);
+    let mut command = patient_command(&format!("ctl --endpoints {endpoint}"));
+    command.current_dir(directory);
     if endpoint.starts_with("https") {
-        command.args([
-            "--cacert",
-            "pki/ca.pem",
-            "--cert",
-            "pki/server.pem",
-            "--key",
-            "pki/server-key.pem",
-        ]);
+        command.args("--cacert pki/ca.pem --cert pki/server.pem --key pki/server-key.pem".split(' '));
     }
     run(command.args(words))
 }

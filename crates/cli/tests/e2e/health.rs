@@ -1,17 +1,10 @@
 //! Health while members are frozen: what `ctl endpoint health` and the log say.
 
-use crate::binary;
-use crate::faults::{TIMING, in_turn};
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
-use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::support::{TIMING, binary, on_cluster};
+use anyhow::ensure;
 use std::process::Command;
-
-fn signal(cluster: &Cluster, node: usize, signal: Signal) -> anyhow::Result<()> {
-    let process = Pid::from_raw(cluster.process_id(node)?.try_into()?);
-    Ok(kill_process(process.context("0 is no process")?, signal)?)
-}
 
 /// Waits until `ctl endpoint health` ends as `is_healthy` says, and its messages are as `check` wants them.
 async fn until_told(
@@ -36,19 +29,18 @@ async fn until_told(
 
 #[test]
 fn frozen_members_are_named_by_the_one_that_is_reached() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
+    on_cluster(3, TIMING, async |cluster| {
         let leader = cluster.leader().await?;
         let others = cluster.others(leader);
         let frozen = |place: usize| format!("{} is frozen", cluster.name(others[place]));
 
-        signal(&cluster, others[0], Signal::STOP)?;
+        cluster.freeze(others[0])?;
         let before = cluster.log(others[0])?.len();
         let warning = format!("Warning: {}", frozen(0));
-        until_told(&cluster, leader, true, |told| told.contains(&warning)).await?;
-        signal(&cluster, others[1], Signal::STOP)?;
+        until_told(cluster, leader, true, |told| told.contains(&warning)).await?;
+        cluster.freeze(others[1])?;
         let names_both = |told: &str| told.contains(&frozen(0)) && told.contains(&frozen(1));
-        until_told(&cluster, leader, false, names_both).await?;
+        until_told(cluster, leader, false, names_both).await?;
         cluster.until_logged(leader, &frozen(0)).await?;
         let log = cluster.log(leader)?;
         // A member that was held up itself withdraws what it has said of others.
@@ -59,9 +51,9 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         );
 
         for node in &others {
-            signal(&cluster, *node, Signal::CONT)?;
+            cluster.thaw(*node)?;
         }
-        until_told(&cluster, leader, true, str::is_empty).await?;
+        until_told(cluster, leader, true, str::is_empty).await?;
         let log = cluster.log(others[0])?;
         let blame = format!("{} is frozen", cluster.name(leader));
         ensure!(

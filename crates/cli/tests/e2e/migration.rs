@@ -1,11 +1,10 @@
 //! The files by which a cluster moves from etcd and back. `tests/e2e/migration.sh` does the move with a real etcd.
 
-use crate::binary;
-use crate::harness::cluster::{Cluster, Place};
-use crate::harness::process::Process;
+use crate::harness::cluster::Cluster;
 use crate::harness::{block_on, eventually, run};
-use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::support::{Site, assert_refused, binary, launch, quorate};
+use anyhow::ensure;
+use rustix::process::Signal;
 use std::fs;
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,7 +15,7 @@ use std::thread;
 
 /// A member whose backup has several hundred kilobytes.
 async fn filled_member() -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(binary(), 1, Place::Loopback, &[])?;
+    let cluster = launch(binary(), 1, "")?;
     let (client, value) = (cluster.client(0), "v".repeat(500_000));
     // A put that is repeated would raise the revision again.
     eventually("a first write", || client.put_if_missing("k", &value)).await?;
@@ -51,8 +50,7 @@ fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() {
         ensure!(status.contains("revision 2"), "{status}");
         ensure!(call(&etcdutl, "-w json snapshot status b.db")?.contains(r#""revision":2"#));
         call(&etcdutl, "defrag --data-dir data")?;
-        let again = call(&etcdutl, restore).err().context("it was overwritten")?;
-        ensure!(again.to_string().contains("data is not empty"), "{again}");
+        assert_refused(call(&etcdutl, restore), &["data is not empty"]);
         Ok(())
     });
 }
@@ -73,8 +71,8 @@ fn stalling(server: SocketAddr) -> anyhow::Result<SocketAddr> {
 #[test]
 fn an_interrupted_save_leaves_no_file() {
     block_on(async {
-        let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
-        let (file, part) = (dir.path().join("b.db"), dir.path().join("b.db.part"));
+        let (cluster, site) = (filled_member().await?, Site::new());
+        let (file, part) = (site.path("b.db"), site.path("b.db.part"));
         for (command, signal) in [
             ("snapshot save", Signal::INT),
             ("snapshot save", Signal::HUP),
@@ -83,29 +81,20 @@ fn an_interrupted_save_leaves_no_file() {
                 Signal::TERM,
             ),
         ] {
+            let line = format!(
+                "{command} {} --endpoints={}",
+                file.display(),
+                stalling(cluster.endpoint(0))?
+            );
             // Whoever runs the tests may have told them to ignore signals.
-            let mut words = vec![
-                "env".to_owned(),
-                "--default-signal".to_owned(),
-                binary().display().to_string(),
-            ];
-            words.extend(command.split(' ').map(str::to_owned));
-            let endpoint = stalling(cluster.endpoint(0))?;
-            words.extend([file.display().to_string(), format!("--endpoints={endpoint}")]);
-            let mut save = Process::spawn(&words, &dir.path().join("log"))?;
+            let mut save = site.spawn_in("--default-signal", &line)?;
             let has_begun = async || {
                 ensure!(fs::metadata(&part)?.len() > 0);
                 Ok(())
             };
             eventually("the first bytes", has_begun).await?;
-            kill_process(
-                Pid::from_raw(save.id().try_into()?).context("no process")?,
-                signal,
-            )?;
-            let ended = eventually("its end", || {
-                std::future::ready(save.ended().and_then(|ended| ended.context("it runs")))
-            })
-            .await?;
+            save.signal(signal)?;
+            let ended = save.wait()?;
             ensure!(
                 !part.exists() && !file.exists(),
                 "{command}: {signal:?} has left a file"
@@ -120,13 +109,8 @@ fn an_interrupted_save_leaves_no_file() {
 fn no_empty_store_begins_beside_etcds_default_directory() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("a.etcd/member/wal")).unwrap();
-    let mut start = Command::new("timeout");
-    start.arg("60").arg(binary()).args(["start", "--name", "a"]);
-    start.args([
-        "--listen-client-urls=http://127.0.0.1:0",
-        "--listen-peer-urls=http://127.0.0.1:0",
-    ]);
-    let said = run(start.current_dir(&dir)).unwrap_err().to_string();
-    assert!(said.contains("there is data in a.etcd"), "{said}");
+    let urls = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0";
+    let outcome = run(quorate(&format!("start --name a {urls}")).current_dir(&dir));
+    assert_refused(outcome, &["there is data in a.etcd"]);
     assert!(!dir.path().join("a.quorate").exists());
 }

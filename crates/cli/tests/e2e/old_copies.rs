@@ -1,27 +1,19 @@
 //! Data directories that are replaced by older copies, and logs that lose their end: no write is lost
 //! silently.
 
-use crate::binary;
-use crate::faults::{TIMING, in_turn};
+use crate::bad_bits::change;
 use crate::harness::client::Consistency;
-use crate::harness::cluster::{Cluster, Place};
-use crate::harness::eventually;
+use crate::harness::cluster::Cluster;
+use crate::harness::{eventually, run};
+use crate::support::{TIMING, assert_says, on_cluster};
+use crate::way_back::newest;
 use anyhow::{Context, ensure};
 use std::fs;
-use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let to = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy(&entry.path(), &to)?,
-            false => drop(fs::copy(entry.path(), to)?),
-        }
-    }
-    Ok(())
+    run(Command::new("cp").arg("-r").args([from, to])).map(drop)
 }
 
 /// Copies of the directories of nodes that do not run, and puts them back.
@@ -70,28 +62,16 @@ async fn has_all(cluster: &Cluster, node: usize, names: &str, count: usize) -> a
     Ok(())
 }
 
-async fn last_words(cluster: &mut Cluster, node: usize) -> anyhow::Result<String> {
-    for _ in 0..2_000 {
-        if let Ok(words) = cluster.last_words_of_ended(node) {
-            return Ok(words);
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    anyhow::bail!("node {node} goes on with a directory that has forgotten what it promised")
-}
-
 #[test]
 fn a_member_whose_directory_is_an_older_copy_says_so_and_ends() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
+    on_cluster(3, TIMING, async |cluster| {
         cluster.terminate(0)?;
-        let copies = Copies::of(&cluster, &[0])?;
+        let copies = Copies::of(cluster, &[0])?;
         cluster.restart(0)?;
         cluster.leader().await?;
-        put(&cluster, 0, "kept", 20).await?;
+        put(cluster, 0, "kept", 20).await?;
         cluster.terminate(0)?;
-        copies.put_back(&cluster, 0)?;
+        copies.put_back(cluster, 0)?;
         // The others still know how far this node was after a restart of their own.
         for other in [1, 2] {
             cluster.terminate(other)?;
@@ -100,84 +80,71 @@ fn a_member_whose_directory_is_an_older_copy_says_so_and_ends() {
         cluster.leader_among(&[1, 2]).await?;
         for _ in 0..2 {
             cluster.restart(0)?;
-            let words = last_words(&mut cluster, 0).await?;
-            ensure!(
-                words.contains("older copy") && words.contains("quorate member replace"),
-                "{words}"
-            );
+            let (_, words) = cluster.until_ended(0).await?;
+            assert_says(words, &["older copy", "quorate member replace"]);
         }
-        has_all(&cluster, 1, "kept", 20).await?;
-        has_all(&cluster, 2, "kept", 20).await
+        has_all(cluster, 1, "kept", 20).await?;
+        has_all(cluster, 2, "kept", 20).await
     });
 }
 
 #[test]
 fn the_last_member_that_has_acknowledged_writes_keeps_them() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
+    on_cluster(3, TIMING, async |cluster| {
         cluster.terminate(1)?;
         cluster.terminate(0)?;
-        let copies = Copies::of(&cluster, &[0])?;
+        let copies = Copies::of(cluster, &[0])?;
         cluster.restart(0)?;
         cluster.leader_among(&[0, 2]).await?;
-        put(&cluster, 2, "kept", 20).await?;
+        put(cluster, 2, "kept", 20).await?;
         cluster.caught_up_with(2, &[0]).await?;
         cluster.terminate(0)?;
         cluster.terminate(2)?;
-        copies.put_back(&cluster, 0)?;
+        copies.put_back(cluster, 0)?;
         // Neither of these two knows that the other has had more, so they go on without the writes.
         cluster.restart(0)?;
         cluster.restart(1)?;
         cluster.leader_among(&[0, 1]).await?;
-        put(&cluster, 1, "later", 5).await?;
+        put(cluster, 1, "later", 5).await?;
         cluster.restart(2)?;
-        let words = last_words(&mut cluster, 0).await?;
-        ensure!(words.contains("older copy"), "{words}");
-        has_all(&cluster, 2, "kept", 20).await?;
+        assert_says(cluster.until_ended(0).await?.1, &["older copy"]);
+        has_all(cluster, 2, "kept", 20).await?;
         cluster.check_running()
     });
 }
 
 #[test]
 fn a_log_that_lost_its_end_is_not_opened() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
-        put(&cluster, 0, "kept", 20).await?;
+    on_cluster(3, TIMING, async |cluster| {
+        put(cluster, 0, "kept", 20).await?;
         cluster.caught_up(0).await?;
         cluster.terminate(0)?;
         overwrite_end(&cluster.data_dir(0).join("wal"))?;
         cluster.restart(0)?;
-        let words = last_words(&mut cluster, 0).await?;
-        ensure!(
-            words.contains("the log ends at") && words.contains("member replace"),
-            "{words}"
-        );
-        has_all(&cluster, 1, "kept", 20).await
+        let (_, words) = cluster.until_ended(0).await?;
+        assert_says(words, &["the log ends at", "member replace"]);
+        has_all(cluster, 1, "kept", 20).await
     });
 }
 
 #[test]
 fn directories_that_are_put_back_together_are_a_cluster_again() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
-        put(&cluster, 0, "kept", 5).await?;
+    on_cluster(3, TIMING, async |cluster| {
+        put(cluster, 0, "kept", 5).await?;
         let all = [0, 1, 2];
         for node in all {
             cluster.terminate(node)?;
         }
-        let copies = Copies::of(&cluster, &all)?;
+        let copies = Copies::of(cluster, &all)?;
         // The first time the copies are what the nodes have just left behind, which looks like any restart.
         for names in ["lost", "new"] {
             for node in all {
-                copies.put_back(&cluster, node)?;
+                copies.put_back(cluster, node)?;
                 cluster.restart(node)?;
             }
             cluster.leader().await?;
-            has_all(&cluster, 2, "kept", 5).await?;
-            put(&cluster, 1, names, 5).await?;
+            has_all(cluster, 2, "kept", 5).await?;
+            put(cluster, 1, names, 5).await?;
             for node in all {
                 cluster.terminate(node)?;
             }
@@ -188,19 +155,8 @@ fn directories_that_are_put_back_together_are_a_cluster_again() {
 
 /// Overwrites the last few sectors that the log has written with zeros.
 fn overwrite_end(log: &Path) -> anyhow::Result<()> {
-    let names = fs::read_dir(log)?.map(|entry| entry.map(|entry| entry.path()));
-    let mut segments = names.collect::<Result<Vec<_>, _>>()?;
-    segments.retain(|path| {
-        let name = path.file_stem().unwrap_or_default();
-        name.len() == 8
-    });
-    let newest = segments.iter().max().context("there is no log")?;
-    let mut file = fs::File::options().read(true).write(true).open(newest)?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    let end = bytes.iter().rposition(|byte| *byte != 0).context("it is empty")?;
-    let from = (end / 512).saturating_sub(10) * 512;
-    file.seek(SeekFrom::Start(u64::try_from(from)?))?;
-    file.write_all(&vec![0; end + 1 - from])?;
-    Ok(())
+    let file = newest(log)?;
+    let end = fs::read(&file)?.iter().rposition(|byte| *byte != 0);
+    let end = end.context("it is empty")?;
+    change(&file, (end / 512).saturating_sub(10) * 512..end + 1, |_| 0)
 }

@@ -1,9 +1,8 @@
 //! Processes whose output is a closed pipe or a file.
 
-use crate::{binary, quorate};
+use crate::support::{Site, assert_says, binary, quorate};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
-use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
 /// The writing end of a pipe whose reader has gone.
@@ -15,17 +14,8 @@ fn closed_pipe() -> Stdio {
 
 #[test]
 fn a_reader_that_has_seen_enough_ends_the_printing_quietly() {
-    let replay = [
-        "sim",
-        "replay",
-        "7",
-        "--nodes",
-        "1",
-        "--faults-for",
-        "1",
-        "--trace",
-    ];
-    let output = quorate(&replay).stdout(closed_pipe()).output().unwrap();
+    let replay = "sim replay 7 --nodes 1 --faults-for 1 --trace";
+    let output = quorate(replay).stdout(closed_pipe()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success() && text.is_empty(),
@@ -36,27 +26,17 @@ fn a_reader_that_has_seen_enough_ends_the_printing_quietly() {
 
 #[test]
 fn a_mistake_nobody_can_read_is_still_a_mistake() {
-    let status = quorate(&["start", "--nmae"]).stderr(closed_pipe()).status();
+    let status = quorate("start --nmae").stderr(closed_pipe()).status();
     assert_eq!(status.unwrap().code(), Some(2));
 }
 
 #[test]
 fn a_node_introduces_itself_without_colours_and_outlives_its_logs_reader() {
-    let dir = tempfile::tempdir().unwrap();
-    let address = Ipv4Addr::from_bits(crate::harness::cluster::loopback_network());
-    let data = dir.path().join("data");
-    let (peers, clients) = (format!("http://{address}:2380"), format!("http://{address}:2379"));
+    let site = Site::new();
     let mut node = Command::new("timeout")
         .args(["--foreground", "90"])
         .arg(binary())
-        .args([
-            "start",
-            "--listen-peer-urls",
-            &peers,
-            "--listen-client-urls",
-            &clients,
-        ])
-        .args(["--data-dir", data.to_str().unwrap()])
+        .args(site.start_line().split(' '))
         .env("ETCD_MAX_WALS", "8")
         .env_remove("RUST_LOG")
         .stderr(Stdio::piped())
@@ -66,9 +46,8 @@ fn a_node_introduces_itself_without_colours_and_outlives_its_logs_reader() {
     let warning = lines.next().unwrap().unwrap();
     assert!(warning.contains("--max-wals has no effect"), "{warning}");
     let banner = lines.next().unwrap().unwrap();
-    for part in [clients.as_str(), data.to_str().unwrap()] {
-        assert!(banner.contains(part), "{part:?} is missing in: {banner}");
-    }
+    let clients = format!("http://{}:2379", site.address);
+    assert_says(&banner, &[&clients, &site.file("data")]);
     assert!(!banner.contains('\u{1b}'), "{banner:?}");
     // Every node logs its ids once it is open, since one that joins does not know them before.
     let mut lines_left = lines.by_ref().map(Result::unwrap);

@@ -2,16 +2,15 @@
 
 use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, block_on, eventually};
-use crate::{binary, patient_command};
+use crate::harness::{block_on, eventually};
+use crate::support::{binary, http, patient_command, quorate};
 use anyhow::{Context, ensure};
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::Ipv4Addr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use tempfile::TempDir;
 
 const PASSWORD: &str = "hunter2Correct7Horse";
@@ -23,6 +22,8 @@ const PIECE: usize = 12;
 /// A key, its certificate and every piece of the key, in all the forms in which something could print it.
 struct Secrets {
     directory: TempDir,
+    certificate: String,
+    key_file: String,
     key: String,
     pieces: HashSet<Vec<u8>>,
 }
@@ -41,13 +42,11 @@ impl Secrets {
         }
         Secrets {
             directory,
+            certificate: text(&pair.cert_file).to_owned(),
+            key_file: text(&pair.key_file).to_owned(),
             key,
             pieces,
         }
-    }
-
-    fn certificate(&self) -> PathBuf {
-        self.directory.path().join("good-cert.pem")
     }
 
     fn write(&self, name: &str, contents: &[u8]) -> PathBuf {
@@ -95,12 +94,8 @@ impl Secrets {
 
     /// Runs the program, checks that it fails and prints no secret, and returns what it prints.
     fn run<W: AsRef<OsStr>>(&self, words: &[W], environment: &[(&str, &OsStr)]) -> String {
-        let mut command = Command::new("timeout");
-        command
-            .arg("60")
-            .arg(binary())
-            .args(words)
-            .env("RUST_LOG", "trace");
+        let mut command = quorate("");
+        command.args(words).env("RUST_LOG", "trace");
         command.envs(environment.iter().copied()).stdin(Stdio::null());
         let output = command.output().unwrap();
         let said = [output.stdout, output.stderr].concat();
@@ -177,55 +172,28 @@ fn text(path: &Path) -> &str {
 #[test]
 fn damaged_keys_are_named_and_not_shown() {
     let secrets = Secrets::new();
-    let certificate = secrets.certificate();
-    let certificate = text(&certificate);
-    let good = secrets.directory.path().join("good-key.pem");
-    let good = text(&good);
-    let own = ["--cert-file", certificate, "--key-file", good, "--peer-auto-tls"];
-    let peer = [
-        "--auto-tls",
-        "--peer-cert-file",
-        certificate,
-        "--peer-key-file",
-        good,
-    ];
+    let (certificate, good) = (secrets.certificate.as_str(), secrets.key_file.as_str());
+    let own = format!("--cert-file {certificate} --key-file {good} --peer-auto-tls");
+    let peer = format!("--auto-tls --peer-cert-file {certificate}");
+    let jwt = "--auto-tls --peer-auto-tls --auth-token jwt";
     for file in secrets.damaged() {
         let file = text(&file);
-        let jwt = [
-            format!("jwt,sign-method=RS256,priv-key={file}"),
-            format!("jwt,sign-method=ES256,priv-key={good},pub-key={file}"),
-            format!("jwt,sign-method=RS256,priv-key={file},pub-key={file}"),
-        ];
-        let [private, public, both] = jwt.each_ref().map(String::as_str);
         for flags in [
-            &["--cert-file", certificate, "--key-file", file, "--peer-auto-tls"][..],
-            &["--cert-file", file, "--key-file", good, "--peer-auto-tls"],
-            &[&own[..], &["--trusted-ca-file", file]].concat(),
-            &[
-                &own[..],
-                &["--trusted-ca-file", certificate, "--client-crl-file", file],
-            ]
-            .concat(),
-            &[
-                "--auto-tls",
-                "--peer-cert-file",
-                certificate,
-                "--peer-key-file",
-                file,
-                "--peer-trusted-ca-file",
-                certificate,
-            ],
-            &[&peer[..], &["--peer-trusted-ca-file", file]].concat(),
-            &[
-                &peer[..],
-                &["--peer-trusted-ca-file", certificate, "--peer-crl-file", file],
-            ]
-            .concat(),
-            &["--auto-tls", "--peer-auto-tls", "--auth-token", private],
-            &["--auto-tls", "--peer-auto-tls", "--auth-token", public],
-            &["--auto-tls", "--peer-auto-tls", "--auth-token", both],
+            format!("--cert-file {certificate} --key-file {file} --peer-auto-tls"),
+            format!("--cert-file {file} --key-file {good} --peer-auto-tls"),
+            format!("{own} --trusted-ca-file {file}"),
+            format!("{own} --trusted-ca-file {certificate} --client-crl-file {file}"),
+            format!("{peer} --peer-key-file {file} --peer-trusted-ca-file {certificate}"),
+            format!("{peer} --peer-key-file {good} --peer-trusted-ca-file {file}"),
+            format!(
+                "{peer} --peer-key-file {good} --peer-trusted-ca-file {certificate} --peer-crl-file {file}"
+            ),
+            format!("{jwt},sign-method=RS256,priv-key={file}"),
+            format!("{jwt},sign-method=ES256,priv-key={good},pub-key={file}"),
+            format!("{jwt},sign-method=RS256,priv-key={file},pub-key={file}"),
         ] {
-            let said = secrets.run(&start(&secrets, flags), &[]);
+            let flags = Vec::from_iter(flags.split(' '));
+            let said = secrets.run(&start(&secrets, &flags), &[]);
             let is_named = said.contains(file) || flags.contains(&"--auth-token");
             assert!(is_named, "{flags:?}: the file is not named: {said}");
         }
@@ -237,10 +205,7 @@ fn damaged_keys_are_named_and_not_shown() {
 #[test]
 fn clients_name_damaged_keys_and_do_not_show_them() {
     let secrets = Secrets::new();
-    let certificate = secrets.certificate();
-    let certificate = text(&certificate);
-    let good = secrets.directory.path().join("good-key.pem");
-    let good = text(&good);
+    let (certificate, good) = (secrets.certificate.as_str(), secrets.key_file.as_str());
     for file in secrets.damaged() {
         let file = text(&file);
         for flags in [
@@ -266,8 +231,7 @@ fn clients_name_damaged_keys_and_do_not_show_them() {
 #[test]
 fn secrets_in_the_place_of_something_else_are_not_repeated() {
     let secrets = Secrets::new();
-    let certificate = secrets.certificate();
-    let certificate = text(&certificate);
+    let certificate = secrets.certificate.as_str();
     let key = secrets.key.as_str();
     let body: String = key.lines().filter(|line| !line.starts_with('-')).collect();
     let url = format!("https://root:{PASSWORD}@127.0.0.1:2379");
@@ -376,20 +340,6 @@ fn clients_do_not_repeat_who_logs_in() {
     }
 }
 
-/// The answer of the node at `address` to a POST request.
-fn post(address: Ipv4Addr, path: &str, headers: &str, body: &str) -> anyhow::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect((address, 2379))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let length = body.len();
-    write!(
-        stream,
-        "POST {path} HTTP/1.1\r\nhost: a\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-    )?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(answer)
-}
-
 /// A node that logs all it can, and serves clients with and without TLS.
 struct Node<'a> {
     secrets: &'a Secrets,
@@ -407,11 +357,10 @@ impl Node<'_> {
              --listen-client-urls http://{address}:2379,https://{address}:2378 \
              --listen-peer-urls http://{address}:2380 --cert-file {} --key-file {}",
             binary().display(),
-            secrets.certificate().display(),
+            secrets.certificate,
             key_file.display()
         );
-        let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        let process = Process::spawn(&words, &secrets.directory.path().join("log")).unwrap();
+        let process = Process::spawn_line(&words, &secrets.directory.path().join("log")).unwrap();
         Node {
             secrets,
             address,
@@ -425,8 +374,8 @@ impl Node<'_> {
 
     /// Runs a command of `quorate ctl`. True if it succeeds.
     fn ctl(&self, words: &[&str]) -> bool {
-        let mut command = patient_command();
-        command.arg("ctl").args(words);
+        let mut command = patient_command("ctl");
+        command.args(words);
         command.env("ETCDCTL_ENDPOINTS", format!("{}:2379", self.address));
         let output = command.output().unwrap();
         let said = [output.stdout, output.stderr].concat();
@@ -435,8 +384,10 @@ impl Node<'_> {
     }
 
     fn post(&self, path: &str, headers: &str, body: &str) {
-        let answer = post(self.address, path, headers, body).unwrap();
-        self.secrets.check(&format!("{path} {headers} {body}"), &answer);
+        let head = format!("POST {path} HTTP/1.1\r\nhost: a\r\n{headers}connection: close\r\n");
+        let (_, answer) = http((self.address, 2379), &head, body).unwrap();
+        self.secrets
+            .check(&format!("{path} {headers} {body}"), answer.as_bytes());
     }
 }
 

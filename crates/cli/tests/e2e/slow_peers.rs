@@ -1,22 +1,22 @@
 //! Slow links and hanging disks between members, and records that no other member has.
 
-use crate::faults::{TIMING, in_turn};
-use crate::harness::client::{Consistency, put_op};
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::client::{Consistency, put_op, put_request};
+use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, eventually};
 use crate::storage::segments;
-use crate::{binary, ctl};
+use crate::support::{
+    TIMING, assert_refused, ctl, in_turn, on_cluster, skip, snapshots_saved, started, write_until_snapshots,
+};
 use anyhow::{Context, ensure};
+use quorate_etcd_api::etcdserverpb::Compare;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
-use quorate_etcd_api::etcdserverpb::{Compare, PutRequest};
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 
 /// A link of 10 Mbit/s that all connections share. It holds the time from which it is free.
@@ -24,19 +24,12 @@ use tokio::time::{Instant, sleep_until};
 struct SlowLink(Arc<Mutex<Instant>>);
 
 impl SlowLink {
-    /// Relays the connections of `listener` to `target`, until the runtime ends.
-    async fn relay(self, listener: TcpListener, target: SocketAddr) {
-        while let Ok((mut dialer, _)) = listener.accept().await {
-            let link = self.clone();
-            tokio::spawn(async move {
-                let mut member = TcpStream::connect(target).await?;
-                dialer.set_nodelay(true).and(member.set_nodelay(true))?;
-                let ((from_dialer, to_dialer), (from_member, to_member)) = (dialer.split(), member.split());
-                tokio::select! {
-                    ended = link.carry(from_dialer, to_member) => ended,
-                    ended = link.carry(from_member, to_dialer) => ended,
-                }
-            });
+    /// Carries what a dialer and a member send to each other, until one of them ends.
+    async fn relay(self, mut dialer: TcpStream, mut member: TcpStream) -> std::io::Result<()> {
+        let ((from_dialer, to_dialer), (from_member, to_member)) = (dialer.split(), member.split());
+        tokio::select! {
+            ended = self.carry(from_dialer, to_member) => ended,
+            ended = self.carry(from_member, to_dialer) => ended,
         }
     }
 
@@ -83,24 +76,18 @@ async fn put_large_values(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn values_that_take_longer_than_an_election_timeout_cause_no_election() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
+    on_cluster(3, "", async |cluster| {
         let link = SlowLink(Arc::new(Mutex::new(Instant::now())));
-        cluster.leader().await?;
-        (0..3).try_for_each(|node| cluster.kill(node))?;
-        for node in 0..3 {
-            let advertised: SocketAddr = cluster.peer_url(node).trim_start_matches("http://").parse()?;
-            let behind = SocketAddr::new(advertised.ip(), advertised.port() + 1);
-            tokio::spawn(link.clone().relay(TcpListener::bind(advertised).await?, behind));
-            cluster.restart_with(node, &["--listen-peer-urls", &format!("http://{behind}")])?;
-        }
+        cluster
+            .interpose(move |dialer, member| link.clone().relay(dialer, member))
+            .await?;
         // Heartbeats that wait behind a value cause an election each time, and a busy machine only at times.
         for _ in 0..2 {
-            if put_large_values(&mut cluster).await.is_ok() {
+            if put_large_values(cluster).await.is_ok() {
                 return Ok(());
             }
         }
-        put_large_values(&mut cluster).await
+        put_large_values(cluster).await
     });
 }
 
@@ -112,11 +99,11 @@ async fn hang_disk(cluster: &Cluster, node: usize) -> anyhow::Result<Option<Proc
     );
     let line =
         format!("strace -f -p {process} -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=600s");
-    let mut tracer = Process::spawn(&Vec::from_iter(line.split(' ').map(str::to_owned)), &log)?;
+    let mut tracer = Process::spawn_line(&line, &log)?;
     let begun = Instant::now();
     while !tracer.last_words().contains("attached") {
         if tracer.ended()?.is_some() {
-            crate::skip(&format!("strace cannot attach: {}", tracer.last_words()));
+            skip(&format!("strace cannot attach: {}", tracer.last_words()));
             return Ok(None);
         }
         ensure!(begun.elapsed() < PATIENCE, "strace does not attach");
@@ -127,11 +114,10 @@ async fn hang_disk(cluster: &Cluster, node: usize) -> anyhow::Result<Option<Proc
 
 #[test]
 fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
+    on_cluster(3, TIMING, async |cluster| {
         let leader = cluster.leader().await?;
         let granted = eventually("a lease", async || {
-            ctl(&cluster, leader, &["lease", "grant", "600"])
+            ctl(cluster, leader, &["lease", "grant", "600"])
         })
         .await?;
         let lease = granted.split(' ').nth(1).context("no lease")?;
@@ -144,7 +130,7 @@ fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
                 cluster.others(leader)[0]
             };
             cluster.caught_up(node).await?;
-            let Some(_hanging) = hang_disk(&cluster, node).await? else {
+            let Some(_hanging) = hang_disk(cluster, node).await? else {
                 return Ok(());
             };
             let client = cluster.client(node);
@@ -153,7 +139,7 @@ fn a_member_whose_disk_hangs_renews_leases_writes_and_reads() {
                 eventually("a put", || client.put("key", &value)).await?;
                 let read = eventually("a read", || client.get("key", Consistency::Linearizable)).await?;
                 ensure!(read == Some(value));
-                let renew = async || ctl(&cluster, node, &["lease", "keep-alive", "--once", lease]);
+                let renew = async || ctl(cluster, node, &["lease", "keep-alive", "--once", lease]);
                 ensure!(eventually("a renewal", renew).await?.contains("TTL(600)"));
             }
             if is_leader {
@@ -173,14 +159,9 @@ fn marked() -> Vec<u8> {
 
 /// Starts members that make a snapshot every few commands, and have the key `marked` in a segment.
 async fn with_marked_value(size: u8) -> anyhow::Result<Cluster> {
-    let flags = [&TIMING[..], &["--snapshot-count", "20"]].concat();
-    let mut cluster = Cluster::start(binary(), size, Place::Loopback, &flags)?;
+    let mut cluster = started(size, &format!("{TIMING} --snapshot-count 20")).await?;
     let leader = cluster.leader().await?;
-    let put = PutRequest {
-        key: "marked".into(),
-        value: marked().into(),
-        ..PutRequest::default()
-    };
+    let put = put_request("marked", marked());
     let kv = KvClient::new(cluster.client(leader).channel());
     eventually("a put", async || Ok(kv.clone().put(put.clone()).await?)).await?;
     let client = cluster.client(leader);
@@ -189,14 +170,9 @@ async fn with_marked_value(size: u8) -> anyhow::Result<Cluster> {
     for _ in 0..3 {
         eventually("a put", || client.put("garbage", &garbage)).await?;
     }
-    eventually("a snapshot with it", async || {
-        client.put("other", &Noise(5).text(1000)).await?;
-        for node in 0..cluster.size() {
-            ensure!(cluster.log(node)?.contains("a snapshot was saved"));
-        }
-        Ok(())
-    })
-    .await?;
+    for node in 0..cluster.size() {
+        write_until_snapshots(&cluster, &client, &Noise(5).text(1000), node, 0).await?;
+    }
     Ok(cluster)
 }
 
@@ -266,13 +242,9 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
         stop_and_damage(&mut cluster, 0)?;
         cluster.restart_with(0, &["--snapshot-catchup-entries", "1"])?;
         let client = cluster.client(0);
-        let saved = cluster.log(0)?.matches("a snapshot was saved").count();
-        eventually("the log is compacted", async || {
-            client.put("other", &Noise(6).text(1000)).await?;
-            ensure!(cluster.log(0)?.matches("a snapshot was saved").count() > saved + 1);
-            Ok(())
-        })
-        .await?;
+        let saved = snapshots_saved(&cluster, 0)?;
+        // With two more, the log is compacted.
+        write_until_snapshots(&cluster, &client, &Noise(6).text(1000), 0, saved + 1).await?;
         let new = cluster.add_node()?;
         let url = format!("--peer-urls={}", cluster.peer_url(new));
         ctl(&cluster, 0, &["member", "add", cluster.name(new), &url])?;
@@ -283,8 +255,8 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
             cluster.until_logged(node, "key=marked").await?;
         }
         // Once committed, a write that needs the value would stop every member.
-        let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]).err();
-        ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
+        let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]);
+        assert_refused(refusal, &["damaged"]);
         // This key fails the comparison now, but might not when it is applied.
         eventually("a put", || client.put("m", "")).await?;
         let compare = Compare {
@@ -294,8 +266,8 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
             target: CompareTarget::Value.into(),
             target_union: Some(TargetUnion::Value("a".into())),
         };
-        let refusal = client.txn(compare, vec![put_op("other", "")]).await.err();
-        ensure!(refusal.is_some_and(|refusal| refusal.to_string().contains("damaged")));
+        let refusal = client.txn(compare, vec![put_op("other", "")]).await;
+        assert_refused(refusal, &["damaged"]);
         eventually("the advice is followed", || client.put("marked", "new")).await?;
         ensure!(client.get("marked", Consistency::Linearizable).await?.as_deref() == Some("new"));
         cluster.check_running()

@@ -1,8 +1,9 @@
 //! `quorate snapshot` against real nodes: saved, killed, restored, started.
 
-use crate::harness::cluster::{Cluster, Place};
+use crate::bad_input::fails;
+use crate::harness::cluster::Cluster;
 use crate::harness::{block_on, eventually, run};
-use crate::{binary, quorate};
+use crate::support::{assert_says, quorate, started};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::mvccpb::KeyValue;
 use serde_json::Value;
@@ -10,17 +11,8 @@ use std::fs;
 use std::path::Path;
 
 fn save(cluster: &Cluster, node: usize, file: &Path) -> anyhow::Result<Value> {
-    let endpoint = cluster.endpoint(node).to_string();
-    let file = file.display().to_string();
-    let words = [
-        "snapshot",
-        "save",
-        &file,
-        "--endpoints",
-        &endpoint,
-        "--output",
-        "json",
-    ];
+    let (file, endpoint) = (file.display(), cluster.endpoint(node));
+    let words = format!("snapshot save {file} --endpoints {endpoint} --output json");
     Ok(serde_json::from_str(&run(&mut quorate(&words))?)?)
 }
 
@@ -33,49 +25,33 @@ async fn everything(cluster: &Cluster, node: usize) -> anyhow::Result<Vec<KeyVal
 
 /// Restores a node's directory in the place of the one that it had.
 fn restore(cluster: &Cluster, node: usize, file: &Path) -> anyhow::Result<Value> {
-    let directory = cluster.data_dir(node);
-    fs::remove_dir_all(&directory).context("the directory that is to be replaced")?;
-    let members: Vec<String> = (0..cluster.size())
-        .map(|node| format!("{}={}", cluster.name(node), cluster.peer_url(node)))
-        .collect();
-    let (file, directory) = (file.display().to_string(), directory.display().to_string());
-    let (members, url) = (members.join(","), cluster.peer_url(node));
-    let words = [
-        "snapshot",
-        "restore",
-        &file,
-        "--name",
-        cluster.name(node),
-        "--data-dir",
-        &directory,
-        "--initial-cluster",
-        &members,
-        "--initial-advertise-peer-urls",
-        &url,
-        "--output",
-        "json",
-    ];
+    fs::remove_dir_all(cluster.data_dir(node)).context("the directory that is to be replaced")?;
+    let words = format!("{} --output json", restore_line(cluster, node, file));
     Ok(serde_json::from_str(&run(&mut quorate(&words))?)?)
+}
+
+/// The command that restores the directory of a node from `file`.
+pub(crate) fn restore_line(cluster: &Cluster, node: usize, file: &Path) -> String {
+    format!(
+        "snapshot restore {} --name {} --data-dir {} --initial-advertise-peer-urls {} --initial-cluster {}",
+        file.display(),
+        cluster.name(node),
+        cluster.data_dir(node).display(),
+        cluster.peer_url(node),
+        cluster.initial_cluster(cluster.size())
+    )
 }
 
 #[test]
 fn three_nodes_come_back_from_one_file_after_all_was_lost() {
     block_on(async {
         let dir = tempfile::tempdir()?;
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &[])?;
-        cluster.leader().await?;
+        let mut cluster = started(3, "").await?;
         everything(&cluster, 0).await?;
-        let endpoint = cluster.endpoint(0).to_string();
-        let bench = [
-            "bench",
-            "put",
-            "--total",
-            "500",
-            "--key-space",
-            "60",
-            "--endpoints",
-            &endpoint,
-        ];
+        let bench = format!(
+            "bench put --total 500 --key-space 60 --endpoints {}",
+            cluster.endpoint(0)
+        );
         run(&mut quorate(&bench))?;
         let file = dir.path().join("backup.db");
         cluster.caught_up(1).await?;
@@ -116,57 +92,30 @@ fn three_nodes_come_back_from_one_file_after_all_was_lost() {
 #[test]
 fn mistakes_are_said_in_one_line_and_change_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let missing = dir.path().join("missing.db").display().to_string();
-    let text = dir.path().join("text.db");
-    fs::write(&text, vec![b'x'; 8224]).unwrap();
-    let text = text.display().to_string();
-    let target = dir.path().join("data").display().to_string();
-    let file = dir.path().join("new.db").display().to_string();
-    let cases = [
-        (vec!["snapshot", "status", &missing], "missing.db: No such file"),
-        (vec!["snapshot", "status", &text], "is damaged: its SHA-256"),
+    fs::write(dir.path().join("text.db"), vec![b'x'; 8224]).unwrap();
+    for (words, expected) in [
+        ("status $dir/missing.db", "missing.db: No such file"),
+        ("status $dir/text.db", "is damaged: its SHA-256"),
         (
-            vec!["snapshot", "restore", &text, "--data-dir", &target],
+            "restore $dir/text.db --data-dir $dir/data",
             "is damaged: its SHA-256",
         ),
         (
-            vec![
-                "snapshot",
-                "restore",
-                &text,
-                "--data-dir",
-                &target,
-                "--skip-hash-check",
-            ],
+            "restore $dir/text.db --data-dir $dir/data --skip-hash-check",
             "not a bbolt database",
         ),
+        ("restore $dir/text.db --mark-compacted", "--bump-revision"),
         (
-            vec!["snapshot", "restore", &text, "--mark-compacted"],
-            "--bump-revision",
-        ),
-        (
-            vec![
-                "snapshot",
-                "restore",
-                &text,
-                "--name",
-                "a",
-                "--initial-cluster",
-                "b=http://b:1",
-            ],
+            "restore $dir/text.db --name a --initial-cluster b=http://b:1",
             "no member named \"a\"",
         ),
         (
-            vec!["snapshot", "save", &file, "--endpoints", "127.0.0.1:1"],
+            "save $dir/new.db --endpoints 127.0.0.1:1",
             "cannot reach http://127.0.0.1:1",
         ),
-    ];
-    for (words, expected) in cases {
-        let output = quorate(&words).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!output.status.success(), "{words:?}");
-        assert_eq!(said.lines().count(), 1, "{said}");
-        assert!(said.contains(expected), "{words:?}: {said}");
+    ] {
+        let words = words.replace("$dir", dir.path().to_str().unwrap());
+        assert_says(fails(&format!("snapshot {words}")), &[expected]);
     }
     assert_eq!(
         fs::read_dir(dir.path()).unwrap().count(),

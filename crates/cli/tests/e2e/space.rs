@@ -4,12 +4,11 @@
 //! namespace of its own, which takes them away when it ends.
 
 use crate::bad_bits::start_as_told;
-use crate::faults::{TIMING, TURN};
 use crate::harness::client::Consistency;
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{block_on, eventually, run};
-use crate::{binary, patient_command};
+use crate::support::{TIMING, TURN, endpoints, patient_command, skip, started, write_until_snapshots};
 use anyhow::{Context, ensure};
 use std::fs::File;
 use std::io::Write;
@@ -17,17 +16,18 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::PoisonError;
 
-/// Runs `test`, which is called `name`, where it may mount file systems.
-fn where_disks_can_be_mounted(name: &str, test: impl Future<Output = anyhow::Result<()>>) {
+/// Runs `test` where it may mount file systems.
+fn where_disks_can_be_mounted(test: impl Future<Output = anyhow::Result<()>>) {
     if std::env::var_os(INSIDE).is_some() {
         return block_on(test);
     }
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let may = Command::new("unshare").args(["--mount", "true"]).output();
     if !may.is_ok_and(|output| output.status.success()) {
-        return crate::skip("a small disk can only be mounted by root, with unshare of util-linux");
+        return skip("a small disk can only be mounted by root, with unshare of util-linux");
     }
-    let test = format!("space::{name}");
+    // The test runner names each thread after its test.
+    let test = std::thread::current().name().unwrap().to_owned();
     // The test cannot remove the directories on which it has mounted disks.
     let scratch = tempfile::tempdir().unwrap();
     let inside = Command::new("unshare")
@@ -60,8 +60,7 @@ fn put_on_disk(cluster: &Cluster, node: usize, kind: &str, megabytes: u32) -> an
 
 /// A cluster with the default flags for snapshots, of which these nodes have disks of so many MiB.
 async fn cluster_on_small_disks(size: u8, nodes: &[usize], megabytes: u32) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::start(binary(), size, Place::Loopback, &TIMING)?;
-    cluster.leader().await?;
+    let mut cluster = started(size, TIMING).await?;
     for node in nodes {
         cluster.kill(*node)?;
         put_on_disk(&cluster, *node, "tmpfs", megabytes)?;
@@ -109,16 +108,8 @@ async fn holds(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result<
 
 /// Deletes keys and compacts, as a person does whose disk is full.
 fn empty(cluster: &Cluster) -> anyhow::Result<()> {
-    let endpoints: Vec<String> = (0..cluster.size())
-        .map(|node| cluster.endpoint(node).to_string())
-        .collect();
-    let ctl = |words: &[&str]| {
-        let mut command = patient_command();
-        run(command
-            .arg("ctl")
-            .args(words)
-            .args(["--endpoints", &endpoints.join(",")]))
-    };
+    let endpoints = endpoints(cluster, 0..cluster.size());
+    let ctl = |words: &[&str]| run(patient_command("ctl").args(words).arg(&endpoints));
     ctl(&["del", "", "--from-key"])?;
     let status: serde_json::Value = serde_json::from_str(&ctl(&["get", "none", "-w", "json"])?)?;
     let revision = status["header"]["revision"].as_u64().context("no revision")?;
@@ -135,106 +126,89 @@ async fn resumes(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
-    where_disks_can_be_mounted(
-        "full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted",
-        async {
-            let mut cluster = cluster_on_small_disks(3, &[0, 1, 2], 200).await?;
-            for round in ["a", "b"] {
-                let count = fill(&cluster, round).await?;
-                ensure!(count > 100, "{count} keys of 100 kB found room");
-                cluster.check_running()?;
-                holds(&cluster, round, count).await?;
-                // A start needs no room either.
-                (0..3).try_for_each(|node| cluster.kill(node))?;
-                (0..3).try_for_each(|node| cluster.restart(node))?;
-                cluster.leader().await?;
-                holds(&cluster, round, count).await?;
-                empty(&cluster)?;
-                resumes(&mut cluster).await?;
-            }
-            Ok(())
-        },
-    );
+    where_disks_can_be_mounted(async {
+        let mut cluster = cluster_on_small_disks(3, &[0, 1, 2], 200).await?;
+        for round in ["a", "b"] {
+            let count = fill(&cluster, round).await?;
+            ensure!(count > 100, "{count} keys of 100 kB found room");
+            cluster.check_running()?;
+            holds(&cluster, round, count).await?;
+            // A start needs no room either.
+            (0..3).try_for_each(|node| cluster.kill(node))?;
+            (0..3).try_for_each(|node| cluster.restart(node))?;
+            cluster.leader().await?;
+            holds(&cluster, round, count).await?;
+            empty(&cluster)?;
+            resumes(&mut cluster).await?;
+        }
+        Ok(())
+    });
 }
 
 #[test]
 fn a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full() {
-    where_disks_can_be_mounted(
-        "a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full",
-        async {
-            let mut cluster = cluster_on_small_disks(3, &[0], 200).await?;
-            let leader = cluster.leader().await?;
-            cluster.client(leader).put_until_answered("before", "1").await?;
-            let others_file = cluster.data_dir(0).join("wal").join("not-of-the-log");
-            fill_up(&others_file)?;
-            let client = cluster.client(1);
-            eventually("writes that are refused", || async {
-                let refused = client.put("during", "1").await.err().context("it was taken")?;
-                ensure!(format!("{refused:#}").contains(NO_SPACE), "{refused:#}");
-                Ok(())
-            })
-            .await?;
-            ensure!(client.get("before", Consistency::Linearizable).await?.is_some());
-            cluster.kill(0)?;
-            cluster.restart(0)?;
-            cluster.leader().await?;
-            std::fs::remove_file(others_file)?;
-            resumes(&mut cluster).await
-        },
-    );
+    where_disks_can_be_mounted(async {
+        let mut cluster = cluster_on_small_disks(3, &[0], 200).await?;
+        let leader = cluster.leader().await?;
+        cluster.client(leader).put_until_answered("before", "1").await?;
+        let others_file = cluster.data_dir(0).join("wal").join("not-of-the-log");
+        fill_up(&others_file)?;
+        let client = cluster.client(1);
+        eventually("writes that are refused", || async {
+            let refused = client.put("during", "1").await.err().context("it was taken")?;
+            ensure!(format!("{refused:#}").contains(NO_SPACE), "{refused:#}");
+            Ok(())
+        })
+        .await?;
+        ensure!(client.get("before", Consistency::Linearizable).await?.is_some());
+        cluster.kill(0)?;
+        cluster.restart(0)?;
+        cluster.leader().await?;
+        std::fs::remove_file(others_file)?;
+        resumes(&mut cluster).await
+    });
 }
 
 #[test]
 fn a_member_alone_gives_up_its_log_and_its_dead_bytes_whoever_has_filled_the_disk() {
-    where_disks_can_be_mounted(
-        "a_member_alone_gives_up_its_log_and_its_dead_bytes_whoever_has_filled_the_disk",
-        async {
-            let mut cluster = cluster_on_small_disks(1, &[0], 270).await?;
-            let count = fill(&cluster, "a").await?;
-            // More than half of what the two files of the log leave.
-            ensure!(count > 500, "{count} keys of 100 kB found room");
-            fill_up(&cluster.data_dir(0).join("not-of-the-member"))?;
-            empty(&cluster)?;
-            resumes(&mut cluster).await?;
-            eventually("the segments go", async || {
-                let files = cluster.data_dir(0).join("segments").read_dir()?.flatten();
-                let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-                ensure!(bytes < 10 << 20, "{bytes} bytes");
-                Ok(())
-            })
-            .await
-        },
-    );
+    where_disks_can_be_mounted(async {
+        let mut cluster = cluster_on_small_disks(1, &[0], 270).await?;
+        let count = fill(&cluster, "a").await?;
+        // More than half of what the two files of the log leave.
+        ensure!(count > 500, "{count} keys of 100 kB found room");
+        fill_up(&cluster.data_dir(0).join("not-of-the-member"))?;
+        empty(&cluster)?;
+        resumes(&mut cluster).await?;
+        eventually("the segments go", async || {
+            let files = cluster.data_dir(0).join("segments").read_dir()?.flatten();
+            let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+            ensure!(bytes < 10 << 20, "{bytes} bytes");
+            Ok(())
+        })
+        .await
+    });
 }
 
 /// A ramfs reports a size of zero.
 #[test]
 fn a_mount_point_without_a_size_takes_writes_and_its_printed_repairs() {
-    where_disks_can_be_mounted(
-        "a_mount_point_without_a_size_takes_writes_and_its_printed_repairs",
-        async {
-            let mut cluster = cluster_on_small_disks(1, &[], 0).await?;
-            cluster.client(0).put_until_answered("a", "1").await?;
+    where_disks_can_be_mounted(async {
+        let mut cluster = cluster_on_small_disks(1, &[], 0).await?;
+        cluster.client(0).put_until_answered("a", "1").await?;
+        cluster.terminate(0)?;
+        put_on_disk(&cluster, 0, "ramfs", 0)?;
+        for _ in 0..2 {
+            std::fs::write(cluster.data_dir(0).join("PROGRESS"), "")?;
+            ensure!(start_as_told(&mut cluster).await?);
+            let found = cluster.client(0).get("a", Consistency::Linearizable).await?;
+            ensure!(found.is_some());
+            // The member looks at its room once a second, and says so only if it is short.
+            tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+            cluster.client(0).put_until_answered("b", "1").await?;
             cluster.terminate(0)?;
-            put_on_disk(&cluster, 0, "ramfs", 0)?;
-            for _ in 0..2 {
-                std::fs::write(cluster.data_dir(0).join("PROGRESS"), "")?;
-                ensure!(start_as_told(&mut cluster).await?);
-                ensure!(
-                    cluster
-                        .client(0)
-                        .get("a", Consistency::Linearizable)
-                        .await?
-                        .is_some()
-                );
-                // The member looks at its room once a second, and says so only if it is short.
-                tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
-                cluster.client(0).put_until_answered("b", "1").await?;
-                cluster.terminate(0)?;
-            }
-            Ok(())
-        },
-    );
+        }
+        Ok(())
+    });
 }
 
 /// Writes a file until the disk has no room.
@@ -249,9 +223,8 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
 #[test]
 fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() {
     block_on(async {
-        let flags = [TIMING.as_slice(), &["--snapshot-count", "10"]].concat();
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &flags)?;
-        cluster.leader().await?;
+        let flags = format!("{TIMING} --snapshot-count 10");
+        let mut cluster = started(1, &flags).await?;
         let (client, process) = (cluster.client(0), cluster.process_id(0)?);
         let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
         let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
@@ -260,12 +233,7 @@ fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() {
         for number in 0..300 {
             client.put_until_answered(&format!("key{number}"), &value).await?;
         }
-        eventually("several snapshots", async || {
-            client.put("more", &value).await?;
-            ensure!(cluster.log(0)?.matches("a snapshot was saved").count() >= 12);
-            Ok(())
-        })
-        .await?;
+        write_until_snapshots(&cluster, &client, &value, 0, 11).await?;
         ensure!(client.everything(0).await?.len() == 301);
         cluster.terminate(0)
     });

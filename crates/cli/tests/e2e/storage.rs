@@ -1,15 +1,13 @@
 //! Real processes whose values are in files: more data than memory, damaged files, and members that were away.
 
-use crate::faults::{TIMING, in_turn};
-use crate::harness::client::Consistency;
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::client::{Consistency, watch_request};
+use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{PATIENCE, eventually};
-use crate::{binary, ctl};
+use crate::support::{TIMING, assert_refused, ctl, on_cluster, write_until_snapshots};
 use anyhow::{Context, ensure};
+use quorate_etcd_api::etcdserverpb::WatchCreateRequest;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
-use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use std::path::PathBuf;
 
 const KEYS: u64 = 200;
@@ -17,16 +15,10 @@ const VALUE_BYTES: usize = 10_000;
 
 /// Runs a test on three members that have twice as much data as memory.
 fn with_data(test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
-    in_turn(async {
-        let flags = [
-            &TIMING[..],
-            &["--snapshot-count", "50", "--memory-limit", "1000000"],
-        ]
-        .concat();
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
-        cluster.leader().await?;
-        write(&cluster, 1).await?;
-        test(&mut cluster).await?;
+    let flags = format!("{TIMING} --snapshot-count 50 --memory-limit 1000000");
+    on_cluster(3, &flags, async |cluster| {
+        write(cluster, 1).await?;
+        test(cluster).await?;
         cluster.check_running()
     });
 }
@@ -69,13 +61,7 @@ pub(crate) fn segments(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
 
 /// Stops the last member once its data is in a snapshot.
 async fn stop_after_snapshot(cluster: &mut Cluster) -> anyhow::Result<()> {
-    eventually("a snapshot", async || {
-        // A follower that was behind may have received a snapshot instead, and saves one only after more writes.
-        cluster.client(0).put("other", "").await?;
-        ensure!(cluster.log(2)?.contains("a snapshot was saved"));
-        Ok(())
-    })
-    .await?;
+    write_until_snapshots(cluster, &cluster.client(0), "", 2, 0).await?;
     cluster.terminate(2)
 }
 
@@ -144,9 +130,7 @@ fn a_watcher_gets_history_and_previous_values_from_files() {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let request = watch_request(create);
         let mut watch = WatchClient::new(cluster.client(1).channel());
         let mut responses = watch.watch(tokio_stream::once(request)).await?.into_inner();
         write(cluster, 2).await?;
@@ -173,10 +157,10 @@ fn a_deletion_that_does_not_fit_into_memory_is_refused_and_its_parts_are_not() {
         for key in (0..400).map(|number| format!("more{number}")) {
             eventually("a put", || client.put(&key, "")).await?;
         }
-        let refusal = ctl(cluster, 0, &["del", "", "--from-key"])
-            .err()
-            .context("it was taken")?;
-        ensure!(refusal.to_string().contains("would delete 600 keys"), "{refusal}");
+        assert_refused(
+            ctl(cluster, 0, &["del", "", "--from-key"]),
+            &["would delete 600 keys"],
+        );
         ensure!(ctl(cluster, 0, &["del", "--prefix", "more"])? == "400\n");
         Ok(())
     });

@@ -1,12 +1,9 @@
 //! `quorate ctl undo` against a real member.
 
-use crate::harness::cluster::loopback_network;
-use crate::harness::process::Process;
 use crate::harness::{block_on, eventually};
-use crate::{binary, patient_command};
+use crate::support::{Site, assert_says, patient_command};
 use anyhow::{Context, Result, ensure};
 use std::io::{BufRead, BufReader, Write};
-use std::net::Ipv4Addr;
 use std::process::Stdio;
 
 struct Member {
@@ -17,10 +14,7 @@ impl Member {
     /// Runs a command, calls `meanwhile` when it asks a question, and then answers with `input`. Returns its
     /// success and all that it printed.
     fn run(&self, words: &str, input: &str, meanwhile: Option<&str>) -> Result<(bool, String)> {
-        let mut command = patient_command();
-        command
-            .args(["ctl", "--endpoints", &self.endpoint])
-            .args(words.split(' '));
+        let mut command = patient_command(&format!("ctl --endpoints {} {words}", self.endpoint));
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -76,16 +70,9 @@ impl Member {
 
 fn check(test: impl AsyncFnOnce(&Member) -> Result<()>) {
     block_on(async {
-        let dir = tempfile::tempdir()?;
-        let endpoint = format!("{}:2379", Ipv4Addr::from_bits(loopback_network()));
-        let words = [
-            binary().display().to_string(),
-            "dev".to_string(),
-            "--nodes=1".to_string(),
-            format!("--data-dir={}", dir.path().join("data").display()),
-            format!("--listen-client={endpoint}"),
-        ];
-        let _process = Process::spawn(&words, &dir.path().join("log"))?;
+        let site = Site::new();
+        let _process = site.spawn(&format!("{} --nodes=1", site.dev_line()))?;
+        let endpoint = format!("{}:2379", site.address);
         test(&Member { endpoint }).await
     });
 }
@@ -236,13 +223,14 @@ fn a_namespace_comes_back_alone_with_one_object_in_a_revision() {
         member.says("undo -n shop --to 7 --dry-run", "already deleting Namespace shop")?;
         member.says("undo --prefix /registry/*/shop/ --to 6", "only in --pattern")?;
         let wide = member.ok("undo --prefix /registry/ --to 6 --dry-run")?;
-        for part in [
-            "more than one namespace",
-            "on purpose: restore ClusterRoleBinding admin",
-            "1 to delete",
-        ] {
-            ensure!(wide.contains(part), "{wide}");
-        }
+        assert_says(
+            wide,
+            &[
+                "more than one namespace",
+                "on purpose: restore ClusterRoleBinding admin",
+                "1 to delete",
+            ],
+        );
         member.says(
             "undo --prefix /registry/ --to 6 --dry-run --deleted-only --except /registry/cluster*",
             "4 to restore, 0 to revert, 0 to delete",

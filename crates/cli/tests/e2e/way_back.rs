@@ -1,14 +1,13 @@
 //! Damaged data directories: the commands that the node prints lead back to a whole cluster, just as they
 //! stand there.
 
-use crate::binary;
-use crate::faults::{STEADY, TIMING, in_turn};
-use crate::harness::cluster::{Cluster, Place};
+use crate::harness::cluster::Cluster;
 use crate::harness::{block_on, eventually, run};
+use crate::snapshot::restore_line;
+use crate::support::{STEADY, TIMING, assert_says, binary, on_cluster, quorate, started};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::mvccpb::KeyValue;
 use std::fs;
-use std::future::ready;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -25,133 +24,68 @@ enum Outcome {
     Ends,
 }
 
-type Damage = fn(&Path) -> anyhow::Result<()>;
+/// The damage to a file or a directory.
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Deleted,
+    /// Two bits are flipped at so many percent of its length. A start would correct one.
+    Flipped(usize),
+    /// Two bits are flipped in the log entry that put the key `harmed`. It is not the last entry.
+    EntryFlipped,
+    /// Its second half is gone.
+    Cut,
+    /// It is filled with so many copies of these bytes.
+    Foreign(&'static [u8], usize),
+}
 
+/// A path in the data directory, where `*` stands for the newest file, with its damage and the effect.
 const HARMS: [(&str, Damage, Outcome); 23] = [
-    (
-        "IDENTITY deleted",
-        |dir| Ok(fs::remove_file(dir.join("IDENTITY"))?),
-        Outcome::Refused,
-    ),
-    (
-        "IDENTITY flipped",
-        |dir| flip(&dir.join("IDENTITY"), 90),
-        Outcome::Refused,
-    ),
-    ("IDENTITY cut", |dir| cut(&dir.join("IDENTITY")), Outcome::Refused),
-    (
-        "IDENTITY empty",
-        |dir| Ok(fs::write(dir.join("IDENTITY"), "")?),
-        Outcome::Refused,
-    ),
-    (
-        "IDENTITY foreign",
-        |dir| Ok(fs::write(dir.join("IDENTITY"), "I am\n")?),
-        Outcome::Refused,
-    ),
-    (
-        "PEERS deleted",
-        |dir| Ok(fs::remove_file(dir.join("PEERS"))?),
-        Outcome::Starts,
-    ),
-    (
-        "PEERS flipped",
-        |dir| flip(&dir.join("PEERS"), 90),
-        Outcome::Refused,
-    ),
-    ("PEERS cut", |dir| cut(&dir.join("PEERS")), Outcome::Refused),
-    (
-        "PEERS foreign",
-        |dir| Ok(fs::write(dir.join("PEERS"), [0xff; 40])?),
-        Outcome::Refused,
-    ),
-    (
-        "STARTS deleted",
-        |dir| Ok(fs::remove_file(dir.join("STARTS"))?),
-        Outcome::Starts,
-    ),
-    (
-        "STARTS flipped",
-        |dir| flip(&dir.join("STARTS"), 90),
-        Outcome::Refused,
-    ),
-    (
-        "PROGRESS deleted",
-        |dir| Ok(fs::remove_file(dir.join("PROGRESS"))?),
-        Outcome::Ends,
-    ),
-    ("PROGRESS cut", |dir| cut(&dir.join("PROGRESS")), Outcome::Refused),
-    (
-        "log deleted",
-        |dir| Ok(fs::remove_dir_all(dir.join("wal"))?),
-        Outcome::Refused,
-    ),
-    (
-        "log's last file deleted",
-        |dir| Ok(fs::remove_file(newest(&dir.join("wal"))?)?),
-        Outcome::Refused,
-    ),
-    (
-        "log's last file flipped",
-        |dir| flip_entry(&newest(&dir.join("wal"))?),
-        Outcome::Refused,
-    ),
-    (
-        "log's last file cut",
-        |dir| cut(&newest(&dir.join("wal"))?),
-        Outcome::Refused,
-    ),
-    (
-        "log's last file foreign",
-        |dir| Ok(fs::write(newest(&dir.join("wal"))?, [7; 9000])?),
-        Outcome::Refused,
-    ),
-    (
-        "snapshots deleted",
-        |dir| Ok(fs::remove_dir_all(dir.join("snapshots"))?),
-        Outcome::Starts,
-    ),
-    (
-        "snapshot flipped",
-        |dir| flip(&newest(&dir.join("snapshots"))?, 50),
-        Outcome::Starts,
-    ),
-    (
-        "snapshot cut",
-        |dir| cut(&newest(&dir.join("snapshots"))?),
-        Outcome::Starts,
-    ),
-    (
-        "snapshot foreign",
-        |dir| Ok(fs::write(newest(&dir.join("snapshots"))?, "a state")?),
-        Outcome::Starts,
-    ),
-    (
-        "all deleted",
-        |dir| Ok(fs::remove_dir_all(dir)?),
-        Outcome::Refused,
-    ),
+    ("IDENTITY", Damage::Deleted, Outcome::Refused),
+    ("IDENTITY", Damage::Flipped(90), Outcome::Refused),
+    ("IDENTITY", Damage::Cut, Outcome::Refused),
+    ("IDENTITY", Damage::Foreign(b"", 0), Outcome::Refused),
+    ("IDENTITY", Damage::Foreign(b"I am\n", 1), Outcome::Refused),
+    ("PEERS", Damage::Deleted, Outcome::Starts),
+    ("PEERS", Damage::Flipped(90), Outcome::Refused),
+    ("PEERS", Damage::Cut, Outcome::Refused),
+    ("PEERS", Damage::Foreign(&[0xff], 40), Outcome::Refused),
+    ("STARTS", Damage::Deleted, Outcome::Starts),
+    ("STARTS", Damage::Flipped(90), Outcome::Refused),
+    ("PROGRESS", Damage::Deleted, Outcome::Ends),
+    ("PROGRESS", Damage::Cut, Outcome::Refused),
+    ("wal", Damage::Deleted, Outcome::Refused),
+    ("wal/*", Damage::Deleted, Outcome::Refused),
+    ("wal/*", Damage::EntryFlipped, Outcome::Refused),
+    ("wal/*", Damage::Cut, Outcome::Refused),
+    ("wal/*", Damage::Foreign(&[7], 9000), Outcome::Refused),
+    ("snapshots", Damage::Deleted, Outcome::Starts),
+    ("snapshots/*", Damage::Flipped(50), Outcome::Starts),
+    ("snapshots/*", Damage::Cut, Outcome::Starts),
+    ("snapshots/*", Damage::Foreign(b"a state", 1), Outcome::Starts),
+    ("", Damage::Deleted, Outcome::Refused),
 ];
 
-/// Flips two bits at `percent` of the file's length. A start would correct one.
-fn flip(file: &Path, percent: usize) -> anyhow::Result<()> {
-    let mut bytes = fs::read(file)?;
-    let at = bytes.len() * percent / 100;
-    bytes[at] ^= 3;
-    Ok(fs::write(file, bytes)?)
-}
-
-/// Flips two bits in the log entry that put the key `harmed`. It is not the last entry.
-fn flip_entry(file: &Path) -> anyhow::Result<()> {
-    let mut bytes = fs::read(file)?;
-    let place = bytes.windows(6).rposition(|window| window == b"harmed");
-    bytes[place.context("there is no such key")?] ^= 3;
-    Ok(fs::write(file, bytes)?)
-}
-
-fn cut(file: &Path) -> anyhow::Result<()> {
-    let bytes = fs::read(file)?;
-    Ok(fs::write(file, &bytes[..bytes.len() / 2])?)
+fn harm(directory: &Path, path: &str, damage: Damage) -> anyhow::Result<()> {
+    let path = match path.strip_suffix("/*") {
+        Some(folder) => newest(&directory.join(folder))?,
+        None => directory.join(path),
+    };
+    if path.is_dir() {
+        return Ok(fs::remove_dir_all(path)?);
+    }
+    let mut bytes = fs::read(&path)?;
+    let length = bytes.len();
+    match damage {
+        Damage::Deleted => return Ok(fs::remove_file(path)?),
+        Damage::Flipped(percent) => bytes[length * percent / 100] ^= 3,
+        Damage::EntryFlipped => {
+            let place = bytes.windows(6).rposition(|window| window == b"harmed");
+            bytes[place.context("there is no such key")?] ^= 3;
+        }
+        Damage::Cut => bytes.truncate(length / 2),
+        Damage::Foreign(part, count) => bytes = part.repeat(count),
+    }
+    Ok(fs::write(path, bytes)?)
 }
 
 pub(crate) fn newest(dir: &Path) -> anyhow::Result<PathBuf> {
@@ -233,48 +167,36 @@ async fn is_whole(cluster: &mut Cluster, all: &[KeyValue]) -> anyhow::Result<()>
 
 #[test]
 fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
-    in_turn(async {
-        let flags = [
-            STEADY.as_slice(),
-            &["--snapshot-count", "100", "--snapshot-catchup-entries", "10"],
-        ]
-        .concat();
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &flags)?;
-        cluster.leader().await?;
+    let flags = format!("{STEADY} --snapshot-count 100 --snapshot-catchup-entries 10");
+    on_cluster(3, &flags, async |cluster| {
         let endpoint = cluster.endpoint(0);
         run(&mut shell(&format!(
             "quorate bench put --total 450 --key-space 70 --endpoints {endpoint}"
         )))?;
-        for (case, harm, then) in HARMS {
-            let node = 2;
+        for (path, damage, then) in HARMS {
+            let (node, case) = (2, format!("{path:?} {damage:?}"));
             for key in ["harmed", "a", "b", "c"] {
-                cluster.client(0).put_until_answered(key, case).await?;
+                cluster.client(0).put_until_answered(key, &case).await?;
             }
             cluster.caught_up(node).await?;
             let all = cluster.client(0).everything(0).await?;
             cluster.terminate(node)?;
             let directory = cluster.data_dir(node);
-            harm(&directory).context(case)?;
+            harm(&directory, path, damage).context(case.clone())?;
             cluster.restart(node)?;
             if then == Outcome::Ends {
-                let ended = || ready(cluster.last_words_of_ended(node));
-                eventually("its peers refuse the node", ended)
-                    .await
-                    .context(case)?;
+                cluster.until_ended(node).await.context(case.clone())?;
                 cluster.restart(node)?;
             }
             if then != Outcome::Starts {
-                let ended = || ready(cluster.last_words_of_ended(node));
-                let said = eventually("the node refuses its directory", ended)
-                    .await
-                    .context(case)?;
+                let (_, said) = cluster.until_ended(node).await.context(case.clone())?;
                 let said = said.lines().last().unwrap_or_default().to_string();
-                follow(&mut cluster, node, &said)
+                follow(cluster, node, &said)
                     .await
                     .context(said)
-                    .context(case)?;
+                    .context(case.clone())?;
             }
-            is_whole(&mut cluster, &all).await.context(case)?;
+            is_whole(cluster, &all).await.context(case)?;
             let aside = directory.with_extension("damaged");
             if aside.exists() {
                 fs::remove_dir_all(aside)?;
@@ -287,9 +209,7 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
 /// All machines but one are gone, and that one gives no backup while it runs.
 #[test]
 fn the_last_directory_is_enough_for_a_new_cluster() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
+    on_cluster(3, TIMING, async |cluster| {
         // Without this one, no write is acknowledged before it is on the disk of the last.
         cluster.kill(0)?;
         for count in 0..50 {
@@ -305,46 +225,27 @@ fn the_last_directory_is_enough_for_a_new_cluster() {
         }
         let directory = cluster.data_dir(2);
         let scratch = tempfile::tempdir()?;
-        let file = scratch.path().join("backup.db").display().to_string();
+        let file = scratch.path().join("backup.db");
         let survivor = directory.display();
-        run(&mut shell(&format!(
-            "quorate snapshot save {file} --data-dir {survivor}"
-        )))?;
-        let told = run(&mut shell(&format!(
-            "quorate snapshot status --data-dir {survivor}"
-        )))?;
-        ensure!(
-            told.contains("revision 5") && told.contains("n1=http://"),
-            "{told}"
-        );
+        let save = format!("snapshot save {} --data-dir {survivor}", file.display());
+        run(&mut quorate(&save))?;
+        let told = run(&mut quorate(&format!("snapshot status --data-dir {survivor}")))?;
+        assert_says(told, &["revision 5", "n1=http://"]);
 
-        let members: Vec<String> = (0..3)
-            .map(|node| format!("{}={}", cluster.name(node), cluster.peer_url(node)))
-            .collect();
         let mut start = String::new();
         for node in 0..3 {
-            let directory = cluster.data_dir(node);
-            fs::remove_dir_all(&directory)?;
-            let line = format!(
-                "quorate snapshot restore {file} --name {} --data-dir {} --initial-advertise-peer-urls {} --initial-cluster {}",
-                cluster.name(node),
-                directory.display(),
-                cluster.peer_url(node),
-                members.join(",")
-            );
-            let told = run(&mut shell(&line))?;
+            fs::remove_dir_all(cluster.data_dir(node))?;
+            let told = run(&mut quorate(&restore_line(cluster, node, &file)))?;
             start = told.lines().last().context("it says nothing")?.trim().to_string();
             cluster.restart_by(node, &start)?;
         }
-        is_whole(&mut cluster, &all).await?;
+        is_whole(cluster, &all).await?;
 
         // The last one loses its directory. By the same line it begins no cluster of its own.
         cluster.kill(2)?;
         fs::remove_dir_all(directory)?;
         cluster.restart_by(2, &start)?;
-        let refused = || ready(cluster.last_words_of_ended(2));
-        let said = eventually("it refuses to begin anew", refused).await?;
-        ensure!(said.contains("its data is lost"), "{said}");
+        assert_says(cluster.until_ended(2).await?.1, &["its data is lost"]);
         Ok(())
     });
 }
@@ -352,9 +253,7 @@ fn the_last_directory_is_enough_for_a_new_cluster() {
 /// Two members that lost their directories begin an empty cluster before the third is there.
 #[test]
 fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it() {
-    in_turn(async {
-        let mut cluster = Cluster::start(binary(), 3, Place::Loopback, &TIMING)?;
-        cluster.leader().await?;
+    on_cluster(3, TIMING, async |cluster| {
         cluster.client(0).put_until_answered("a", "1").await?;
         cluster.caught_up(2).await?;
         for node in 0..3 {
@@ -368,12 +267,8 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
         let third = cluster.client(2);
         eventually("the third answers", async || third.status().await.map(drop)).await?;
         cluster.restart(0)?;
-        let refused = || ready(cluster.last_words_of_ended(0));
-        let said = eventually("the first refuses to begin anew", refused).await?;
-        ensure!(
-            said.contains("its data is lost") && said.contains("member replace"),
-            "{said}"
-        );
+        let (_, said) = cluster.until_ended(0).await?;
+        assert_says(said, &["its data is lost", "member replace"]);
 
         // If it comes last, it says that it has the data.
         cluster.kill(2)?;
@@ -396,7 +291,7 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
 #[test]
 fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() {
     block_on(async {
-        let mut cluster = Cluster::start(binary(), 1, Place::Loopback, &TIMING)?;
+        let mut cluster = started(1, TIMING).await?;
         let file = cluster.data_dir(0).join("member");
         for _ in 0..2 {
             cluster.leader().await?;

@@ -8,12 +8,13 @@ mod work;
 
 use super::client::Client;
 use super::cluster::Cluster;
-use super::eventually;
+use super::gap::Gap;
+use super::{eventually, lock};
 use anyhow::ensure;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -42,14 +43,8 @@ pub(crate) struct Shared {
     drained: AtomicUsize,
     stop: AtomicBool,
     endured: Mutex<CallRecord>,
-    outage: Mutex<WriteOutage>,
+    outage: Mutex<Gap>,
     killed: Mutex<Option<Instant>>,
-}
-
-/// The longest time without an acknowledged write.
-struct WriteOutage {
-    last: Instant,
-    longest: Duration,
 }
 
 /// A call or a stream under way at a node.
@@ -72,7 +67,7 @@ impl SurvivorClients {
             drained: AtomicUsize::new(usize::MAX),
             stop: AtomicBool::new(false),
             endured: Mutex::default(),
-            outage: Mutex::new(WriteOutage::new()),
+            outage: Mutex::new(Gap::new()),
             killed: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
@@ -97,7 +92,7 @@ impl SurvivorClients {
                 break leader;
             }
         };
-        *lock(&self.shared.outage) = WriteOutage::new();
+        *lock(&self.shared.outage) = Gap::new();
         *lock(&self.shared.killed) = Some(Instant::now());
         cluster.kill(leader)?;
         tokio::time::sleep(pause).await;
@@ -204,28 +199,6 @@ impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.shared.busy[self.node].fetch_sub(1, Ordering::SeqCst);
     }
-}
-
-impl WriteOutage {
-    fn new() -> Self {
-        Self {
-            last: Instant::now(),
-            longest: Duration::ZERO,
-        }
-    }
-
-    fn acknowledged(&mut self) {
-        self.longest = self.longest_so_far();
-        self.last = Instant::now();
-    }
-
-    fn longest_so_far(&self) -> Duration {
-        self.longest.max(self.last.elapsed())
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The time that no call should take.

@@ -3,21 +3,19 @@
 //! Writers count in keys of their own. Each write returns the value before it: if that is not the number
 //! before, a write was lost or carried out twice.
 
-use super::super::client::Consistency;
+use super::super::client::{Consistency, answer, put_request, watch_request};
 use super::{CallGuard, Shared};
 use anyhow::{Context, ensure};
-use futures::StreamExt;
 use quorate_etcd_api::authpb::UserAddOptions;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{
-    AuthUserAddRequest, AuthUserDeleteRequest, CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, LeaseRevokeRequest, MemberListRequest, PutRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    AuthUserAddRequest, AuthUserDeleteRequest, CompactionRequest, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, MemberListRequest, PutRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,13 +60,11 @@ async fn write(shared: Arc<Shared>, home: usize, key: String) {
 /// Puts the number after `count`, which must be there.
 async fn count_up(visit: &CallGuard<'_>, key: &str, count: u64) -> anyhow::Result<i64> {
     let request = PutRequest {
-        key: key.to_owned().into(),
-        value: (count + 1).to_string().into(),
         prev_kv: true,
-        ..PutRequest::default()
+        ..put_request(key, (count + 1).to_string())
     };
     let mut client = KvClient::new(visit.client().channel());
-    let response = timeout(DEADLINE, client.put(request)).await??.into_inner();
+    let response = answer(DEADLINE, client.put(request)).await?;
     let found = response
         .prev_kv
         .map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
@@ -121,13 +117,8 @@ async fn lease(shared: Arc<Shared>, home: usize) {
         let visit = shared.visit(home);
         let mut client = LeaseClient::new(visit.client().channel());
         let request = LeaseGrantRequest { ttl: 60, id: 0 };
-        let granted = async {
-            Ok(timeout(DEADLINE, client.lease_grant(request))
-                .await??
-                .into_inner()
-                .id)
-        };
-        let Some(id) = shared.call(&visit, "lease grant", granted).await else {
+        let granted = answer(DEADLINE, client.lease_grant(request));
+        let Some(LeaseGrantResponse { id, .. }) = shared.call(&visit, "lease grant", granted).await else {
             continue;
         };
         let opened = shared.call(&visit, "keep-alive stream", keep_alive(&visit)).await;
@@ -138,10 +129,7 @@ async fn lease(shared: Arc<Shared>, home: usize) {
                 }
                 let renewed = async {
                     requests.send(LeaseKeepAliveRequest { id }).await?;
-                    let answer = timeout(DEADLINE, answers.next())
-                        .await?
-                        .context("the stream has ended")??;
-                    ensure!(answer.ttl > 0, "the lease is gone");
+                    ensure!(next(&mut answers).await?.ttl > 0, "the lease is gone");
                     Ok(())
                 };
                 if shared.call(&visit, "keep-alive", renewed).await.is_none() {
@@ -150,10 +138,7 @@ async fn lease(shared: Arc<Shared>, home: usize) {
                 tokio::time::sleep(PACE).await;
             }
         }
-        let revoked = async {
-            timeout(DEADLINE, client.lease_revoke(LeaseRevokeRequest { id })).await??;
-            Ok(())
-        };
+        let revoked = answer(DEADLINE, client.lease_revoke(LeaseRevokeRequest { id }));
         shared.call(&visit, "lease revoke", revoked).await;
     }
 }
@@ -203,11 +188,14 @@ async fn watch(shared: Arc<Shared>, home: usize) {
     }
 }
 
+async fn next<T>(stream: &mut Streaming<T>) -> anyhow::Result<T> {
+    let message = timeout(DEADLINE, stream.message()).await??;
+    message.context("the stream has ended")
+}
+
 /// The revision of the last of the next events.
 async fn next_event(events: &mut Streaming<WatchResponse>) -> anyhow::Result<i64> {
-    let response = timeout(DEADLINE, events.next())
-        .await?
-        .context("the stream has ended")??;
+    let response = next(events).await?;
     let event = response.events.last();
     let kv = event.and_then(|event| event.kv.as_ref());
     Ok(kv
@@ -224,16 +212,11 @@ async fn open_watch(
         key: key.to_owned().into(),
         ..WatchCreateRequest::default()
     };
-    let create = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
-    requests.send(create).await?;
+    requests.send(watch_request(create)).await?;
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut client = WatchClient::new(visit.client().channel());
-    let mut events = timeout(DEADLINE, client.watch(led(stream))).await??.into_inner();
-    let created = timeout(DEADLINE, events.next())
-        .await?
-        .context("the stream has ended")??;
+    let mut events = answer(DEADLINE, client.watch(led(stream))).await?;
+    let created = next(&mut events).await?;
     ensure!(created.created && !created.canceled, "not created: {created:?}");
     Ok((requests, events))
 }
@@ -254,10 +237,7 @@ async fn administer(shared: Arc<Shared>, home: usize) {
         let mut cluster = ClusterClient::new(visit.client().channel());
         let list = async {
             let request = led(MemberListRequest { linearizable: true });
-            let members = timeout(DEADLINE, cluster.member_list(request))
-                .await??
-                .into_inner()
-                .members;
+            let members = answer(DEADLINE, cluster.member_list(request)).await?.members;
             ensure!(members.len() > 1, "members are missing: {members:?}");
             Ok(())
         };
@@ -269,10 +249,10 @@ async fn administer(shared: Arc<Shared>, home: usize) {
             options: Some(UserAddOptions { no_password: true }),
             ..AuthUserAddRequest::default()
         };
-        let added = async { Ok(timeout(DEADLINE, auth.user_add(add)).await??) };
+        let added = answer(DEADLINE, auth.user_add(add));
         shared.call(&visit, "user add", added).await;
         let delete = AuthUserDeleteRequest { name: name.clone() };
-        let deleted = async { Ok(timeout(DEADLINE, auth.user_delete(delete)).await??) };
+        let deleted = answer(DEADLINE, auth.user_delete(delete));
         shared.call(&visit, "user delete", deleted).await;
         if home == 0 {
             shared.call(&visit, "compaction", compact(&visit)).await;

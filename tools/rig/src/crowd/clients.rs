@@ -8,16 +8,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3lockpb::LockRequest;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
+use quorate_harness::client::{put_request, watch_request};
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 use tonic::codec::CompressionEncoding;
 
-use super::target::{Target, first_keys, log_in, next_piece, put};
+use super::target::{Target, first_keys, log_in, next_piece};
 
 /// The running clients.
 pub(crate) struct Crowd {
@@ -159,11 +159,8 @@ async fn watch(
     target: &Target,
     creates: Vec<WatchCreateRequest>,
 ) -> anyhow::Result<tonic::Streaming<WatchResponse>> {
-    let request = |create| WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
     let client = WatchClient::with_interceptor(target.connect(HOST).await?, target.clone());
-    let requests = futures::stream::iter(creates).map(request);
+    let requests = futures::stream::iter(creates).map(watch_request);
     Ok(client
         .max_decoding_message_size(usize::MAX)
         .watch(requests)
@@ -228,7 +225,7 @@ async fn read_compressed(target: Target) -> anyhow::Result<()> {
 async fn put_large(target: Target) -> anyhow::Result<()> {
     let (kv, request) = (
         target.kv(target.connect(HOST).await?),
-        put("large/0", vec![7; 1_000_000]),
+        put_request("large/0", vec![7; 1_000_000]),
     );
     futures::future::try_join_all((0..10).map(|_| async { kv.clone().put(request.clone()).await })).await?;
     sleep(STAY / 3).await;

@@ -15,6 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::program::Program;
 use crate::row;
+use quorate_harness::client::put_request;
 use quorate_harness::cluster::{Cluster, Limits};
 use target::Target;
 
@@ -99,7 +100,7 @@ async fn measure(kv: &mut target::Kv, time: Duration) -> anyhow::Result<Histogra
     let (mut histogram, end) = (Histogram::new(3)?, Instant::now() + time);
     while Instant::now() < end {
         let begun = Instant::now();
-        kv.put(target::put("good", vec![7; 256])).await?;
+        kv.put(put_request("good", vec![7; 256])).await?;
         let get = RangeRequest {
             key: "good".into(),
             ..Default::default()

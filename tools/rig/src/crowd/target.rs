@@ -10,6 +10,7 @@ use prost::Message;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::*;
+use quorate_harness::client::put_request;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::body::Body;
@@ -37,7 +38,7 @@ impl Target {
         for number in 0..keys {
             let value = format!("{number:08}").repeat(VALUE_BYTES / 8);
             KvClient::new(channel.clone())
-                .put(put(&key(number), value))
+                .put(put_request(&key(number), value))
                 .await?;
         }
         let (mut auth, root) = (AuthClient::new(channel.clone()), || "root".to_owned());
@@ -144,14 +145,6 @@ pub(crate) async fn log_in(channel: Channel) -> anyhow::Result<String> {
 pub(crate) async fn next_piece(body: &mut Body) -> anyhow::Result<Option<Bytes>> {
     let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
     Ok(frame.transpose()?.and_then(|frame| frame.into_data().ok()))
-}
-
-pub(crate) fn put(key: &str, value: impl Into<Bytes>) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        ..Default::default()
-    }
 }
 
 /// The range of the first keys of the list.

@@ -1,6 +1,5 @@
 //! Conditions under which all members work, but late. Each sets in without warning, after a quiet time.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,8 +9,8 @@ use quorate_harness::cluster::Cluster;
 use quorate_harness::verify::{agreement, check_record};
 use quorate_harness::workload::Workload;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -32,7 +31,10 @@ pub(super) enum Strain {
 pub(super) async fn run(mut cluster: Cluster, strain: Strain, options: &Options) -> anyhow::Result<()> {
     let jitter = Jitter::default();
     if strain == Strain::Jitter {
-        jitter.interpose(&mut cluster).await?;
+        let jitter = jitter.clone();
+        cluster
+            .interpose(move |near, far| jitter.clone().relay(near, far))
+            .await?;
     }
     let first = term(&mut cluster).await?;
     sleep(QUIET).await;
@@ -68,30 +70,9 @@ struct Jitter {
 }
 
 impl Jitter {
-    /// Restarts each member behind a relay, which listens at the member's address for peers.
-    async fn interpose(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        (0..cluster.size()).try_for_each(|node| cluster.kill(node))?;
-        for node in 0..cluster.size() {
-            let advertised: SocketAddr = cluster.peer_url(node).trim_start_matches("http://").parse()?;
-            let behind = SocketAddr::new(advertised.ip(), advertised.port() + 1);
-            tokio::spawn(self.clone().relay(TcpListener::bind(advertised).await?, behind));
-            cluster.restart_with(node, &["--listen-peer-urls", &format!("http://{behind}")])?;
-        }
-        Ok(())
-    }
-
-    async fn relay(self, listener: TcpListener, behind: SocketAddr) -> std::io::Result<()> {
-        loop {
-            let (near, _) = listener.accept().await?;
-            let Ok(far) = TcpStream::connect(behind).await else {
-                continue;
-            };
-            near.set_nodelay(true)?;
-            far.set_nodelay(true)?;
-            let (near, far) = (near.into_split(), far.into_split());
-            tokio::spawn(self.clone().carry(near.0, far.1));
-            tokio::spawn(self.clone().carry(far.0, near.1));
-        }
+    async fn relay(self, near: TcpStream, far: TcpStream) {
+        let (near, far) = (near.into_split(), far.into_split());
+        tokio::join!(self.clone().carry(near.0, far.1), self.carry(far.0, near.1));
     }
 
     async fn carry(self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {

@@ -7,11 +7,10 @@
 use super::load::{Data, Timing};
 use super::members::Members;
 use crate::row;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use quorate_harness::client::{Client, Consistency};
 use quorate_harness::cluster::{Cluster, Place};
 use quorate_harness::eventually;
-use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
@@ -87,13 +86,13 @@ struct Turns<'a> {
 
 impl Turns<'_> {
     async fn round(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
-        signal(self.control.0, Signal::STOP)?;
+        for_all(self.control.0, Cluster::freeze)?;
         let measured = self.puts(self.measured.1, TURN).await?;
-        signal(self.measured.0, Signal::STOP)?;
+        for_all(self.measured.0, Cluster::freeze)?;
         self.sync_for(TURN / 5)?;
-        signal(self.control.0, Signal::CONT)?;
+        for_all(self.control.0, Cluster::thaw)?;
         let control = self.puts(self.control.1, TURN / 2).await?;
-        signal(self.measured.0, Signal::CONT)?;
+        for_all(self.measured.0, Cluster::thaw)?;
         phase.ratios.push(measured.rate() / control.rate());
         phase.measured.add(&measured)?;
         phase.control.add(&control)
@@ -148,12 +147,8 @@ impl Phase {
     }
 }
 
-fn signal(cluster: &Cluster, signal: Signal) -> anyhow::Result<()> {
-    (0..cluster.size()).try_for_each(|node| {
-        let process =
-            Pid::from_raw(cluster.process_id(node)?.try_into()?).context("no process has the id 0")?;
-        Ok(kill_process(process, signal)?)
-    })
+fn for_all(cluster: &Cluster, signal: fn(&Cluster, usize) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    (0..cluster.size()).try_for_each(|node| signal(cluster, node))
 }
 
 const TURN: Duration = Duration::from_secs(1);

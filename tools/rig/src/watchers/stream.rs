@@ -6,12 +6,13 @@ use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use hdrhistogram::Histogram;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
-use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_etcd_api::mvccpb::Event;
 use quorate_etcd_api::mvccpb::event::EventType;
+use quorate_harness::client::watch_request;
+use quorate_harness::lock;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -88,9 +89,7 @@ impl Watcher {
             watch_id: id,
             ..WatchCreateRequest::default()
         };
-        WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        }
+        watch_request(create)
     }
 
     /// Fails if it is not the next event of what is watched.
@@ -268,10 +267,6 @@ fn ask(
     }
     *asked = wanted.max(*asked);
     Ok(())
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const PAUSE: Duration = Duration::from_millis(50);
