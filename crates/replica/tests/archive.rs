@@ -11,7 +11,7 @@ use quorate::health::Cause;
 use quorate::{BackupError, Config, Large, LocalNetwork, Machine, Replica, Typed};
 
 use crate::backup::{Texts, alone};
-use crate::common::{Cluster, Journal, Scratch, eventually};
+use crate::common::{Cluster, Journal, Scratch, eventually, until};
 
 pub(crate) fn archive_in(folder: &Path) -> ArchiveConfig {
     ArchiveConfig::new(folder.to_str().unwrap()).unwrap()
@@ -36,12 +36,10 @@ pub(crate) async fn shipped<M: Machine>(node: &Replica<M>, archive: &ArchiveConf
 }
 
 async fn trouble<M: Machine>(node: &Replica<M>, words: &str) {
-    eventually(words, || async {
+    until(words, async || {
         let verdict = node.health();
         let mut findings = verdict.findings.iter();
-        findings
-            .any(|it| it.cause == Cause::BackupBehind && it.detail.contains(words))
-            .then_some(())
+        findings.any(|it| it.cause == Cause::BackupBehind && it.detail.contains(words))
     })
     .await;
 }
@@ -50,10 +48,8 @@ async fn trouble<M: Machine>(node: &Replica<M>, words: &str) {
 async fn the_next_leader_continues_the_lineage_and_a_restored_cluster_begins_the_next_one() {
     let (mut cluster, folder) = (Cluster::prepare(3, 3, |config| config), Scratch::new());
     let archive = archive_in(folder.path());
-    let start = |cluster: &mut Cluster, node| {
-        let started = cluster.config(node).archive(archive.clone()).start::<Journal>();
-        cluster.nodes.insert(node, started.unwrap());
-    };
+    let start =
+        |cluster: &mut Cluster, node| cluster.start_from(cluster.config(node).archive(archive.clone()));
     (1..=3).for_each(|node| start(&mut cluster, node));
     let first = cluster.leader().await;
     cluster.all_have_met().await;
@@ -65,8 +61,8 @@ async fn the_next_leader_continues_the_lineage_and_a_restored_cluster_begins_the
     cluster.write(second, 3).await;
     shipped(cluster.node(second), &archive, 1).await;
     let follower = cluster.node(cluster.follower().await);
-    eventually("a follower knows that all is safe", || async {
-        (follower.health().backup_lag == Some(Duration::ZERO)).then_some(())
+    until("a follower knows that all is safe", async || {
+        follower.health().backup_lag == Some(Duration::ZERO)
     })
     .await;
 

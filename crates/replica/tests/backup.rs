@@ -13,7 +13,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, Journal, LOG, PATIENCE, Scratch, logged};
+use crate::common::{Cluster, Journal, LOG, PATIENCE, Scratch, assert_says, logged};
 
 /// A text for each number, on disk. A command without a text removes one, and returns it.
 #[derive(Default, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
     assert_eq!(verify(&file).unwrap(), saved);
     assert_eq!(fs::read_dir(files.path()).unwrap().count(), 1);
     cluster.write(leader, 3).await;
-    let old = cluster.node(leader).status().await.unwrap();
+    let old = cluster.status(leader).await;
 
     for node in [1, 2] {
         cluster.stop_node(node).await;
@@ -78,7 +78,7 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
     }
     cluster.write(1, 4).await;
     assert_eq!(cluster.node(2).read(()).await.unwrap(), [1, 2, 4]);
-    let new = cluster.node(1).status().await.unwrap();
+    let new = cluster.status(1).await;
     assert!(
         new.term > old.term && new.snapshot.index > old.last.index,
         "{new:?}"
@@ -152,10 +152,7 @@ async fn a_stopped_directory_gives_its_snapshot_its_log_and_its_sessions() {
 
     alone(&path("new")).restore(path("backup")).unwrap();
     let plain = alone(&path("new")).start::<Journal>().unwrap_err();
-    assert!(
-        plain.to_string().contains("`Config::start_with_sessions`"),
-        "{plain}"
-    );
+    assert_says(&plain, &["`Config::start_with_sessions`"]);
     let node = start("new").unwrap();
     assert_eq!(node.open_session().await.unwrap().propose(8).await, Ok(3));
     assert_eq!(node.read(()).await.unwrap(), [5, 777, 8]);
@@ -332,10 +329,7 @@ async fn the_log_of_an_earlier_release_shows_whether_it_has_sessions() {
     let wrong = plain.clone().start_with_sessions::<Journal>(limits).unwrap_err();
     assert!(wrong.to_string().contains("`Config::start`"), "{wrong}");
     let wrong = sessions.clone().start::<Journal>().unwrap_err();
-    assert!(
-        wrong.to_string().contains("`Config::start_with_sessions`"),
-        "{wrong}"
-    );
+    assert_says(&wrong, &["`Config::start_with_sessions`"]);
     let plain = plain.start::<Journal>().unwrap();
     let sessions = sessions.start_with_sessions::<Journal>(limits).unwrap();
     assert_eq!(plain.read(()).await.unwrap(), [1]);

@@ -1,12 +1,9 @@
 //! Client sessions with real nodes: a counter applies each command once, whichever node is killed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{PATIENCE, Scratch, eventually};
-use quorate::sessions::{Command, Refusal, Reply, Seq, TimeToLive};
+use crate::common::{Cluster, PATIENCE, eventually, until};
+use quorate::sessions::{Command, Refusal, Reply, Seq, SessionId, TimeToLive};
 use quorate::{
     Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, StateMachine, Typed,
 };
@@ -32,77 +29,41 @@ impl StateMachine for Counter {
     }
 }
 
-type Node = Replica<Sessions<Typed<Counter>>>;
-
-struct Cluster {
-    listeners: BTreeMap<u64, Arc<TcpListener>>,
-    directory: Scratch,
-    limits: SessionLimits,
-    nodes: BTreeMap<u64, Node>,
-}
-
-impl Cluster {
-    fn start(size: u64, limits: SessionLimits) -> Self {
-        let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
-        let mut cluster = Self {
-            listeners: (1..=size).map(listener).collect(),
-            directory: Scratch::new(),
-            limits,
-            nodes: BTreeMap::new(),
-        };
-        (1..=size).for_each(|node| cluster.start_node(node));
-        cluster
-    }
-
-    fn start_node(&mut self, node: u64) {
-        let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
-        let peers = self
-            .listeners
-            .iter()
-            .map(|(node, listener)| (*node, address(listener)));
-        let mut config = Config::new(node).peers(peers);
-        config.data_dir = self.directory.path().join(node.to_string());
-        config.listener = Some(Arc::clone(&self.listeners[&node]));
-        config.request_timeout = PATIENCE;
+/// Starts counters with sessions, which make snapshots often.
+fn start(size: u64, limits: SessionLimits) -> Cluster<Sessions<Typed<Counter>>> {
+    let settings = |mut config: Config| {
+        config.learn_patience = None;
         config.snapshots.every_entries = 50;
         config.limits.retained_entries = 2;
-        let started = config.start_with_sessions::<Counter>(self.limits).unwrap();
-        self.nodes.insert(node, started);
-    }
+        config
+    };
+    let start = move |config: Config| config.start_with_sessions::<Counter>(limits).unwrap();
+    let mut cluster = Cluster::prepare_for(size, size, settings, start);
+    (1..=size).for_each(|node| cluster.start_node(node));
+    cluster
+}
 
-    async fn leader(&self) -> u64 {
-        eventually("a running node leads and all know it", || async {
-            let leaders = self
-                .nodes
-                .values()
-                .map(|node| node.watch_status().borrow().leader);
-            let leaders: BTreeSet<Option<NodeId>> = leaders.collect();
-            match leaders.into_iter().collect::<Vec<_>>()[..] {
-                [Some(NodeId(leader))] if self.nodes.contains_key(&leader) => Some(leader),
-                _ => None,
-            }
-        })
-        .await
-    }
-
-    async fn follower(&self) -> u64 {
-        let leader = self.leader().await;
-        *self.nodes.keys().find(|node| **node != leader).unwrap()
-    }
-
-    async fn all_count(&self, expected: u64) {
-        for (id, node) in &self.nodes {
-            eventually(&format!("n{id} counts {expected}"), || async {
-                (node.read_local(()).await.unwrap() == expected).then_some(())
-            })
-            .await;
-        }
-    }
+/// Opens a session without a handle, and returns it with its first request.
+async fn first_request(
+    node: &Replica<Sessions<Typed<Counter>>>,
+    ttl: TimeToLive,
+    command: u64,
+) -> (SessionId, Command<u64>) {
+    let Reply::Opened(session) = node.propose(Command::Open { ttl }).await.unwrap() else {
+        panic!("it is opened");
+    };
+    let request = Command::Apply {
+        session,
+        seq: Seq(1),
+        acknowledged_below: Seq(1),
+        command,
+    };
+    (session, request)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposals() {
-    let mut cluster = Cluster::start(3, SessionLimits::default());
+    let mut cluster = start(3, SessionLimits::default());
     let entry = cluster.follower().await;
     let session = cluster.nodes[&entry].open_session().await.unwrap();
     let mut expected = 0;
@@ -127,9 +88,7 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
                 let other = NodeId(*cluster.nodes.keys().find(|node| **node != entry).unwrap());
                 let _ = cluster.nodes[&entry].transfer_leadership(other).await;
             }
-            false => {
-                cluster.nodes.remove(&leader).unwrap().shutdown().await;
-            }
+            false => cluster.stop_node(leader).await,
         }
         let counts = requests.join_all().await;
         assert!(counts.iter().all(Result::is_ok), "round {round}: {counts:?}");
@@ -139,37 +98,26 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
             cluster.start_node(leader);
         }
     }
-    cluster.all_count(expected).await;
+    for (id, node) in &cluster.nodes {
+        let is_exact = async || node.read_local(()).await.unwrap() == expected;
+        until(&format!("n{id} counts {expected}"), is_exact).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_repeated_after_a_snapshot_by_a_restarted_node_is_applied_once() {
-    let mut cluster = Cluster::start(1, SessionLimits::default());
+    let mut cluster = start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
-    let Reply::Opened(session) = node
-        .propose(Command::Open {
-            ttl: TimeToLive::new(PATIENCE),
-        })
-        .await
-        .unwrap()
-    else {
-        panic!("it is opened");
-    };
-    let request = Command::Apply {
-        session,
-        seq: Seq(1),
-        acknowledged_below: Seq(1),
-        command: 5,
-    };
+    let (_, request) = first_request(node, TimeToLive::new(PATIENCE), 5).await;
     assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(5));
     for _ in 0..120 {
         node.propose(Command::Plain(1)).await.unwrap();
     }
-    eventually("a snapshot is saved", || async {
-        (node.status().await.unwrap().snapshot.index.0 > 50).then_some(())
+    until("a snapshot is saved", async || {
+        node.status().await.unwrap().snapshot.index.0 > 50
     })
     .await;
-    cluster.nodes.remove(&1).unwrap().shutdown().await;
+    cluster.stop_node(1).await;
     cluster.start_node(1);
     let node = &cluster.nodes[&1];
     assert_eq!(
@@ -186,7 +134,7 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
         max_sessions: 1,
         ..SessionLimits::default()
     };
-    let cluster = Cluster::start(3, limits);
+    let cluster = start(3, limits);
     let node = &cluster.nodes[&cluster.follower().await];
     let ttl = TimeToLive::new(Duration::from_secs(2));
     let session = eventually("the first session is opened", || async {
@@ -220,18 +168,9 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_without_a_sign_of_life_expires_and_says_so() {
-    let cluster = Cluster::start(3, SessionLimits::default());
+    let cluster = start(3, SessionLimits::default());
     let node = &cluster.nodes[&cluster.follower().await];
-    let ttl = TimeToLive::MIN;
-    let Reply::Opened(session) = node.propose(Command::Open { ttl }).await.unwrap() else {
-        panic!("it is opened");
-    };
-    let request = Command::Apply {
-        session,
-        seq: Seq(1),
-        acknowledged_below: Seq(1),
-        command: 1,
-    };
+    let (session, request) = first_request(node, TimeToLive::MIN, 1).await;
     assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(1));
     // Each question is a sign of life, so each waits longer for the end.
     let mut silence = Duration::from_secs(4);
@@ -250,7 +189,7 @@ async fn a_session_without_a_sign_of_life_expires_and_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handle_whose_session_has_ended_goes_on_with_one_new_session() {
-    let cluster = Cluster::start(1, SessionLimits::default());
+    let cluster = start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
     let session = node.open_session().await.unwrap();
     assert_eq!(
@@ -280,7 +219,7 @@ async fn a_handle_whose_session_has_ended_goes_on_with_one_new_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_log_does_not_grow() {
-    let cluster = Cluster::start(1, SessionLimits::default());
+    let cluster = start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
     node.wait_for_version(1).await.unwrap();
     // The version is followed by one comparison of the members.
@@ -291,8 +230,8 @@ async fn an_idle_log_does_not_grow() {
     })
     .await;
     let _session = node.open_session().await.unwrap();
-    eventually("time passes", || async {
-        (node.status().await.unwrap().last.index.0 >= before.index.0 + 3).then_some(())
+    until("time passes", async || {
+        node.status().await.unwrap().last.index.0 >= before.index.0 + 3
     })
     .await;
 }

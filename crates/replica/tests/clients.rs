@@ -5,24 +5,22 @@ use std::time::Duration;
 
 use quorate::sessions::{Command, Seq, SessionId};
 use quorate::{
-    Client, ClientConfig, ClientError, ClientOf, ClientPort, Config, LocalNetwork, Replica,
-    ReplicaWithSessions, SessionLimits, Sessions, StateMachine, Typed,
+    Client, ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork, Replica, ReplicaWithSessions,
+    SessionLimits, Sessions, StateMachine, Typed,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::common::{Journal, PATIENCE, eventually};
+use crate::common::{Journal, PATIENCE, eventually, local_config, until};
 
 type Node = ReplicaWithSessions<Journal>;
 
 fn start(size: u64) -> Vec<Node> {
     let network = LocalNetwork::new();
     let start = |id| {
-        let mut config = Config::new(id).peers((1..=size).map(|id| (id, "unused")));
-        config.request_timeout = PATIENCE;
         let machine = Sessions::new(Typed::default(), SessionLimits::default());
-        Replica::start_local(config, machine, &network).unwrap()
+        Replica::start_local(local_config(id, 1..=size), machine, &network).unwrap()
     };
     (1..=size).map(start).collect()
 }
@@ -38,11 +36,11 @@ fn settings(addresses: &[SocketAddr]) -> ClientConfig {
 }
 
 /// The reason why a client with these settings is not served. It does not depend on how fast the member answers.
-async fn refused_with(mut config: ClientConfig, words: &[&str]) {
+async fn refused_with(mut config: ClientConfig, words: &str) {
     config.request_timeout = Duration::from_millis(300);
-    eventually(&format!("a client is told {words:?}"), || async {
+    until(&format!("a client is told {words:?}"), async || {
         let error = config.clone().connect::<Journal>().await.unwrap_err().to_string();
-        words.iter().any(|word| error.contains(word)).then_some(())
+        error.contains(words)
     })
     .await;
 }
@@ -117,11 +115,7 @@ async fn a_client_with_other_types_or_settings_is_told_so() {
             "{error:?}"
         );
     }
-    refused_with(
-        settings(&[address]).cluster_name("another"),
-        &["member of cluster"],
-    )
-    .await;
+    refused_with(settings(&[address]).cluster_name("another"), "member of cluster").await;
     let nowhere = ClientConfig::new(["http://host"]).connect::<Journal>().await;
     assert!(matches!(nowhere, Err(ClientError::Config { .. })), "{nowhere:?}");
 }
@@ -180,15 +174,12 @@ async fn a_port_limits_its_connections_and_ends_with_its_node() {
     port.max_connections = 1;
     let address = node.serve_clients(port).await.unwrap();
     let first = settings(&[address]).connect::<Journal>().await.unwrap();
-    refused_with(settings(&[address]), &["did not greet"]).await;
+    refused_with(settings(&[address]), "did not greet").await;
     drop(first);
     let second = settings(&[address]).connect::<Journal>().await.unwrap();
     assert_eq!(second.propose(1).await, Ok(1));
     drop(node);
-    eventually("the connection is closed", || async {
-        second.member().is_none().then_some(())
-    })
-    .await;
+    until("the connection is closed", async || second.member().is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,9 +224,7 @@ async fn a_query_that_takes_longer_than_the_first_attempt_is_answered() {
         }
     }
     let machine = Sessions::new(Typed::<Slow>::default(), SessionLimits::default());
-    let mut config = Config::new(1).peers([(1, "unused")]);
-    config.request_timeout = PATIENCE;
-    let node = Replica::start_local(config, machine, &LocalNetwork::new()).unwrap();
+    let node = Replica::start_local(local_config(1, [1]), machine, &LocalNetwork::new()).unwrap();
     let address = node.serve_clients(any_port()).await.unwrap();
     let client = settings(&[address]).connect::<Slow>().await.unwrap();
     assert_eq!(client.read(()).await, Ok(()));
@@ -259,20 +248,12 @@ async fn a_port_with_tls_serves_only_clients_of_its_authority() {
     assert_eq!(client.connect::<Journal>().await.unwrap().propose(1).await, Ok(1));
 
     let stranger = theirs.issue(path, "stranger", &Leaf::named("stranger"));
-    refused_with(
-        config.clone().tls(ClientTls::mutual(stranger, &trusted)),
-        &["did not greet"],
-    )
-    .await;
-    refused_with(
-        config.clone().tls(ClientTls::trusting(&trusted)),
-        &["did not greet"],
-    )
-    .await;
-    refused_with(
-        config.clone().tls(ClientTls::mutual(pair, untrusted)),
-        &["certificate"],
-    )
-    .await;
-    refused_with(config, &["use TLS"]).await;
+    for (tls, words) in [
+        (ClientTls::mutual(stranger, &trusted), "did not greet"),
+        (ClientTls::trusting(&trusted), "did not greet"),
+        (ClientTls::mutual(pair, untrusted), "certificate"),
+    ] {
+        refused_with(config.clone().tls(tls), words).await;
+    }
+    refused_with(config, "use TLS").await;
 }

@@ -1,11 +1,9 @@
 //! A full disk: the node waits for room, and goes on.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, Node, PATIENCE, eventually};
+use crate::common::{Cluster, Node, PATIENCE, until};
 use quorate::health::Cause;
-use quorate::{Replica, Typed};
 use quorate_wal::MemDisk;
 use tokio::time::timeout;
 
@@ -14,12 +12,10 @@ async fn propose_while_there_is_room(node: &Node, mut value: u64) -> (u64, tokio
     loop {
         let proposer = node.clone();
         let mut proposal = tokio::spawn(async move { proposer.propose(value).await.unwrap() });
-        let waits_for_room = eventually("the proposal ends or waits for room", || async {
+        let waits_for_room = until("the proposal ends or waits for room", async || {
             let verdict = node.health();
             let mut obstacles = verdict.obstacles();
-            obstacles
-                .any(|finding| finding.cause == Cause::DiskFull)
-                .then_some(())
+            obstacles.any(|finding| finding.cause == Cause::DiskFull)
         });
         tokio::select! {
             biased;
@@ -40,13 +36,8 @@ async fn a_node_whose_disk_is_full_waits_and_goes_on_by_itself() {
         config.limits.retained_entries = 10;
         config
     });
-    cluster.stop_node(1).await;
     let disk = MemDisk::new();
-    let start = || {
-        let (machine, disk) = (Typed::<Journal>::default(), Arc::new(disk.clone()));
-        Replica::start_on_disk(cluster.config(1), machine, disk).unwrap()
-    };
-    let node = start();
+    let node = cluster.move_to_disk(1, disk.clone()).await;
     for value in 0..20 {
         node.propose(value).await.unwrap();
     }
@@ -69,23 +60,21 @@ async fn a_node_whose_disk_is_full_waits_and_goes_on_by_itself() {
         .unwrap();
 
     // A start needs no room either, once the log has its reserve again.
-    eventually("the log has its reserve", || async {
-        node.disk_room().unwrap().has_log_reserve.then_some(())
+    until("the log has its reserve", async || {
+        node.disk_room().unwrap().has_log_reserve
     })
     .await;
     node.shutdown().await;
     disk.set_capacity(0);
-    let node = start();
+    let node = cluster.move_to_disk(1, disk.clone()).await;
     assert_eq!(node.read(()).await.unwrap(), (0..value + 200).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_was_asked_for_is_written_once_there_is_room() {
     let mut cluster = Cluster::start(1);
-    cluster.stop_node(1).await;
     let disk = MemDisk::new();
-    let (machine, own) = (Typed::<Journal>::default(), Arc::new(disk.clone()));
-    let node = Replica::start_on_disk(cluster.config(1), machine, own).unwrap();
+    let node = cluster.move_to_disk(1, disk.clone()).await;
     for value in 0..20 {
         node.propose(value).await.unwrap();
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Journal, Node, PATIENCE, eventually};
+use crate::common::{Journal, Node, PATIENCE, assert_says, eventually, local_config};
 use quorate::{
     Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
 };
@@ -13,9 +13,8 @@ fn start(node: u64, network: &LocalNetwork) -> Node {
 }
 
 fn config(node: u64) -> Config {
-    let mut config = Config::new(node).peers([1, 2, 3].map(|node| (node, "nowhere")));
+    let mut config = local_config(node, 1..=3);
     config.tick = Duration::from_millis(10);
-    config.request_timeout = PATIENCE;
     config.limits.retained_entries = 10;
     config.limits.window_bytes = 100;
     config.snapshots = SnapshotPolicy {
@@ -94,8 +93,7 @@ async fn with_leases_every_node_answers_at_every_consistency() {
         // The next leader must have a lease of its own, and what the one before acknowledged.
         if round == 0 {
             nodes.remove(place).shutdown().await;
-            let lives = |status: &Arc<Status>| status.leader.is_some_and(|other| other != leader);
-            nodes[0].watch_status().wait_for(lives).await.unwrap();
+            follows_another_than(&nodes[0], leader).await;
         }
     }
 }
@@ -195,15 +193,12 @@ impl quorate::StateMachine for EvenOnly {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_panics_is_told_where_and_what_to_do() {
-    let mut config = Config::new(1).peers([(1, "nowhere")]);
+    let mut config = local_config(1, [1]);
     config.tick = Duration::from_millis(10);
-    config.request_timeout = PATIENCE;
     let machine = Typed::<EvenOnly>::default();
     let node = Replica::start_local(config, machine, &LocalNetwork::new()).unwrap();
     node.propose(2).await.unwrap();
     node.propose(3).await.unwrap_err();
     let why = node.closed().await.to_string();
-    for part in ["panicked at entry ", "correct `apply` and start again"] {
-        assert!(why.contains(part), "{part:?} is missing in: {why}");
-    }
+    assert_says(why, &["panicked at entry ", "correct `apply` and start again"]);
 }

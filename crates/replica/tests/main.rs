@@ -11,6 +11,7 @@ mod cluster;
 mod common;
 mod disk;
 mod full;
+mod hooked_disk;
 mod hostile;
 mod local;
 mod managed;

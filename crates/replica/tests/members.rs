@@ -4,14 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, PATIENCE, eventually, small_snapshots};
+use crate::common::{Cluster, PATIENCE, assert_says, eventually, small_snapshots, until};
 use quorate::{
-    ChangeStage, Config, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError, ReadError,
-    ReconfigureError, Rejection, inquire,
+    ChangeStage, Config, Configuration, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError,
+    ReadError, ReconfigureError, Rejection, Target, inquire,
 };
 
 fn info(cluster: &Cluster, node: u64) -> MemberInfo {
     MemberContext::at(format!("node{node}"), cluster.address(node)).into_info()
+}
+
+/// The members with node 4 as one more voter.
+fn with_fourth(cluster: &Cluster, members: &Configuration) -> Result<Target, ReconfigureError> {
+    Ok(Target::of(members).with_voter(NodeId(4), info(cluster, 4))?)
 }
 
 /// Starts a node that knows only its address and two members to ask.
@@ -25,14 +30,13 @@ fn join(cluster: &mut Cluster, node: u64) {
         MemberKind::Witness => [introduced.node].into(),
         MemberKind::Full => [].into(),
     };
-    let started = config.start::<Journal>().unwrap();
-    cluster.nodes.insert(node, started);
+    cluster.start_from(config);
 }
 
 async fn voters(cluster: &Cluster, node: u64) -> Vec<u64> {
     // A change that has ended on another node may not have reached this one yet.
     cluster.node(node).read(()).await.unwrap();
-    let status = cluster.node(node).status().await.unwrap();
+    let status = cluster.status(node).await;
     let members = &status.configuration;
     assert!(members.pending().is_none(), "{members}");
     members.voters().iter().map(|node| node.0).collect()
@@ -67,7 +71,7 @@ async fn replaced_while_written_to(settings: fn(Config) -> Config) {
         tokio::spawn(async move { node.replace(NodeId(3), NodeId(4), info).await })
     };
     eventually("node 4 is expected", || async {
-        let status = cluster.node(1).status().await.unwrap();
+        let status = cluster.status(1).await;
         status
             .reconfiguration()
             .filter(|change| change.stage == ChangeStage::CatchingUp)
@@ -117,10 +121,7 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
     };
     let promote = || async { cluster.node(1).add_voter(NodeId(4), preferred.clone()).await.ok() };
     eventually("node 4 votes", promote).await;
-    eventually("node 4 leads", || async {
-        (cluster.leader().await == 4).then_some(())
-    })
-    .await;
+    until("node 4 leads", async || cluster.leader().await == 4).await;
     cluster.start_node(3);
     eventually("node 3 has caught up", || async {
         cluster.node(3).read(()).await.ok()
@@ -148,10 +149,7 @@ async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_dama
     };
     for node in 1..=3 {
         let named = |file: &std::path::Path| !file.to_string_lossy().contains("/00000000000000000000-");
-        eventually("a snapshot of the state", || async {
-            named(&newest(&cluster, node)).then_some(())
-        })
-        .await;
+        until("a snapshot of the state", async || named(&newest(&cluster, node))).await;
         let file = newest(&cluster, node);
         let mut bytes = std::fs::read(&file).unwrap();
         // Of the chunks, which are read only when they are sent.
@@ -163,9 +161,9 @@ async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_dama
         let (node, info) = (cluster.node(1).clone(), info(&cluster, 4));
         tokio::spawn(async move { node.add_voter(NodeId(4), info).await })
     };
-    eventually("node 4 is expected", || async {
-        let status = cluster.node(1).status().await.unwrap();
-        status.configuration.is_member(NodeId(4)).then_some(())
+    until("node 4 is expected", async || {
+        let status = cluster.status(1).await;
+        status.configuration.is_member(NodeId(4))
     })
     .await;
     join(&mut cluster, 4);
@@ -185,7 +183,7 @@ async fn a_replacement_is_called_off_by_removing_the_newcomer() {
         let (node, info) = (cluster.node(asked).clone(), info(&cluster, 4));
         let replace = tokio::spawn(async move { node.replace(NodeId(1), NodeId(4), info).await });
         eventually("node 4 is expected", || async {
-            let status = cluster.node(asked).status().await.unwrap();
+            let status = cluster.status(asked).await;
             let is_committed = status.configuration_index <= status.commit_index;
             status.reconfiguration().filter(|_| is_committed)
         })
@@ -207,24 +205,17 @@ async fn a_restart_needs_no_addresses_but_those_in_the_log() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
     cluster.write(2, 1).await;
     cluster.all_serve().await;
-    let node = cluster.node(1).clone();
-    let begun = node
-        .change_members(|members| {
-            let target = quorate::Target::of(members);
-            target
-                .with_voter(NodeId(4), info(&cluster, 4))
-                .map_err(ReconfigureError::from)
-        })
-        .await
-        .unwrap();
+    let begun = cluster
+        .node(1)
+        .change_members(|members| with_fourth(&cluster, members));
+    let begun = begun.await.unwrap();
     join(&mut cluster, 4);
     begun.done().await.unwrap();
     for node in 1..=4 {
         cluster.stop_node(node).await;
         let mut config = cluster.config(node);
         config.peers.retain(|peer, _| *peer == NodeId(node));
-        let started = config.start::<Journal>().unwrap();
-        cluster.nodes.insert(node, started);
+        cluster.start_from(config);
     }
     cluster.leader().await;
     cluster.write(4, 2).await;
@@ -260,10 +251,7 @@ async fn a_member_that_was_removed_while_it_was_down_ends_when_it_is_told() {
     cluster.start_node(3);
     let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
     let stopped = ended.expect("it dials on, although it was removed");
-    assert!(
-        stopped.to_string().contains("removed from the cluster"),
-        "{stopped}"
-    );
+    assert_says(&stopped, &["removed from the cluster"]);
     cluster.write(1, 3).await;
 }
 
@@ -272,12 +260,7 @@ async fn a_newcomer_that_never_comes_can_be_given_up() {
     let cluster = Cluster::start_of(4, 3, |config| config);
     cluster.write(2, 1).await;
     let node = cluster.node(2);
-    let add = |members: &quorate::Configuration| {
-        let target = quorate::Target::of(members);
-        target
-            .with_voter(NodeId(4), info(&cluster, 4))
-            .map_err(ReconfigureError::from)
-    };
+    let add = |members: &Configuration| with_fourth(&cluster, members);
     let begun = node.change_members(add).await.unwrap();
     // Node 3 must have heard of the newcomer.
     cluster.all_serve().await;
@@ -292,22 +275,18 @@ async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
     let mut cluster = Cluster::start_of(4, 3, |config| config);
     cluster.write(1, 1).await;
     cluster.all_serve().await;
-    let before = cluster.node(1).status().await.unwrap().configuration;
-    let target = quorate::Target::of(&before);
-    let target = target.with_voter(NodeId(4), info(&cluster, 4)).unwrap();
+    let before = cluster.status(1).await.configuration;
+    let target = with_fourth(&cluster, &before).unwrap();
     let precondition = || quorate::Precondition::Current(Box::new(before.as_ref().clone()));
-    let first = cluster
-        .node(1)
-        .begin_reconfigure(target.clone(), precondition())
-        .await
-        .unwrap();
+    let begin = |node| {
+        cluster
+            .node(node)
+            .begin_reconfigure(target.clone(), precondition())
+    };
+    let first = begin(1).await.unwrap();
     // The precondition no longer holds. But the node may see the same change under way, and join it.
     let second = loop {
-        match cluster
-            .node(2)
-            .begin_reconfigure(target.clone(), precondition())
-            .await
-        {
+        match begin(2).await {
             Ok(begun) => break begun,
             Err(error) => assert_eq!(error, ReconfigureError::Rejected(Rejection::PreconditionFailed)),
         }

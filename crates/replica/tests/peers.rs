@@ -1,16 +1,14 @@
 //! The reports to an observer about the connections to peers: round trips, lost messages and snapshots.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Journal, Node, PATIENCE, Scratch, eventually};
-use bytes::BytesMut;
-use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES, OLDEST_VERSION, VERSION};
-use quorate::codec::{Frame, Hello, Incarnation, StreamKind, Welcome};
-use quorate::{Config, Delivery, NodeId, Observer, SnapshotDirection};
+use crate::common::line::{Line, hello};
+use crate::common::{Cluster, eventually, small_snapshots, until};
+use quorate::codec::frame::{OLDEST_VERSION, VERSION};
+use quorate::codec::{Frame, Hello, Incarnation, Welcome};
+use quorate::{Delivery, NodeId, Observer, SnapshotDirection};
 
 /// A report to the observer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +48,8 @@ impl Recorder {
     }
 
     async fn has(&self, expected: Seen) {
-        eventually(&format!("{expected:?}"), || async {
-            (self.count(|seen| *seen == expected) > 0).then_some(())
+        until(&format!("{expected:?}"), async || {
+            self.count(|seen| *seen == expected) > 0
         })
         .await;
     }
@@ -89,11 +87,8 @@ impl Observer for Recorder {
 
 /// Node 1 of two. The test plays node 2.
 struct Pair {
-    node: Node,
     seen: Arc<Recorder>,
-    own: TcpListener,
-    address: String,
-    _directory: Scratch,
+    cluster: Cluster,
 }
 
 const OTHER: NodeId = NodeId(2);
@@ -103,24 +98,13 @@ const PING_EVERY: Duration = Duration::from_secs(4);
 
 impl Pair {
     fn start() -> Pair {
-        let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
-        let (listener, own) = (listen(), listen());
-        let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
-        let directory = Scratch::new();
+        let mut cluster = Cluster::prepare(2, 2, |config| config);
         let seen = Arc::new(Recorder::default());
-        let (first, second) = (address(&listener), address(&own));
-        let mut config = Config::new(1)
-            .peers([(1, first.clone()), (2, second)])
-            .data_dir(directory.path().join("1"));
-        config.listener = Some(Arc::new(listener));
+        let mut config = cluster.config(1);
+        config.learn_patience = None;
         config.observer = Some(Arc::clone(&seen) as Arc<dyn Observer>);
-        Pair {
-            node: config.start::<Journal>().unwrap(),
-            seen,
-            own,
-            address: first,
-            _directory: directory,
-        }
+        cluster.start_from(config);
+        Pair { seen, cluster }
     }
 
     /// The stream on which node 1 speaks, welcomed with this version of the protocol.
@@ -131,7 +115,8 @@ impl Pair {
 
     /// As [`Self::welcome`], with a version that need not be one.
     fn welcome_by_any(&self, version: u32) -> Line {
-        let mut line = Line::on(self.own.accept().unwrap().0);
+        let listener = self.cluster.config(2).listener.unwrap();
+        let mut line = Line::on(listener.accept().unwrap().0);
         let Some(Frame::Hello(hello)) = line.hear() else {
             panic!("no hello");
         };
@@ -146,16 +131,11 @@ impl Pair {
 
     /// A stream on which the test speaks to node 1 in this version of the protocol.
     fn dial(&self, version: u32) -> Line {
-        let mut line = Line::on(TcpStream::connect(&self.address).unwrap());
+        let mut line = Line::dial(&self.cluster.address(1));
         line.say(&Frame::Hello(Hello {
             version,
             oldest_version: 1,
-            cluster: ClusterId(1),
-            from: OTHER,
-            to: NodeId(1),
-            incarnation: INCARNATION,
-            stream: StreamKind::Messages,
-            start: None,
+            ..hello()
         }));
         match line.hear() {
             Some(Frame::Welcome(welcome)) => assert_eq!(welcome.version, version),
@@ -165,39 +145,7 @@ impl Pair {
     }
 }
 
-/// The test's end of a connection.
-struct Line {
-    stream: TcpStream,
-    inbound: BytesMut,
-}
-
 impl Line {
-    fn on(stream: TcpStream) -> Line {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let inbound = BytesMut::new();
-        Line { stream, inbound }
-    }
-
-    fn say(&mut self, frame: &Frame) {
-        let mut bytes = BytesMut::new();
-        frame::encode(frame, &mut bytes);
-        self.stream.write_all(&bytes).unwrap();
-    }
-
-    /// The next frame, or `None` if the node has closed the connection.
-    fn hear(&mut self) -> Option<Frame> {
-        loop {
-            if let Some(frame) = frame::decode(&mut self.inbound, MAX_BODY_BYTES).unwrap() {
-                return Some(frame);
-            }
-            let mut buffer = [0; 1024];
-            match self.stream.read(&mut buffer) {
-                Ok(0) | Err(_) => return None,
-                Ok(length) => self.inbound.extend_from_slice(&buffer[..length]),
-            }
-        }
-    }
-
     /// The number of the next ping. Skips messages before it.
     fn ping(&mut self) -> u64 {
         loop {
@@ -292,7 +240,7 @@ async fn what_cannot_be_sent_is_told() {
     assert_eq!(pair.seen.count(|seen| *seen == Seen::Disconnected(OTHER)), 0);
     drop(line);
     pair.seen.has(Seen::Disconnected(OTHER)).await;
-    assert!(pair.node.status().await.is_ok());
+    assert!(pair.cluster.node(1).status().await.is_ok());
 }
 
 /// The reports of the nodes in the cluster below.
@@ -304,19 +252,18 @@ fn seen(node: u64) -> Arc<Recorder> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_told_of_at_either_end() {
-    let mut cluster = Cluster::start_led(3, |mut config| {
-        config.snapshots.every_entries = 20;
-        config.limits.retained_entries = 2;
+    let mut cluster = Cluster::start_led(3, |config| {
+        let mut config = small_snapshots(config);
         config.observer = Some(seen(config.node.0));
         config
     })
     .await;
     let follower = cluster.follower().await;
-    let missed = cluster.node(follower).status().await.unwrap().last.index;
+    let missed = cluster.status(follower).await.last.index;
     cluster.stop_node(follower).await;
     let leader = cluster.leader().await;
     let mut next = 0;
-    while cluster.node(leader).status().await.unwrap().base.index <= missed {
+    while cluster.status(leader).await.base.index <= missed {
         cluster.write(leader, next).await;
         next += 1;
     }
@@ -331,10 +278,10 @@ async fn a_snapshot_is_told_of_at_either_end() {
         let seen = seen(node);
         seen.has(Seen::SnapshotEnded(way, Delivery::Delivered)).await;
         // A second transfer may be under way.
-        eventually("each transfer that began has ended", || async {
+        until("each transfer that began has ended", async || {
             let began = seen.count(|seen| *seen == Seen::SnapshotBegan(way));
             let ended = seen.count(|seen| matches!(seen, Seen::SnapshotEnded(ended, _) if *ended == way));
-            (began == ended).then_some(())
+            began == ended
         })
         .await;
     }

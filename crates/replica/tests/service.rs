@@ -7,13 +7,12 @@ use std::sync::{Arc, Mutex};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use quorate::{Config, FencingToken, LocalNetwork, NodeId, Observer, Replica, Typed};
 
-use crate::common::{Journal, LOG, Node, PATIENCE, eventually, logged};
+use crate::common::{Journal, LOG, Node, PATIENCE, eventually, local_config, logged, until};
 
 fn start(ids: &[u64], change: impl Fn(&mut Config)) -> Vec<Node> {
     let network = LocalNetwork::new();
     let start = |id: &u64| {
-        let mut config = Config::new(*id).peers(ids.iter().map(|id| (*id, "unused")));
-        config.request_timeout = PATIENCE;
+        let mut config = local_config(*id, ids.to_vec());
         change(&mut config);
         Replica::start_local(config, Typed::<Journal>::default(), &network).unwrap()
     };
@@ -78,10 +77,7 @@ async fn a_leaders_task_that_panics_is_begun_again() {
         let call = counted.fetch_add(1, Ordering::Relaxed);
         async move { assert!(call > 0, "the first one fails on purpose") }
     });
-    eventually("it runs again", || async {
-        (calls.load(Ordering::Relaxed) == 2).then_some(())
-    })
-    .await;
+    until("it runs again", async || calls.load(Ordering::Relaxed) == 2).await;
 }
 
 /// Keeps counters and gauges, and the number of values of each histogram.
@@ -110,10 +106,7 @@ impl Numbers {
 
     async fn becomes(&self, name: &str, bits: u64) {
         let cell = self.cell(name.to_owned());
-        eventually(name, || async {
-            (cell.load(Ordering::Relaxed) == bits).then_some(())
-        })
-        .await;
+        until(name, async || cell.load(Ordering::Relaxed) == bits).await;
     }
 }
 

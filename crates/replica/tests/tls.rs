@@ -5,23 +5,21 @@
 mod common;
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use common::{Cluster, LOG, PATIENCE, eventually, hello, logged};
-use quorate::codec::frame::{self, MAX_BODY_BYTES};
-use quorate::codec::{Frame, Inquiry};
+use common::line::{Line, hello, inquiry};
+use common::{Cluster, LOG, PATIENCE, assert_says, logged, small_snapshots, until};
+use quorate::codec::Frame;
 use quorate::health::Cause;
 use quorate::{
     AllowedPeers, Config, InquiryError, KeyPairFiles, NodeId, PeerTls, StartError, TlsPolicy, TlsProtocol,
     inquire, inquire_securely,
 };
 use quorate_tls::testing::{Authority, Leaf};
-use quorate_tls::{BlockingStream, Connector, Trust};
+use quorate_tls::{Connector, Trust};
 
 static OURS: LazyLock<Authority> = LazyLock::new(|| Authority::new("ours"));
 static THEIRS: LazyLock<Authority> = LazyLock::new(|| Authority::new("theirs"));
@@ -86,57 +84,26 @@ fn allowing(config: Config, allowed: AllowedPeers) -> Config {
     config.tls(tls)
 }
 
-/// A client of a node's port for peers that speaks TLS, with such a certificate.
-fn dial(cluster: &Cluster, leaf: &Leaf) -> BlockingStream {
+/// The reason why node 1 refuses this frame from a client that speaks TLS, with such a certificate.
+fn refusal(cluster: &Cluster, leaf: &Leaf, frame: &Frame) -> String {
     let directory = tempfile::tempdir().unwrap();
     let pair = OURS.issue(directory.path(), "hostile", leaf);
     let trust = Trust::CertifiedBy(OURS.write(directory.path(), "ca"));
     let connector = Connector::open(Some(pair), &trust, &[]).unwrap();
-    let stream = TcpStream::connect(cluster.address(1)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    connector.connect_blocking("127.0.0.1", stream).unwrap()
-}
-
-fn ask(stream: &mut (impl Read + Write), frame: &Frame) -> io::Result<Option<Frame>> {
-    let mut bytes = BytesMut::new();
-    frame::encode(frame, &mut bytes);
-    stream.write_all(&bytes)?;
-    stream.flush()?;
-    bytes.clear();
-    loop {
-        if let Some(frame) = frame::decode(&mut bytes, MAX_BODY_BYTES).unwrap() {
-            return Ok(Some(frame));
-        }
-        let mut buffer = [0; 1024];
-        match stream.read(&mut buffer)? {
-            0 => return Ok(None),
-            length => bytes.extend_from_slice(&buffer[..length]),
-        }
-    }
-}
-
-fn refusal(answer: io::Result<Option<Frame>>) -> String {
-    match answer {
-        Ok(Some(Frame::Refusal(refusal))) => refusal.reason,
-        other => panic!("no refusal: {other:?}"),
-    }
+    let stream = connector.connect_blocking("127.0.0.1", Line::dial(&cluster.address(1)).stream);
+    Line::over(stream.unwrap()).refusal_of(frame)
 }
 
 /// True if a node knows a leader after more time than it normally needs.
 async fn takes_part(cluster: &Cluster, node: u64) -> bool {
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let status = cluster.node(node).status().await.unwrap();
+    let status = cluster.status(node).await;
     status.leader.is_some()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_works_and_a_node_that_was_away_catches_up_by_a_snapshot() {
-    let mut cluster = Cluster::start_with(3, |config| {
-        let mut config = mutual(config);
-        config.snapshots.every_entries = 20;
-        config.limits.retained_entries = 2;
-        config
-    });
+    let mut cluster = Cluster::start_with(3, |config| small_snapshots(mutual(config)));
     cluster.write(1, 0).await;
     cluster.stop_node(3).await;
     let values: Vec<u64> = (0..100).collect();
@@ -152,25 +119,17 @@ async fn a_certificate_speaks_for_the_member_at_its_host_only() {
     let cluster = Cluster::start_with(3, mutual);
     cluster.write(1, 1).await;
     cluster.all_have_met().await;
+    let hello = Frame::Hello(hello());
     // It is by the right authority, for another host.
-    let other = refusal(ask(
-        &mut dial(&cluster, &Leaf::for_hosts(["127.0.0.9"])),
-        &Frame::Hello(hello()),
-    ));
-    assert!(
-        other.contains("not for 127.0.0.1, where node 0000000000000002 is reached"),
-        "{other}"
+    let other = refusal(&cluster, &Leaf::for_hosts(["127.0.0.9"]), &hello);
+    assert_says(
+        &other,
+        &["not for 127.0.0.1, where node 0000000000000002 is reached"],
     );
-    let nobody = refusal(ask(
-        &mut dial(&cluster, &Leaf::named("127.0.0.1")),
-        &Frame::Hello(hello()),
-    ));
+    let nobody = refusal(&cluster, &Leaf::named("127.0.0.1"), &hello);
     assert!(nobody.contains("not for 127.0.0.1"), "{nobody}");
     // The host is right, so the refusal is for a reason that is checked later.
-    let right = refusal(ask(
-        &mut dial(&cluster, &Leaf::for_hosts(["127.0.0.1"])),
-        &Frame::Hello(hello()),
-    ));
+    let right = refusal(&cluster, &Leaf::for_hosts(["127.0.0.1"]), &hello);
     assert!(right.contains("data directory"), "{right}");
 }
 
@@ -194,11 +153,6 @@ async fn a_member_that_was_removed_while_it_was_down_is_told_so() {
 async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
     let names = |config| allowing(config, AllowedPeers::CommonNames(["peer".to_owned()].into()));
     let hosts = |config| allowing(config, AllowedPeers::Hosts(["127.0.0.1".to_owned()].into()));
-    let inquiry = Frame::Inquiry(Inquiry {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
-        address: String::new(),
-    });
     let client = Leaf::for_hosts(["127.0.0.8"]).and_named("client");
     for (settings, why) in [
         (names as fn(Config) -> Config, "the common name \"client\""),
@@ -207,8 +161,8 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
         let cluster = Cluster::start_with(3, settings);
         cluster.write(1, 1).await;
         cluster.all_hold(&[1]).await;
-        for frame in [&Frame::Hello(hello()), &inquiry] {
-            let refused = refusal(ask(&mut dial(&cluster, &client), frame));
+        for frame in [&Frame::Hello(hello()), &inquiry()] {
+            let refused = refusal(&cluster, &client, frame);
             assert!(refused.contains(why), "{refused}");
         }
     }
@@ -216,7 +170,7 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
     // Otherwise node 1 would take the first directory that it is shown for that of node 2.
     cluster.all_have_met().await;
     let elsewhere = Leaf::for_hosts(["127.0.0.8"]).and_named("peer");
-    let allowed = refusal(ask(&mut dial(&cluster, &elsewhere), &Frame::Hello(hello())));
+    let allowed = refusal(&cluster, &elsewhere, &Frame::Hello(hello()));
     assert!(!allowed.contains("certificate"), "{allowed}");
 }
 
@@ -303,8 +257,7 @@ async fn plain_text_and_tls_refuse_each_other_and_say_so() {
     logged(&["not connected", &cluster.address(3), "does it speak TLS?"]).await;
 
     // What is no TLS at all gets no answer in the peers' protocol.
-    let mut stream = TcpStream::connect(cluster.address(1)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut stream = Line::dial(&cluster.address(1)).stream;
     let mut answer = Vec::new();
     stream.write_all(b"quorate? quorate? quorate?").unwrap();
     let _ = stream.read_to_end(&mut answer);
@@ -330,13 +283,13 @@ async fn a_member_whose_certificate_was_revoked_is_refused_at_either_end() {
 
 /// Writes a value once both others have shut node 3 out, which each does when it reads its files again.
 async fn write_without_the_third(cluster: &Cluster, value: u64) {
-    eventually("node 3 hears neither of the others", || async {
+    until("node 3 hears neither of the others", async || {
         let health = cluster.node(3).health();
         let is_silent = |node| {
             let mut findings = health.findings.iter();
             findings.any(|finding| (finding.member, finding.cause) == (Some(NodeId(node)), Cause::Silent))
         };
-        (is_silent(1) && is_silent(2)).then_some(())
+        is_silent(1) && is_silent(2)
     })
     .await;
     cluster.write(1, value).await;

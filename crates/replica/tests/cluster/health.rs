@@ -1,15 +1,15 @@
 //! The verdict of running nodes, while disks and state machines hang.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use quorate::health::{Cause, Effect, Finding, State, Verdict};
 use quorate::{Config, LocalNetwork, Machine, NodeId, Replica, StateMachine, Typed};
-use quorate_wal::{Disk, DiskFile, OpenMode, OsDisk};
+use quorate_wal::{DiskOp, OsDisk};
 use tokio::sync::Semaphore;
 
-use crate::common::{Cluster, Journal, eventually};
+use crate::common::{Cluster, eventually, until};
+use crate::hooked_disk::Hooked;
 
 /// Makes its callers wait while a test holds it.
 #[derive(Clone)]
@@ -33,49 +33,13 @@ impl Gate {
 }
 
 /// A disk whose writes wait at a gate, as on a frozen file system.
-struct Gated<T>(T, Gate);
-
-impl Disk for Gated<OsDisk> {
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.0.create_dir(path)
-    }
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.0.list(dir)
-    }
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(Gated(self.0.open(path, mode)?, self.1.clone())))
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.remove(path)
-    }
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.sync_dir(dir)
-    }
-}
-
-impl DiskFile for Gated<Arc<dyn DiskFile>> {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(offset, buf)
-    }
-    fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        self.1.pass();
-        self.0.write_at(offset, buf)
-    }
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.0.allocate(len)
-    }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
+fn gated(directory: &Path, gate: Gate) -> Hooked<OsDisk> {
+    Hooked::open(directory, move |operation| {
+        if operation == DiskOp::Write {
+            gate.pass();
+        }
+        Ok(())
+    })
 }
 
 async fn verdict<M: Machine>(node: &Replica<M>, state: State, named: &[(u64, Cause)]) -> Arc<Verdict> {
@@ -95,11 +59,8 @@ async fn disks_that_hang_in_an_idle_cluster_are_named_everywhere() {
     let mut cluster = Cluster::start(3);
     let gates = [Gate::new(), Gate::new()];
     for (node, gate) in (2..).zip(&gates) {
-        cluster.stop_node(node).await;
-        let disk = Gated(OsDisk::open(cluster.data_dir(node)).unwrap(), gate.clone());
-        let started =
-            Replica::start_on_disk(cluster.config(node), Typed::<Journal>::default(), Arc::new(disk));
-        cluster.nodes.insert(node, started.unwrap());
+        let disk = gated(&cluster.data_dir(node), gate.clone());
+        cluster.move_to_disk(node, disk).await;
     }
     cluster.write(1, 1).await;
     verdict(cluster.node(1), State::Well, &[]).await;
@@ -157,9 +118,9 @@ async fn a_local_cluster_names_a_stuck_machine_a_stopped_node_and_what_the_appli
 
     drop(closed);
     nodes[0].set_findings("kitchen", Vec::new());
-    eventually("it serves, and only the stopped node is named", || async {
+    until("it serves, and only the stopped node is named", async || {
         let verdict = nodes[1].health();
-        (verdict.serves() && verdict.findings.len() == 1).then_some(())
+        verdict.serves() && verdict.findings.len() == 1
     })
     .await;
 }

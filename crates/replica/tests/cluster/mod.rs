@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Cluster, eventually, small_snapshots};
+use crate::common::{Cluster, Journal, assert_says, eventually, small_snapshots, until};
 use quorate::{Config, Event, NodeId, Observer, ProposeError, Rejection, RoleKind, StartError, Stopped};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +113,7 @@ async fn followers_hear_that_the_process_of_their_leader_is_gone() {
 async fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on() {
     let mut cluster = Cluster::start_led(3, small_snapshots).await;
     let follower = cluster.follower().await;
-    let missed = cluster.node(follower).status().await.unwrap().last.index;
+    let missed = cluster.status(follower).await.last.index;
     cluster.stop_node(follower).await;
     let leader = cluster.node(cluster.leader().await).clone();
     let mut next = 0;
@@ -134,9 +134,9 @@ async fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on(
             next
         })
     };
-    eventually("the follower has what it missed", || async {
-        let status = cluster.node(follower).status().await.unwrap();
-        (status.snapshot.index > missed).then_some(())
+    until("the follower has what it missed", async || {
+        let status = cluster.status(follower).await;
+        status.snapshot.index > missed
     })
     .await;
     going_on.store(false, Ordering::Relaxed);
@@ -155,9 +155,9 @@ async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
         .transfer_leadership(NodeId(follower))
         .await
         .unwrap();
-    eventually("the follower leads", || async {
-        let status = cluster.node(follower).status().await.unwrap();
-        (status.role == RoleKind::Leader).then_some(())
+    until("the follower leads", async || {
+        let status = cluster.status(follower).await;
+        status.role == RoleKind::Leader
     })
     .await;
     cluster.node(leader).propose(2).await.unwrap();
@@ -199,15 +199,15 @@ async fn a_snapshot_can_be_asked_for() {
     let node = cluster.node(1);
     node.propose(1).await.unwrap();
     let begun = node.trigger_snapshot().await.unwrap().unwrap();
-    eventually("the snapshot is saved", || async {
-        (node.status().await.unwrap().snapshot == begun).then_some(())
+    until("the snapshot is saved", async || {
+        node.status().await.unwrap().snapshot == begun
     })
     .await;
     // The comparison of the members writes a few entries after each command.
-    eventually("there is nothing new to save", || async {
+    until("there is nothing new to save", async || {
         let status = node.status().await.unwrap();
         let is_saved = status.snapshot == status.last;
-        (node.trigger_snapshot().await.unwrap().is_none() && is_saved).then_some(())
+        node.trigger_snapshot().await.unwrap().is_none() && is_saved
     })
     .await;
 }
@@ -234,7 +234,7 @@ async fn a_node_ends_when_its_last_handle_is_dropped() {
     cluster.node(1).propose(1).await.unwrap();
     drop(cluster.nodes.remove(&1));
     eventually("the directory is free", || async {
-        match cluster.config(1).start::<crate::common::Journal>() {
+        match cluster.config(1).start::<Journal>() {
             Ok(node) => Some(node),
             Err(StartError::Storage(_)) => None,
             Err(error) => panic!("{error}"),
@@ -246,7 +246,7 @@ async fn a_node_ends_when_its_last_handle_is_dropped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_or_in_use_is_refused_and_left_alone() {
     let mut cluster = Cluster::start(2);
-    let refused = |config: Config| match config.start::<crate::common::Journal>() {
+    let refused = |config: Config| match config.start::<Journal>() {
         Ok(_) => panic!("it started"),
         Err(error) => error.to_string(),
     };
@@ -260,14 +260,11 @@ async fn a_directory_of_another_or_in_use_is_refused_and_left_alone() {
     let identity = || std::fs::read(cluster.data_dir(1).join("IDENTITY")).unwrap();
     let before = identity();
     let other_cluster = refused(cluster.config(1).cluster(7));
-    assert!(
-        other_cluster.contains("cluster 0000000000000007"),
-        "{other_cluster}"
-    );
+    assert_says(&other_cluster, &["cluster 0000000000000007"]);
     let other_node = refused(cluster.config(2).data_dir(cluster.data_dir(1)));
-    assert!(
-        other_node.contains("belongs to node 0000000000000001, this is node 0000000000000002"),
-        "{other_node}"
+    assert_says(
+        &other_node,
+        &["belongs to node 0000000000000001, this is node 0000000000000002"],
     );
     assert_eq!(identity(), before);
 
@@ -283,12 +280,9 @@ async fn settings_that_cannot_be_right_are_refused_before_anything_is_touched() 
     let nowhere = cluster.data_dir(9);
     let mut hasty = cluster.config(1).data_dir(&nowhere);
     hasty.election_ticks = 1;
-    assert!(matches!(
-        hasty.start::<crate::common::Journal>(),
-        Err(StartError::Core(_))
-    ));
+    assert!(matches!(hasty.start::<Journal>(), Err(StartError::Core(_))));
     let stranger = Config::new(5).peers([(1, "127.0.0.1:0")]).data_dir(&nowhere);
-    let refused = stranger.start::<crate::common::Journal>();
+    let refused = stranger.start::<Journal>();
     assert!(matches!(
         refused,
         Err(StartError::Config { setting: "peers", .. })
@@ -302,7 +296,7 @@ async fn the_members_are_those_that_the_directory_knows() {
     cluster.stop_node(1).await;
     let mut config = cluster.config(1);
     config.peers.insert(NodeId(2), cluster.address(2));
-    let node = config.start::<crate::common::Journal>().unwrap();
+    let node = config.start::<Journal>().unwrap();
     assert_eq!(node.propose(1).await, Ok(1), "one voter is a majority of one");
 }
 
@@ -311,7 +305,7 @@ async fn an_address_in_use_is_named() {
     let cluster = Cluster::start(1);
     let mut config = cluster.config(1);
     config.listener = None;
-    let Err(error) = config.start::<crate::common::Journal>() else {
+    let Err(error) = config.start::<Journal>() else {
         panic!("it started");
     };
     assert!(error.to_string().contains(&cluster.address(1)), "{error}");

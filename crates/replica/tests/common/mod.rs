@@ -1,6 +1,9 @@
 //! Clusters of real nodes in one process: real TCP on loopback, real files in a temporary directory.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
+
+pub(crate) mod line;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;
@@ -10,9 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate::codec::frame::{self, ClusterId};
-use quorate::codec::{Hello, Incarnation, StreamKind};
-use quorate::{Config, NodeId, ProposeError, Replica, StateMachine, Typed};
+use quorate::{Config, Machine, NodeId, ProposeError, Replica, StateMachine, Status, Typed};
+use quorate_wal::Disk;
 use serde::{Deserialize, Serialize};
 
 /// Every value that was ever appended, in order.
@@ -47,7 +49,7 @@ impl StateMachine for Journal {
 pub(crate) type Node = Replica<Typed<Journal>>;
 
 /// The addresses and directories of a cluster, and the nodes that run.
-pub(crate) struct Cluster {
+pub(crate) struct Cluster<M: Machine = Typed<Journal>> {
     listeners: BTreeMap<u64, Arc<TcpListener>>,
     directory: Scratch,
     /// The number of nodes with which the cluster began.
@@ -55,7 +57,8 @@ pub(crate) struct Cluster {
     settings: fn(Config) -> Config,
     /// The election timeout, if it is not the default.
     election_ticks: Option<u32>,
-    pub(crate) nodes: BTreeMap<u64, Node>,
+    start: Box<dyn Fn(Config) -> Replica<M> + Send + Sync>,
+    pub(crate) nodes: BTreeMap<u64, Replica<M>>,
 }
 
 impl Cluster {
@@ -94,6 +97,59 @@ impl Cluster {
 
     /// As [`Self::start_of`], without starting a node.
     pub(crate) fn prepare(room: u64, size: u64, settings: fn(Config) -> Config) -> Self {
+        Self::prepare_for(room, size, settings, |config| config.start::<Journal>().unwrap())
+    }
+
+    /// Stops a node, and starts it on this disk.
+    pub(crate) async fn move_to_disk(&mut self, node: u64, disk: impl Disk) -> Node {
+        self.stop_node(node).await;
+        let started = Replica::start_on_disk(self.config(node), Typed::default(), Arc::new(disk)).unwrap();
+        self.nodes.insert(node, started.clone());
+        started
+    }
+
+    /// Appends `value` once, whatever becomes of the leader meanwhile.
+    pub(crate) async fn write(&self, node: u64, value: u64) {
+        let node = self.node(node);
+        loop {
+            match node.propose(value).await {
+                Ok(_) => return,
+                Err(ProposeError::Unknown) => {}
+                Err(error) => panic!("{value} was not appended: {error}"),
+            }
+            // What was lost with its leader is not found by a later read; what was not lost is.
+            if node.read(()).await.unwrap().contains(&value) {
+                return;
+            }
+        }
+    }
+
+    /// Waits until every node that runs reaches the leader, and has all that was committed before.
+    pub(crate) async fn all_serve(&self) {
+        for node in self.nodes.values() {
+            node.read(()).await.unwrap();
+        }
+    }
+
+    /// Waits until every node that runs holds exactly these values.
+    pub(crate) async fn all_hold(&self, expected: &[u64]) {
+        for (id, node) in &self.nodes {
+            until(&format!("n{id} holds all values"), async || {
+                node.read_local(()).await.unwrap() == expected
+            })
+            .await;
+        }
+    }
+}
+
+impl<M: Machine> Cluster<M> {
+    /// As [`Cluster::prepare`], for nodes that `start` starts with another machine.
+    pub(crate) fn prepare_for(
+        room: u64,
+        size: u64,
+        settings: fn(Config) -> Config,
+        start: impl Fn(Config) -> Replica<M> + Send + Sync + 'static,
+    ) -> Self {
         // The sockets stay open while a node is down, so that nobody else is given its port.
         let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
         Self {
@@ -102,6 +158,7 @@ impl Cluster {
             directory: Scratch::new(),
             settings,
             election_ticks: None,
+            start: Box::new(start),
             nodes: BTreeMap::new(),
         }
     }
@@ -132,8 +189,11 @@ impl Cluster {
     }
 
     pub(crate) fn start_node(&mut self, node: u64) {
-        let started = self.config(node).start::<Journal>().unwrap();
-        self.nodes.insert(node, started);
+        self.start_from(self.config(node));
+    }
+
+    pub(crate) fn start_from(&mut self, config: Config) {
+        self.nodes.insert(config.node.0, (self.start)(config));
     }
 
     pub(crate) async fn stop_node(&mut self, node: u64) {
@@ -141,7 +201,6 @@ impl Cluster {
     }
 
     /// Stops a node for good: where it listened, connections are refused.
-    #[allow(dead_code, reason = "each test program uses its own part of this")]
     pub(crate) async fn end_node(&mut self, node: u64) {
         self.listeners.remove(&node);
         // As if its process were killed: it hands nothing over.
@@ -153,24 +212,8 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn node(&self, node: u64) -> &Node {
+    pub(crate) fn node(&self, node: u64) -> &Replica<M> {
         &self.nodes[&node]
-    }
-
-    /// Appends `value` once, whatever becomes of the leader meanwhile.
-    pub(crate) async fn write(&self, node: u64, value: u64) {
-        let node = self.node(node);
-        loop {
-            match node.propose(value).await {
-                Ok(_) => return,
-                Err(ProposeError::Unknown) => {}
-                Err(error) => panic!("{value} was not appended: {error}"),
-            }
-            // What was lost with its leader is not found by a later read; what was not lost is.
-            if node.read(()).await.unwrap().contains(&value) {
-                return;
-            }
-        }
     }
 
     /// The node that leads, as soon as all that run agree on one.
@@ -188,42 +231,34 @@ impl Cluster {
         eventually("all agree on a leader", || async { agreed() }).await
     }
 
+    pub(crate) async fn status(&self, node: u64) -> Status {
+        self.node(node).status().await.unwrap()
+    }
+
     pub(crate) async fn follower(&self) -> u64 {
         let leader = self.leader().await;
         *self.nodes.keys().find(|node| **node != leader).unwrap()
-    }
-
-    /// Waits until every node that runs reaches the leader, and has all that was committed before.
-    pub(crate) async fn all_serve(&self) {
-        for node in self.nodes.values() {
-            node.read(()).await.unwrap();
-        }
     }
 
     /// Waits until every node that runs has recorded the directories of the others. Two followers need not have met
     /// for a command to be committed.
     pub(crate) async fn all_have_met(&self) {
         for id in self.nodes.keys() {
-            eventually(&format!("n{id} has met the others"), || async {
+            until(&format!("n{id} has met the others"), async || {
                 let known = fs::read_to_string(self.data_dir(*id).join("PEERS")).unwrap_or_default();
                 let mut others = self.nodes.iter().filter(|(other, _)| *other != id);
-                others
-                    .all(|(_, other)| known.contains(&other.incarnation().to_string()))
-                    .then_some(())
+                others.all(|(_, other)| known.contains(&other.incarnation().to_string()))
             })
             .await;
         }
     }
+}
 
-    /// Waits until every node that runs holds exactly these values.
-    pub(crate) async fn all_hold(&self, expected: &[u64]) {
-        for (id, node) in &self.nodes {
-            eventually(&format!("n{id} holds all values"), || async {
-                (node.read_local(()).await.unwrap() == expected).then_some(())
-            })
-            .await;
-        }
-    }
+/// The settings of a node on a local network, with these members.
+pub(crate) fn local_config(node: u64, members: impl IntoIterator<Item = u64>) -> Config {
+    let mut config = Config::new(node).peers(members.into_iter().map(|member| (member, "unused")));
+    config.request_timeout = PATIENCE;
+    config
 }
 
 /// Snapshots after few entries, and a log that keeps almost nothing before them.
@@ -231,20 +266,6 @@ pub(crate) fn small_snapshots(mut config: Config) -> Config {
     config.snapshots.every_entries = 20;
     config.limits.retained_entries = 2;
     config
-}
-
-/// The handshake of node 2 with node 1, from another data directory.
-pub(crate) fn hello() -> Hello {
-    Hello {
-        version: frame::VERSION,
-        oldest_version: frame::OLDEST_VERSION,
-        cluster: ClusterId(1),
-        from: NodeId(2),
-        to: NodeId(1),
-        incarnation: Incarnation(2),
-        stream: StreamKind::Messages,
-        start: None,
-    }
 }
 
 /// A temporary directory that is removed even while dropped nodes, whose threads have not ended, create files in it.
@@ -279,6 +300,20 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, con
     }
 }
 
+/// Waits until a condition is true.
+pub(crate) async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+    eventually(what, || async { is_so().await.then_some(()) }).await;
+}
+
+/// Checks that a text contains each of these parts.
+#[track_caller]
+pub(crate) fn assert_says(text: impl ToString, parts: &[&str]) {
+    let text = text.to_string();
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
+}
+
 /// True if a node of this process has logged a line with all these words.
 pub(crate) fn log_contains(words: &[&str]) -> bool {
     let log = LOG.0.lock().unwrap();
@@ -289,10 +324,7 @@ pub(crate) fn log_contains(words: &[&str]) -> bool {
 
 /// Waits until a line with all these words is logged; [`LOG`] must have been begun.
 pub(crate) async fn logged(words: &[&str]) {
-    eventually(&format!("{words:?} is logged"), || async {
-        log_contains(words).then_some(())
-    })
-    .await;
+    until(&format!("{words:?} is logged"), async || log_contains(words)).await;
 }
 
 /// Takes down what is logged from when it is first used.

@@ -4,11 +4,9 @@ use super::*;
 
 impl Member {
     fn snapshot_files(&self) -> Vec<PathBuf> {
-        let names = self.disk.list(Path::new("snapshots")).unwrap().into_iter();
-        names
-            .filter(|name| name.ends_with(".ckpt"))
-            .map(|name| Path::new("snapshots").join(name))
-            .collect()
+        let mut files = self.files_in("snapshots");
+        files.retain(|file| file.extension().is_some_and(|kind| kind == "ckpt"));
+        files
     }
 
     /// Flips two bits of the newest snapshot, at `percent` of its length. No checksum can correct that.
@@ -43,10 +41,7 @@ async fn it_is_fetched_from_a_member_without_a_quorum() {
         member.stop().await;
         match damage {
             Some(percent) => drop(member.damage_snapshot(percent)),
-            None => member
-                .snapshot_files()
-                .iter()
-                .for_each(|file| member.disk.remove(file).unwrap()),
+            None => member.remove(&member.snapshot_files()),
         }
         member.try_start().await.unwrap();
         assert_eq!(count(member.node()).await as u64, round * 300 + 1);
@@ -68,7 +63,7 @@ async fn the_only_member_goes_by_its_older_one_or_corrects_a_bit() {
         let file = older.pop().unwrap();
         member.disk.flip(&file, 60, mask).unwrap();
         if !has_older {
-            older.iter().for_each(|file| member.disk.remove(file).unwrap());
+            member.remove(&older);
         }
         let started = member.try_start().await;
         assert_eq!(started.is_ok(), has_older || mask == 1, "{started:?}");
@@ -119,12 +114,12 @@ async fn a_repair_does_not_hide_an_old_copy_from_the_leader() {
     write(follower.node(), (300, 1)).await;
     snapshot(&[follower.node()]).await;
     let committed = follower.node().status().await.unwrap().commit_index;
-    eventually("the leader has noted what the member has", || async {
+    until("the leader has noted what the member has", async || {
         // A stall may have caused an election.
         take_the_lead().await;
         let status = Arc::clone(&leader.node().watch_status().borrow());
         let has_all = |has: &quorate_raft::PeerStatus| has.match_index >= committed;
-        (status.commit_index >= committed && status.progress.get(&own).is_some_and(has_all)).then_some(())
+        status.commit_index >= committed && status.progress.get(&own).is_some_and(has_all)
     })
     .await;
     member.stop().await;

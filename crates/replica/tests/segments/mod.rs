@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
-use crate::common::{LOG, PATIENCE, eventually, logged};
+use crate::common::{LOG, PATIENCE, eventually, logged, until};
 use quorate::segments::Usage;
 use quorate::storage::{OfflineDirectory, RESTORED, Snapshots, make_self_contained};
 use quorate::{Config, LocalNetwork, ProposeError, Replica};
@@ -82,12 +82,13 @@ impl Member {
         self.node().read_local(()).await.unwrap().usage()
     }
 
-    fn files(&self) -> Vec<PathBuf> {
-        let names = self.disk.list(Path::new("segments")).unwrap();
-        names
-            .iter()
-            .map(|name| Path::new("segments").join(name))
-            .collect()
+    fn files_in(&self, folder: &str) -> Vec<PathBuf> {
+        let names = self.disk.list(Path::new(folder)).unwrap();
+        names.iter().map(|name| Path::new(folder).join(name)).collect()
+    }
+
+    fn remove(&self, files: &[PathBuf]) {
+        files.iter().for_each(|file| self.disk.remove(file).unwrap());
     }
 
     /// Waits until the newest snapshot has this many sound records.
@@ -121,8 +122,8 @@ async fn snapshot(nodes: &[&Replica<Shelf>]) {
             node.trigger_snapshot().await.unwrap()
         })
         .await;
-        eventually("it is saved", || async {
-            (node.watch_status().borrow().snapshot.index >= id.index).then_some(())
+        until("it is saved", async || {
+            node.watch_status().borrow().snapshot.index >= id.index
         })
         .await;
     }
@@ -212,17 +213,14 @@ async fn rot_and_lost_files_are_repaired_from_the_others() {
     write(second.node(), (300, 1)).await;
     snapshot(&[member.node()]).await;
     // Nobody reads it, so the scrubber has to find it.
-    let file = member.files().remove(0);
+    let file = member.files_in("segments").remove(0);
     member.disk.flip(&file, 100, 1).unwrap();
     logged(&[file.to_str().unwrap(), "fetched from another member"]).await;
     member.stores(300).await;
     assert_eq!(member.usage().await.repaired_records, 1);
 
     member.crash().await;
-    member
-        .files()
-        .iter()
-        .for_each(|file| member.disk.remove(file).unwrap());
+    member.remove(&member.files_in("segments"));
     member.start();
     assert_eq!(count(member.node()).await, 300);
     logged(&[".segment", "the file is missing"]).await;
@@ -240,7 +238,7 @@ async fn a_record_that_nobody_has_is_an_error() {
     }
     let segments = members[0].node().read(()).await.unwrap();
     for member in &members {
-        member.disk.flip(&member.files()[0], 70, 1).unwrap();
+        member.disk.flip(&member.files_in("segments")[0], 70, 1).unwrap();
     }
     let read = tokio::task::spawn_blocking(move || segments.place(at(1)).unwrap().unwrap().read());
     assert!(
@@ -267,17 +265,14 @@ async fn a_full_disk_is_waited_for_and_an_idle_node_frees_its_garbage() {
 
     let bytes = || {
         member
-            .files()
+            .files_in("segments")
             .iter()
             .map(|file| member.disk.contents(file).map_or(0, |bytes| bytes.len()))
             .sum::<usize>()
     };
     let before = bytes();
     write(member.node(), (3000, 10)).await;
-    eventually("the room is free", || async {
-        (bytes() < before / 5).then_some(())
-    })
-    .await;
+    until("the room is free", async || bytes() < before / 5).await;
     member.crash().await;
     member.start();
     assert_eq!(count(member.node()).await, 300);
