@@ -1,53 +1,10 @@
 //! Users, roles and permissions: etcd's rules for changing them, and the rights that follow from them.
 
+use crate::support::users::*;
 use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::*;
-
-fn user(name: &str) -> UserName {
-    UserName::parse(name).unwrap()
-}
-
-fn role(name: &str) -> RoleName {
-    RoleName::parse(name).unwrap()
-}
-
-fn user_add(name: &str) -> AuthCommand {
-    AuthCommand::UserAdd {
-        user: user(name),
-        password: Some(PasswordHash::new(format!("hash of {name}"))),
-    }
-}
-
-fn user_grant(name: &str, given: &str) -> AuthCommand {
-    AuthCommand::UserGrantRole {
-        user: user(name),
-        role: role(given),
-    }
-}
-
-fn user_revoke(name: &str, taken: &str) -> AuthCommand {
-    AuthCommand::UserRevokeRole {
-        user: user(name),
-        role: role(taken),
-    }
-}
-
-fn role_add(name: &str) -> AuthCommand {
-    AuthCommand::RoleAdd { role: role(name) }
-}
-
-fn role_delete(name: &str) -> AuthCommand {
-    AuthCommand::RoleDelete { role: role(name) }
-}
-
-fn role_grant(name: &str, access: Access, keys: KeyRange) -> AuthCommand {
-    AuthCommand::RoleGrantPermission {
-        role: role(name),
-        permission: Permission { access, keys },
-    }
-}
 
 fn revision(keyspace: &Keyspace) -> AuthRevision {
     keyspace.auth().status().revision
@@ -68,9 +25,7 @@ fn try_as(keyspace: &mut Keyspace, name: &str, command: Command) -> Result<Respo
 }
 
 fn change(keyspace: &mut Keyspace, command: AuthCommand) {
-    let caller = caller(keyspace, "root");
-    let command = Command::Auth(command);
-    keyspace.apply(Proposal { caller, command }).result.unwrap();
+    try_as(keyspace, "root", Command::Auth(command)).unwrap();
 }
 
 #[track_caller]
@@ -78,6 +33,11 @@ fn refused(keyspace: &mut Keyspace, command: AuthCommand, error: Error) {
     let before = revision(keyspace);
     assert_eq!(try_as(keyspace, "root", Command::Auth(command)), Err(error));
     assert_eq!(revision(keyspace), before, "a refusal changes nothing");
+}
+
+#[track_caller]
+fn check_denied<T>(result: Result<T, Error>) {
+    assert_eq!(result.err(), Some(Error::PermissionDenied));
 }
 
 /// Creates a keyspace with authentication on, and with the user alice, who has the role `r`.
@@ -164,7 +124,7 @@ fn a_role_that_is_deleted_is_taken_from_its_users() {
     let roles = keyspace.auth().user(&caller(&keyspace, "root"), &user("alice"));
     assert_eq!(roles, Ok(Vec::new()));
     let denied = try_as(&mut keyspace, "alice", put_command("k", "v"));
-    assert_eq!(denied, Err(Error::PermissionDenied));
+    check_denied(denied);
 }
 
 #[test]
@@ -217,10 +177,7 @@ fn credentials_of_another_state_are_void() {
 fn a_user_who_is_gone_may_nothing() {
     let mut keyspace = guarded();
     change(&mut keyspace, AuthCommand::UserDelete { user: user("alice") });
-    assert_eq!(
-        keyspace.permit(&caller(&keyspace, "alice"), Action::Login),
-        Err(Error::PermissionDenied)
-    );
+    check_denied(keyspace.permit(&caller(&keyspace, "alice"), Action::Login));
 }
 
 #[test]
@@ -242,20 +199,11 @@ fn only_root_may_manage() {
         );
     }
     let alice = caller(&keyspace, "alice");
-    assert_eq!(
-        keyspace.permit(&alice, Action::Root),
-        Err(Error::PermissionDenied)
-    );
-    assert_eq!(keyspace.auth().users(&alice), Err(Error::PermissionDenied));
-    assert_eq!(keyspace.auth().roles(&alice), Err(Error::PermissionDenied));
-    assert_eq!(
-        keyspace.auth().user(&alice, &user("root")),
-        Err(Error::PermissionDenied)
-    );
-    assert_eq!(
-        keyspace.auth().role(&alice, &RoleName::root()),
-        Err(Error::PermissionDenied)
-    );
+    check_denied(keyspace.permit(&alice, Action::Root));
+    check_denied(keyspace.auth().users(&alice));
+    check_denied(keyspace.auth().roles(&alice));
+    check_denied(keyspace.auth().user(&alice, &user("root")));
+    check_denied(keyspace.auth().role(&alice, &RoleName::root()));
     assert_eq!(keyspace.auth().user(&alice, &user("alice")), Ok(vec![role("r")]));
     assert!(keyspace.permit(&alice, Action::Login).is_ok());
 }
@@ -323,25 +271,15 @@ fn nested_operations_need_their_rights() {
     }
     let range = |key| Op::Range(Range::new(single(key)));
     let put = |key: &'static str| Put::new(key, "new");
-    let delete = |key, prev_kv| {
-        Op::DeleteRange(DeleteRange {
-            keys: single(key),
-            prev_kv,
-        })
-    };
-    let with_prev = |put: Put| Op::Put(Put { prev_kv: true, ..put });
-    let compare = |key| {
-        Op::Txn(Txn {
-            compares: vec![compare(single(key), Relation::Equal, Operand::Value("".into()))],
-            ..Txn::default()
-        })
-    };
+    let delete = |key| delete_op(single(key));
+    let is_empty = |key| compare(single(key), Relation::Equal, Operand::Value("".into()));
+    let compare = |key| Op::Txn(when(is_empty(key)));
     let allowed = [
         range("r"),
         Op::Put(put("w")),
-        with_prev(put("rw")),
-        delete("w", false),
-        delete("rw", true),
+        Op::Put(with_prev(put("rw"))),
+        delete("w"),
+        delete_with_prev(single("rw")),
         compare("r"),
         Op::Put(put("w").with_lease(LeaseId(1))),
     ];
@@ -349,17 +287,14 @@ fn nested_operations_need_their_rights() {
         range("w"),
         range("secret"),
         Op::Put(put("r")),
-        with_prev(put("w")),
-        delete("r", false),
-        delete("w", true),
+        Op::Put(with_prev(put("w"))),
+        delete("r"),
+        delete_with_prev(single("w")),
         compare("w"),
         Op::Put(put("w").with_lease(LeaseId(2))),
     ];
     let success = |op| then(vec![op]);
-    let failure = |op| Txn {
-        failure: vec![op],
-        ..Txn::default()
-    };
+    let failure = |op| otherwise(vec![op]);
     for depth in 0..3 {
         for branch in [success, failure] {
             for op in &allowed {
@@ -481,7 +416,7 @@ fn a_snapshot_has_users_and_roles() {
     assert_eq!(seen(&restored), seen(&keyspace));
     assert!(try_as(&mut restored, "alice", put_command("a", "v")).is_ok());
     let denied = try_as(&mut restored, "alice", put_command("x", "v"));
-    assert_eq!(denied, Err(Error::PermissionDenied));
+    check_denied(denied);
 }
 
 fn arb_range() -> impl Strategy<Value = KeyRange> {

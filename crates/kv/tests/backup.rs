@@ -1,14 +1,11 @@
 //! A state restored from a backup is the same state: at every revision, with the same leases, alarms, users and
 //! roles.
 
+use crate::support::users::*;
+use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_kv::{
-    Access, Alarm, AlarmAction, AlarmKind, AuthCommand, AuthRevision, AuthSwitch, BackupLimits, BackupUser,
-    Command, DeleteRange, Import, Imported, KeyRange, KeyValue, Keyspace, LeaseId, MemberId, Page,
-    PageRequest, PasswordHash, Permission, Projection, Put, Range, Revision, RevisionBump, RevisionFilter,
-    RoleName, SortOrder, SortTarget, UserName, Version, VersionContent,
-};
+use quorate_kv::*;
 
 const SMALL: BackupLimits = BackupLimits {
     bytes: 300,
@@ -62,23 +59,15 @@ fn copied(keyspace: &mut Keyspace, between: impl FnMut(&mut Keyspace)) -> Import
     import.finish(RevisionBump::default()).unwrap()
 }
 
-fn range(at: Revision) -> Range {
-    Range {
-        keys: KeyRange::all(),
-        at: Some(at),
-        limit: None,
-        order: SortOrder::Unsorted,
-        target: SortTarget::Key,
-        filter: RevisionFilter::default(),
-        projection: Projection::KeysAndValues,
-    }
-}
-
 /// Checks that clients see no difference between two states, at each revision up to `until`.
 fn assert_same(a: &Keyspace, b: &Keyspace, until: Revision) {
     for at in 1..=until.0 {
         let at = Revision(at);
-        let kvs = |keyspace: &Keyspace| keyspace.range(&range(at)).map(|found| found.kvs);
+        let kvs = |keyspace: &Keyspace| {
+            keyspace
+                .range(&read_at(KeyRange::all(), at.0))
+                .map(|found| found.kvs)
+        };
         assert_eq!(kvs(a), kvs(b), "at {at}");
         let hash = |keyspace: &Keyspace| keyspace.hash_kv(Some(at)).map(|hash| hash.hash);
         assert_eq!(hash(a), hash(b), "at {at}");
@@ -119,27 +108,13 @@ fn apply(keyspace: &mut Keyspace, step: &Step) {
                 None => put,
             })
         }
-        Step::Delete(from, count) => Command::DeleteRange(DeleteRange {
-            keys: KeyRange::Span {
-                start: key(from),
-                end: key(from + count),
-            },
-            prev_kv: false,
+        Step::Delete(from, count) => delete_command(KeyRange::Span {
+            start: key(from),
+            end: key(from + count),
         }),
-        Step::Grant(id) => Command::LeaseGrant {
-            id: LeaseId(i64::from(id)),
-            ttl_secs: 60,
-        },
-        Step::Revoke(id) => Command::LeaseRevoke {
-            id: LeaseId(i64::from(id)),
-            cause: quorate_kv::RevokeCause::Requested,
-        },
-        Step::Compact(part) => {
-            let revision = keyspace.revision().0 * i64::from(part) / 255;
-            Command::Compact {
-                revision: Revision(revision),
-            }
-        }
+        Step::Grant(id) => grant_command(id.into(), 60),
+        Step::Revoke(id) => revoke(id.into()),
+        Step::Compact(part) => compact(keyspace.revision().0 * i64::from(part) / 255),
         Step::Sweep => {
             keyspace.compact_step(5);
             return;
@@ -181,12 +156,7 @@ proptest! {
             apply(&mut twin, step);
         }
         assert_same(&copy, &twin, twin.revision());
-        let mut snapshot = copy.begin_snapshot();
-        let mut chunks = Vec::new();
-        while let Some(chunk) = copy.snapshot_chunk(&mut snapshot, 1000) {
-            chunks.push(Ok(chunk));
-        }
-        let again = Keyspace::restore(&mut chunks.into_iter()).unwrap();
+        let again = restore(snapshot(&mut copy, 1000)).unwrap();
         assert_same(&again, &twin, twin.revision());
     }
 
@@ -215,7 +185,7 @@ proptest! {
             found.extend(page.kvs);
             rest = page.rest;
         }
-        prop_assert_eq!(found, keyspace.range(&range(at)).unwrap().kvs);
+        prop_assert_eq!(found, keyspace.range(&read_at(KeyRange::all(), at.0)).unwrap().kvs);
     }
 }
 
@@ -244,40 +214,19 @@ fn history_is_kept_while_a_backup_is_open() {
 #[test]
 fn users_roles_and_alarms_go_through_a_backup() {
     let mut keyspace = Keyspace::new();
-    let permission = Permission {
-        access: Access::Read,
-        keys: KeyRange::prefix("a"),
-    };
-    let root = UserName::root();
     let commands = [
-        AuthCommand::UserAdd {
-            user: root.clone(),
-            password: Some(PasswordHash::new("hash")),
-        },
-        AuthCommand::UserGrantRole {
-            user: root,
-            role: RoleName::root(),
-        },
-        AuthCommand::RoleAdd {
-            role: RoleName::parse("r").unwrap(),
-        },
-        AuthCommand::RoleGrantPermission {
-            role: RoleName::parse("r").unwrap(),
-            permission,
-        },
+        user_add("root"),
+        user_grant("root", "root"),
+        role_add("r"),
+        role_grant("r", Access::Read, KeyRange::prefix("a")),
         AuthCommand::Enable,
     ];
     for command in commands {
         keyspace.apply(Command::Auth(command)).result.unwrap();
     }
-    let alarm = Alarm {
-        member: MemberId(3),
-        kind: AlarmKind::NoSpace,
-    };
-    let action = AlarmAction::Activate;
-    let raise = quorate_kv::Proposal {
-        caller: quorate_kv::Caller::Member,
-        command: Command::Alarm { action, alarm },
+    let raise = Proposal {
+        caller: Caller::Member,
+        command: activate(no_space(3)),
     };
     keyspace.apply(raise).result.unwrap();
     let copy = copied(&mut keyspace, |_| {}).keyspace;
@@ -307,7 +256,7 @@ fn a_key_whose_lease_is_gone_is_kept_without_one() {
     import.add_version(&put_at(3, Some(9))).unwrap();
     let imported = import.finish(RevisionBump::default()).unwrap();
     assert_eq!(imported.orphans, 1);
-    let found = imported.keyspace.range(&range(Revision(3))).unwrap();
+    let found = imported.keyspace.range(&read_at(KeyRange::all(), 3)).unwrap();
     assert_eq!(found.kvs[0].lease, None);
 }
 
@@ -377,7 +326,7 @@ fn a_bump_goes_on_from_later_revisions() {
         let bump = RevisionBump { by: 100, compact };
         let mut keyspace = import.finish(bump).unwrap().keyspace;
         assert_eq!(keyspace.revision(), Revision(102));
-        assert_eq!(keyspace.range(&range(Revision(50))).is_ok(), !compact);
+        assert_eq!(keyspace.range(&read_at(KeyRange::all(), 50)).is_ok(), !compact);
         let applied = keyspace.apply(Command::Put(Put::new("k", "2")));
         assert_eq!(applied.revision, Revision(103));
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use crate::support::users::*;
 use crate::support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -10,11 +11,7 @@ use quorate_kv::*;
 
 /// Returns one of every command. Every field is set in at least one of them.
 fn commands() -> Vec<(&'static str, Command)> {
-    let leased = Put {
-        prev_kv: true,
-        ..Put::new("k", "v").with_lease(LeaseId(-7))
-    };
-    let expired = RevokeCause::Expired { epoch: LeaseEpoch(3) };
+    let leased = with_prev(Put::new("k", "v").with_lease(LeaseId(-7)));
     let alarm = |action, kind| Command::Alarm {
         action,
         alarm: Alarm { member: MEMBER, kind },
@@ -25,27 +22,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("delete", delete_command(span("a", "z"))),
         ("txn", Command::Txn(full_txn())),
         ("compact", compact(42)),
-        (
-            "grant",
-            Command::LeaseGrant {
-                id: LeaseId(7),
-                ttl_secs: 60,
-            },
-        ),
+        ("grant", grant_command(7, 60)),
         ("revoke", revoke(7)),
-        (
-            "expire",
-            Command::LeaseRevoke {
-                id: LeaseId(7),
-                cause: expired,
-            },
-        ),
-        (
-            "renew",
-            Command::LeaseRenew {
-                ids: vec![LeaseId(7), LeaseId(8)],
-            },
-        ),
+        ("expire", expired(7, LeaseEpoch(3))),
+        ("renew", renew(&[7, 8])),
         ("member", Command::PublishMember(member())),
         ("alarm", alarm(AlarmAction::Activate, AlarmKind::NoSpace)),
         ("disarm", alarm(AlarmAction::Deactivate, AlarmKind::Corrupt)),
@@ -112,23 +92,10 @@ fn auth_commands() -> Vec<(&'static str, AuthCommand)> {
         user: user(),
         password: password(),
     };
-    let (user_of, role_of) = (user(), role());
-    let permission = |access, keys| {
-        let permission = Permission { access, keys };
-        let role = role();
-        AuthCommand::RoleGrantPermission { role, permission }
-    };
+    let permission = |access, keys| role_grant("reader", access, keys);
     let forbid = AuthCommand::RoleRevokePermission {
         role: role(),
         keys: single("k"),
-    };
-    let revoke = AuthCommand::UserRevokeRole {
-        user: user_of.clone(),
-        role: role_of.clone(),
-    };
-    let grant = AuthCommand::UserGrantRole {
-        user: user_of,
-        role: role_of,
     };
     vec![
         ("enable", AuthCommand::Enable),
@@ -139,8 +106,8 @@ fn auth_commands() -> Vec<(&'static str, AuthCommand)> {
         ("user-delete", AuthCommand::UserDelete { user: user() }),
         ("password", change_password),
         ("role", AuthCommand::RoleAdd { role: role() }),
-        ("grant", grant),
-        ("revoke", revoke),
+        ("grant", user_grant("alice", "reader")),
+        ("revoke", user_revoke("alice", "reader")),
         ("role-delete", AuthCommand::RoleDelete { role: role() }),
         ("permit-read", permission(Access::Read, single("k"))),
         ("permit-write", permission(Access::Write, span("a", "z"))),
@@ -337,11 +304,7 @@ fn full_txn() -> Txn {
         (Relation::NotEqual, Operand::Value("v".into())),
         (Relation::Equal, Operand::Lease(Some(LeaseId(7)))),
     ];
-    let compares = operands.map(|(relation, operand)| Compare {
-        keys: single("k"),
-        relation,
-        operand,
-    });
+    let compares = operands.map(|(relation, operand)| compare(single("k"), relation, operand));
     Txn {
         compares: compares.to_vec(),
         success: vec![
@@ -351,15 +314,9 @@ fn full_txn() -> Txn {
                 lease: Assign::Keep,
                 ..Put::new("k", "")
             }),
-            Op::DeleteRange(DeleteRange {
-                keys: KeyRange::all(),
-                prev_kv: true,
-            }),
+            delete_with_prev(KeyRange::all()),
         ],
-        failure: vec![Op::Txn(Txn {
-            success: vec![Op::Put(Put::new("k", ""))],
-            ..Txn::default()
-        })],
+        failure: vec![Op::Txn(then(vec![Op::Put(Put::new("k", ""))]))],
     }
 }
 
@@ -407,6 +364,10 @@ fn golden(name: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
+fn golden_bytes(name: &str) -> Bytes {
+    unhex(&golden(name))
+}
+
 /// Compares with a golden file. `UPDATE_GOLDEN=1` writes the file instead, which is right only for a format that
 /// was never released.
 fn check_golden(name: &str, written: &str) {
@@ -439,27 +400,14 @@ fn commands_of_old_are_read() {
 
 fn sample() -> Keyspace {
     let mut keyspace = Keyspace::new();
-    let alarm = Alarm {
-        member: MemberId(1),
-        kind: AlarmKind::NoSpace,
-    };
     // The alarm would refuse all later puts, and the transaction deletes every key.
     let applied = |name: &str| name != "alarm" && name != "txn";
     for (_, command) in commands().into_iter().filter(|(name, _)| applied(name)) {
         drop(keyspace.apply(command).result);
     }
     grant(&mut keyspace, 9);
-    ok(
-        &mut keyspace,
-        Command::Put(Put::new("leased", "value").with_lease(LeaseId(9))),
-    );
-    ok(
-        &mut keyspace,
-        Command::Alarm {
-            action: AlarmAction::Activate,
-            alarm,
-        },
-    );
+    ok(&mut keyspace, leased_put("leased", "value", 9));
+    ok(&mut keyspace, activate(no_space(1)));
     delete(&mut keyspace, "key");
     keyspace
 }
@@ -469,20 +417,20 @@ fn snapshots_are_written_as_ever_and_read() {
     let mut keyspace = sample();
     let written = snapshot(&mut keyspace, 1 << 20).concat();
     check_golden("snapshot-v1.txt", &(hex(&written) + "\n"));
-    let restored = restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
+    let restored = restore([golden_bytes("snapshot-v1.txt")]).unwrap();
     assert_eq!(restored.state_hash(), keyspace.state_hash());
 }
 
 #[test]
 fn snapshots_of_the_index_are_written_as_ever_and_read() {
     let mut files = files::Files::new();
-    let mut keyspace = files.restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
+    let mut keyspace = files.restore([golden_bytes("snapshot-v1.txt")]).unwrap();
     check_golden(
         "snapshot-v3-checksums.txt",
         &(hex(&files::index_snapshot(&mut keyspace).concat()) + "\n"),
     );
     for name in ["snapshot-v3.txt", "snapshot-v3-checksums.txt"] {
-        let mut restored = files.reopened().restore([unhex(&golden(name))]).unwrap();
+        let mut restored = files.reopened().restore([golden_bytes(name)]).unwrap();
         assert_eq!(restored.state_hash(), sample().state_hash());
         // The index now has a checksum, whether or not it had any.
         assert!(!restored.apply(delete_command(KeyRange::all())).changes.is_empty());
@@ -508,7 +456,7 @@ fn snapshots_of_changes_are_written_as_ever_and_read() {
     check_golden("snapshot-v4.txt", &(hex(&both.concat()) + "\n"));
     let restored = files
         .reopened()
-        .restore([unhex(&golden("snapshot-v4.txt"))])
+        .restore([golden_bytes("snapshot-v4.txt")])
         .unwrap();
     assert_eq!(restored.state_hash(), keyspace.state_hash());
 }
@@ -516,10 +464,10 @@ fn snapshots_of_changes_are_written_as_ever_and_read() {
 #[test]
 fn a_hash_reads_the_values_of_an_index_without_checksums_only_once() {
     let mut files = files::Files::new();
-    files.restore([unhex(&golden("snapshot-v1.txt"))]).unwrap();
+    files.restore([golden_bytes("snapshot-v1.txt")]).unwrap();
     let mut keyspace = files
         .reopened()
-        .restore([unhex(&golden("snapshot-v3.txt"))])
+        .restore([golden_bytes("snapshot-v3.txt")])
         .unwrap();
     let mut hashing = keyspace.begin_state_hash();
     keyspace.hash_step(&mut hashing, usize::MAX);
@@ -527,13 +475,13 @@ fn a_hash_reads_the_values_of_an_index_without_checksums_only_once() {
     let revision = keyspace.revision();
     assert!(files::changes_snapshot(&mut keyspace, revision).is_none());
     let saved = files::index_snapshot(&mut keyspace).concat();
-    assert_eq!(saved, unhex(&golden("snapshot-v3-checksums.txt")));
+    assert_eq!(saved, golden_bytes("snapshot-v3-checksums.txt"));
 }
 
 /// The next grant would overflow the counter of epochs.
 #[test]
 fn a_snapshot_with_an_impossible_epoch_of_leases_is_refused() {
-    let whole = unhex(&golden("snapshot-v1.txt"));
+    let whole = golden_bytes("snapshot-v1.txt");
     let (magic, frames) = whole.split_at(8);
     let (head, rest) = frames.split_at(9 + usize::from(frames[0]));
     let with_last_epoch = |epoch: &[u8]| {
@@ -561,7 +509,7 @@ fn snapshots_with_users_are_written_as_ever_and_read() {
     }
     let written = snapshot(&mut keyspace, 1 << 20).concat();
     check_golden("snapshot-v2.txt", &(hex(&written) + "\n"));
-    let mut restored = restore([unhex(&golden("snapshot-v2.txt"))]).unwrap();
+    let mut restored = restore([golden_bytes("snapshot-v2.txt")]).unwrap();
     assert_eq!(snapshot(&mut restored, 1 << 20).concat(), written);
     assert!(restored.auth().password(&alice()).is_some());
     let mut as_first = written.clone();
@@ -592,10 +540,7 @@ fn a_command_of_a_newer_format_is_refused() {
 }
 
 fn nested(depth: usize) -> Command {
-    let inner = (1..depth).fold(Txn::default(), |inner, _| Txn {
-        success: vec![Op::Txn(inner)],
-        ..Txn::default()
-    });
+    let inner = (1..depth).fold(Txn::default(), |inner, _| then(vec![Op::Txn(inner)]));
     Command::Txn(inner)
 }
 

@@ -74,9 +74,7 @@ impl Server {
 
     fn catch_up(&mut self) {
         while let Some(request) = self.hub.next_catch_up() {
-            let history = self
-                .keyspace
-                .history(request.keys(), request.from(), &HistoryLimits::default());
+            let history = history_for(&self.keyspace, &request);
             self.hub.catch_up(request, history);
         }
     }
@@ -166,12 +164,7 @@ fn an_event_between_reading_history_and_handing_it_over_comes_once() {
     server.put("a", "1");
     server.watch_from(KeyRange::all(), 2);
     let request = server.hub.next_catch_up().unwrap();
-    let read = |server: &Server, request: &CatchUp| {
-        server
-            .keyspace
-            .history(request.keys(), request.from(), &HistoryLimits::default())
-    };
-    let history = read(&server, &request);
+    let history = history_for(&server.keyspace, &request);
     server.put("a", "after the reading");
     server.hub.catch_up(request, history);
     server.catch_up();
@@ -183,7 +176,7 @@ fn an_event_between_reading_history_and_handing_it_over_comes_once() {
     let applied = server
         .keyspace
         .apply(put_command("a", "read before it is published"));
-    let history = read(&server, &request);
+    let history = history_for(&server.keyspace, &request);
     server.hub.catch_up(request, history);
     server.hub.publish(&applied.changes, applied.revision);
     assert_eq!(
@@ -552,9 +545,7 @@ fn a_closed_stream_leaves_nothing_behind() {
     server.hub.request_progress(server.stream);
     let request = server.hub.next_catch_up().unwrap();
     server.hub.close_stream(server.stream);
-    let history = server
-        .keyspace
-        .history(request.keys(), request.from(), &HistoryLimits::default());
+    let history = history_for(&server.keyspace, &request);
     server.hub.catch_up(request, history);
     server.put("a", "2");
     assert_eq!(server.hub.stats(), WatchStats::default());
@@ -572,9 +563,7 @@ fn many_watchers_of_the_past_share_readings() {
     let mut readings = 0;
     while let Some(request) = server.hub.next_catch_up() {
         readings += 1;
-        let history = server
-            .keyspace
-            .history(request.keys(), request.from(), &HistoryLimits::default());
+        let history = history_for(&server.keyspace, &request);
         server.hub.catch_up(request, history);
     }
     assert_eq!(readings, 3);

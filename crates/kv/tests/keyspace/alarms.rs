@@ -17,10 +17,7 @@ fn no_space_refuses_what_grows_and_nothing_else() {
     ok(&mut keyspace, alarm(AlarmAction::Activate, AlarmKind::NoSpace));
     assert_eq!(err(&mut keyspace, put_command("a", "1")), Error::NoSpace);
     assert_eq!(err(&mut keyspace, grant_command(8, 1)), Error::NoSpace);
-    let nested = Txn {
-        failure: vec![Op::Txn(then(vec![put_op("a")]))],
-        ..Txn::default()
-    };
+    let nested = otherwise(vec![Op::Txn(then(vec![put_op("a")]))]);
     assert_eq!(err(&mut keyspace, Command::Txn(nested)), Error::NoSpace);
     assert_eq!(delete(&mut keyspace, "a"), 1);
     txn(&mut keyspace, then(vec![delete_op(single("b"))]));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::support::{renew, restore, snapshot};
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::{
@@ -32,13 +33,8 @@ impl Member {
     }
 
     fn from_snapshot_of(other: &mut Self, now: Duration) -> Self {
-        let mut snapshot = other.keyspace.begin_snapshot();
-        let chunks = std::iter::from_fn(|| other.keyspace.snapshot_chunk(&mut snapshot, 1 << 20));
-        Self::start(
-            Keyspace::restore(&mut chunks.map(Ok)).unwrap(),
-            other.applied,
-            now,
-        )
+        let keyspace = restore(snapshot(&mut other.keyspace, 1 << 20)).unwrap();
+        Self::start(keyspace, other.applied, now)
     }
 
     fn apply(&mut self, log: &[Bytes], now: Duration) {
@@ -151,9 +147,7 @@ fn a_batch_of_expiries_is_bounded_by_its_keys_and_spares_a_renewed_lease() {
     assert_eq!(member.clock.expired_batch(&member.keyspace, secs(1000)).len(), 2);
 
     let keyspace = &mut member.keyspace;
-    keyspace.apply(Command::LeaseRenew {
-        ids: vec![LeaseId(2)],
-    });
+    keyspace.apply(renew(&[2]));
     let entry = LogEntry::decode(LogEntry::Expiries(batch).encode()).unwrap();
     keyspace.replay(0, entry).unwrap();
     assert_eq!(Vec::from_iter(keyspace.leases().map(|(id, _)| id.0)), [2, 4, 5]);

@@ -1,10 +1,7 @@
 use super::*;
 
 fn attached(keyspace: &mut Keyspace, key: &str, lease: i64) {
-    ok(
-        keyspace,
-        Command::Put(Put::new(key.to_owned(), "v").with_lease(LeaseId(lease))),
-    );
+    ok(keyspace, leased_put(key, "v", lease));
 }
 
 fn lease_keys(keyspace: &Keyspace, id: i64) -> Vec<Bytes> {
@@ -17,17 +14,10 @@ fn lease_keys(keyspace: &Keyspace, id: i64) -> Vec<Bytes> {
         .collect()
 }
 
-fn expired(id: i64, epoch: LeaseEpoch) -> Command {
-    Command::LeaseRevoke {
-        id: LeaseId(id),
-        cause: RevokeCause::Expired { epoch },
-    }
-}
-
 #[test]
 fn a_put_with_an_unknown_lease_spends_no_revision() {
     let mut keyspace = Keyspace::new();
-    let command = Command::Put(Put::new("a", "1").with_lease(LeaseId(7)));
+    let command = leased_put("a", "1", 7);
     assert_eq!(err(&mut keyspace, command), Error::LeaseNotFound(LeaseId(7)));
     assert_eq!(keyspace.revision(), Revision(1));
 }
@@ -118,12 +108,7 @@ fn an_expiry_that_missed_a_renewal_is_void() {
     let mut keyspace = Keyspace::new();
     grant(&mut keyspace, 7);
     let seen = keyspace.lease(LeaseId(7)).unwrap().epoch;
-    let response = ok(
-        &mut keyspace,
-        Command::LeaseRenew {
-            ids: vec![LeaseId(7), LeaseId(8)],
-        },
-    );
+    let response = ok(&mut keyspace, renew(&[7, 8]));
     let renewals = vec![
         Renewal {
             id: LeaseId(7),

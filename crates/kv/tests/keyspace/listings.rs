@@ -84,10 +84,7 @@ fn the_listings_of_a_transaction_see_the_operations_before_them() {
     put(&mut keyspace, "b", "old");
     files.flush();
     let all = || Op::Range(Range::new(KeyRange::all()));
-    let delete = Op::DeleteRange(DeleteRange {
-        keys: single("b"),
-        prev_kv: true,
-    });
+    let delete = delete_with_prev(single("b"));
     let success = vec![all(), Op::Put(Put::new("c", "new")), delete, all()];
     let proposal = Proposal {
         caller: Caller::Anonymous,
@@ -142,7 +139,7 @@ fn events_count_once_until_they_are_dropped_and_full_memory_loses_none() {
             }
         }
         while let Some(request) = hub.next_catch_up() {
-            let history = keyspace.history(request.keys(), request.from(), &HistoryLimits::default());
+            let history = history_for(&keyspace, &request);
             hub.catch_up(request, history);
         }
     }

@@ -40,17 +40,6 @@ fn put_op(key: &str) -> Op {
     Op::Put(Put::new(key.to_owned(), "v"))
 }
 
-fn delete_op(keys: KeyRange) -> Op {
-    Op::DeleteRange(DeleteRange { keys, prev_kv: false })
-}
-
 fn holds(keyspace: &mut Keyspace, condition: Compare) -> bool {
-    txn(
-        keyspace,
-        Txn {
-            compares: vec![condition],
-            ..Txn::default()
-        },
-    )
-    .succeeded
+    txn(keyspace, when(condition)).succeeded
 }

@@ -146,10 +146,7 @@ fn a_put_reads_no_previous_value_and_only_a_watcher_that_wants_it_does() {
 #[test]
 fn a_write_takes_effect_even_if_its_response_cannot_be_read() {
     let mut keyspace = damaged();
-    let applied = keyspace.apply(Command::Put(Put {
-        prev_kv: true,
-        ..Put::new("a", "new")
-    }));
+    let applied = keyspace.apply(Command::Put(with_prev(Put::new("a", "new"))));
     assert!(matches!(applied.result, Err(Error::ResponseLost(_))));
     assert_eq!((applied.revision, applied.changes.len()), (Revision(4), 1));
     assert_eq!(get(&keyspace, "a").unwrap().value, "new");
@@ -157,18 +154,9 @@ fn a_write_takes_effect_even_if_its_response_cannot_be_read() {
 
 #[test]
 fn a_write_that_depends_on_a_damaged_value_is_not_guessed() {
-    let keep = Command::Put(Put {
-        value: Assign::Keep,
-        ..Put::new("a", "")
-    });
-    let compares = vec![compare(single("a"), Relation::Equal, Operand::Value("1".into()))];
-    for command in [
-        keep,
-        Command::Txn(Txn {
-            compares,
-            ..Txn::default()
-        }),
-    ] {
+    let keep = Command::Put(keeping_value(Put::new("a", "")));
+    let is_one = compare(single("a"), Relation::Equal, Operand::Value("1".into()));
+    for command in [keep, Command::Txn(when(is_one))] {
         assert!(matches!(
             damaged().apply(command).result,
             Err(Error::StorageFailed(_))
@@ -186,14 +174,8 @@ fn a_response_is_read_later_as_each_operation_saw_the_keys() {
     }
     files.flush();
     let all = || Op::Range(Range::new(KeyRange::all()));
-    let replace = Op::Put(Put {
-        prev_kv: true,
-        ..Put::new("a", "new")
-    });
-    let delete = Op::DeleteRange(DeleteRange {
-        keys: single("b"),
-        prev_kv: true,
-    });
+    let replace = Op::Put(with_prev(Put::new("a", "new")));
+    let delete = delete_with_prev(single("b"));
     let command = Command::Txn(then(vec![
         all(),
         Op::Put(Put::new("d", "")),
@@ -228,10 +210,7 @@ fn a_write_needs_no_disk_for_values_that_were_read_ahead_or_differ_in_length() {
     let keep_c_if = |key, relation, value: &'static str| {
         Command::Txn(Txn {
             compares: vec![compare(single(key), relation, Operand::Value(value.into()))],
-            success: vec![Op::Put(Put {
-                value: Assign::Keep,
-                ..Put::new("c", "")
-            })],
+            success: vec![Op::Put(keeping_value(Put::new("c", "")))],
             failure: Vec::new(),
         })
     };

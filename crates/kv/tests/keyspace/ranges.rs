@@ -42,10 +42,7 @@ fn old_revisions_are_readable_and_future_ones_are_not() {
 
 #[test]
 fn an_answer_is_headed_by_the_newest_revision_whatever_is_read() {
-    let read = Range {
-        at: Some(Revision(2)),
-        ..range(KeyRange::all())
-    };
+    let read = read_at(KeyRange::all(), 2);
     assert_eq!(prefix_of_three().range(&read).unwrap().revision, Revision(5));
 }
 

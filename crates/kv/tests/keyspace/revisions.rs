@@ -73,10 +73,7 @@ fn a_deletion_is_an_event_with_key_and_revision_only() {
 #[test]
 fn keeping_a_field_needs_a_key() {
     let mut keyspace = Keyspace::new();
-    let keep = Command::Put(Put {
-        value: Assign::Keep,
-        ..Put::new("a", "")
-    });
+    let keep = Command::Put(keeping_value(Put::new("a", "")));
     assert_eq!(err(&mut keyspace, keep.clone()), Error::KeyNotFound);
     put(&mut keyspace, "a", "1");
     ok(&mut keyspace, keep);
@@ -88,13 +85,7 @@ fn prev_kv_is_the_key_as_it_was() {
     let mut keyspace = Keyspace::new();
     put(&mut keyspace, "a", "1");
     let before = get(&keyspace, "a");
-    let Response::Put(response) = ok(
-        &mut keyspace,
-        Command::Put(Put {
-            prev_kv: true,
-            ..Put::new("a", "2")
-        }),
-    ) else {
+    let Response::Put(response) = ok(&mut keyspace, Command::Put(with_prev(Put::new("a", "2")))) else {
         panic!("a put answers with a put");
     };
     assert_eq!((response.prev, response.revision), (before, Revision(3)));

@@ -4,16 +4,8 @@ fn everything() -> Keyspace {
     let mut keyspace = prefix_of_three();
     grant(&mut keyspace, 7);
     grant(&mut keyspace, -9);
-    ok(
-        &mut keyspace,
-        Command::Put(Put::new("leased", "v").with_lease(LeaseId(7))),
-    );
-    ok(
-        &mut keyspace,
-        Command::LeaseRenew {
-            ids: vec![LeaseId(7)],
-        },
-    );
+    ok(&mut keyspace, leased_put("leased", "v", 7));
+    ok(&mut keyspace, renew(&[7]));
     delete(&mut keyspace, "a");
     ok(&mut keyspace, compact(4));
     let alarm = no_space(3);
@@ -45,12 +37,7 @@ fn lease_epochs_go_on_after_a_restore() {
     let mut keyspace = everything();
     let mut restored = restore(snapshot(&mut keyspace, 1 << 20)).unwrap();
     for state in [&mut keyspace, &mut restored] {
-        ok(
-            state,
-            Command::LeaseRenew {
-                ids: vec![LeaseId(-9)],
-            },
-        );
+        ok(state, renew(&[-9]));
     }
     assert!(restored.leases().eq(keyspace.leases()));
 }

@@ -102,14 +102,7 @@ fn reads_see_the_writes_before_them() {
 #[test]
 fn what_fails_in_a_transaction_fails_before_anything_is_written() {
     let mut keyspace = prefix_of_three();
-    let read_at = |revision| Range {
-        at: Some(Revision(revision)),
-        ..Range::new(single("a"))
-    };
-    let keep = Put {
-        value: Assign::Keep,
-        ..Put::new("new", "")
-    };
+    let keep = keeping_value(Put::new("new", ""));
     let fails = [
         (
             Op::Put(Put::new("x", "").with_lease(LeaseId(7))),
@@ -117,7 +110,7 @@ fn what_fails_in_a_transaction_fails_before_anything_is_written() {
         ),
         (Op::Put(keep), Error::KeyNotFound),
         (
-            Op::Range(read_at(6)),
+            Op::Range(read_at(single("a"), 6)),
             Error::FutureRevision { current: Revision(5) },
         ),
     ];
@@ -138,16 +131,7 @@ fn what_fails_in_a_transaction_fails_before_anything_is_written() {
 fn only_the_chosen_branch_is_checked() {
     let mut keyspace = Keyspace::new();
     let bad = Op::Put(Put::new("x", "").with_lease(LeaseId(7)));
-    assert!(
-        txn(
-            &mut keyspace,
-            Txn {
-                failure: vec![bad],
-                ..Txn::default()
-            }
-        )
-        .succeeded
-    );
+    assert!(txn(&mut keyspace, otherwise(vec![bad])).succeeded);
 }
 
 #[test]
@@ -194,39 +178,23 @@ fn a_key_that_is_deleted_and_put_at_once_is_created() {
 
 #[test]
 fn puts_are_checked_before_ranges_and_kept_keys_before_leases() {
-    let future = || {
-        Op::Range(Range {
-            at: Some(Revision(100)),
-            ..Range::new(single("a"))
-        })
-    };
+    let future = || Op::Range(read_at(single("a"), 100));
     let of_lease = || Op::Put(Put::new("x", "").with_lease(LeaseId(7)));
-    let kept = Op::Put(Put {
-        value: Assign::Keep,
-        ..Put::new("x", "").with_lease(LeaseId(7))
-    });
+    let kept = Op::Put(keeping_value(Put::new("x", "").with_lease(LeaseId(7))));
     let refused = |ops| err(&mut prefix_of_three(), Command::Txn(then(ops)));
     let current = Revision(5);
     assert_eq!(refused(vec![future()]), Error::FutureRevision { current });
     let nested = Op::Txn(then(vec![of_lease()]));
     assert_eq!(refused(vec![future(), nested]), Error::LeaseNotFound(LeaseId(7)));
     assert_eq!(refused(vec![future(), kept]), Error::KeyNotFound);
-    let alone = Put {
-        value: Assign::Keep,
-        ..Put::new("x", "").with_lease(LeaseId(7))
-    };
+    let alone = keeping_value(Put::new("x", "").with_lease(LeaseId(7)));
     let alone = err(&mut prefix_of_three(), Command::Put(alone));
     assert_eq!(alone, Error::LeaseNotFound(LeaseId(7)));
 }
 
 #[test]
 fn a_revision_below_zero_is_the_newest_or_compacted() {
-    let at = |revision| {
-        Command::Txn(then(vec![Op::Range(Range {
-            at: Some(Revision(revision)),
-            ..Range::new(single("a"))
-        })]))
-    };
+    let at = |revision| Command::Txn(then(vec![Op::Range(read_at(single("a"), revision))]));
     let mut keyspace = prefix_of_three();
     let response = ok(&mut keyspace, at(-1));
     let Response::Txn(response) = response else {

@@ -8,6 +8,7 @@
 )]
 
 pub mod files;
+pub mod users;
 
 use std::io;
 
@@ -25,18 +26,17 @@ pub fn ok(keyspace: &mut Keyspace, command: Command) -> Response {
 
 /// Applies a command that must fail, and checks that it has changed nothing.
 pub fn err(keyspace: &mut Keyspace, command: Command) -> Error {
-    let before = (
-        keyspace.state_hash(),
-        keyspace.leases().count(),
-        keyspace.compacted(),
-    );
+    let state = |keyspace: &Keyspace| {
+        let leases = keyspace.leases().count();
+        (keyspace.state_hash(), leases, keyspace.compacted())
+    };
+    let before = state(keyspace);
     let applied = keyspace.apply(command.clone());
-    let after = (
-        keyspace.state_hash(),
-        keyspace.leases().count(),
-        keyspace.compacted(),
+    assert_eq!(
+        before,
+        state(keyspace),
+        "{command:?} failed but changed something"
     );
-    assert_eq!(before, after, "{command:?} failed but changed something");
     assert!(applied.changes.is_empty() && applied.leases.is_empty());
     applied.result.expect_err("the command should fail")
 }
@@ -57,6 +57,39 @@ pub fn delete(keyspace: &mut Keyspace, key: &str) -> usize {
 
 pub fn put_command(key: &str, value: &str) -> Command {
     Command::Put(Put::new(key.to_owned(), value.to_owned()))
+}
+
+pub fn leased_put(key: &str, value: &str, lease: i64) -> Command {
+    Command::Put(Put::new(key.to_owned(), value.to_owned()).with_lease(LeaseId(lease)))
+}
+
+/// A put that keeps the value of its key.
+pub fn keeping_value(put: Put) -> Put {
+    Put {
+        value: Assign::Keep,
+        ..put
+    }
+}
+
+/// A put that returns the key as it was.
+pub fn with_prev(put: Put) -> Put {
+    Put { prev_kv: true, ..put }
+}
+
+pub fn delete_op(keys: KeyRange) -> Op {
+    Op::DeleteRange(DeleteRange { keys, prev_kv: false })
+}
+
+/// A deletion that returns the keys as they were.
+pub fn delete_with_prev(keys: KeyRange) -> Op {
+    Op::DeleteRange(DeleteRange { keys, prev_kv: true })
+}
+
+pub fn read_at(keys: KeyRange, revision: i64) -> Range {
+    Range {
+        at: Some(Revision(revision)),
+        ..Range::new(keys)
+    }
 }
 
 pub fn delete_command(keys: KeyRange) -> Command {
@@ -108,6 +141,21 @@ pub fn then(success: Vec<Op>) -> Txn {
     }
 }
 
+pub fn otherwise(failure: Vec<Op>) -> Txn {
+    Txn {
+        failure,
+        ..Txn::default()
+    }
+}
+
+/// A transaction that only compares.
+pub fn when(condition: Compare) -> Txn {
+    Txn {
+        compares: vec![condition],
+        ..Txn::default()
+    }
+}
+
 pub fn compare(keys: KeyRange, relation: Relation, operand: Operand) -> Compare {
     Compare {
         keys,
@@ -120,6 +168,18 @@ pub fn revoke(id: i64) -> Command {
     Command::LeaseRevoke {
         id: LeaseId(id),
         cause: RevokeCause::Requested,
+    }
+}
+
+pub fn renew(ids: &[i64]) -> Command {
+    let ids = ids.iter().copied().map(LeaseId).collect();
+    Command::LeaseRenew { ids }
+}
+
+pub fn expired(id: i64, epoch: LeaseEpoch) -> Command {
+    Command::LeaseRevoke {
+        id: LeaseId(id),
+        cause: RevokeCause::Expired { epoch },
     }
 }
 
@@ -145,10 +205,7 @@ pub fn get(keyspace: &Keyspace, key: &str) -> Option<KeyValue> {
 }
 
 pub fn get_at(keyspace: &Keyspace, key: &str, revision: i64) -> Result<Option<KeyValue>, Error> {
-    let range = Range {
-        at: Some(Revision(revision)),
-        ..Range::new(single(key))
-    };
+    let range = read_at(single(key), revision);
     keyspace.range(&range).map(|mut response| response.kvs.pop())
 }
 
@@ -180,6 +237,11 @@ pub fn finish_snapshot(keyspace: &mut Keyspace, mut snapshot: Snapshot, chunk: u
 
 pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Keyspace, RestoreError> {
     Keyspace::restore(&mut chunks.into_iter().map(Ok::<_, io::Error>))
+}
+
+/// Reads the history that the hub asks for.
+pub fn history_for(keyspace: &Keyspace, request: &CatchUp) -> Result<HistoryBatch, Compacted> {
+    keyspace.history(request.keys(), request.from(), &HistoryLimits::default())
 }
 
 /// Returns every change that is not compacted.
