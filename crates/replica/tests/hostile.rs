@@ -348,6 +348,12 @@ async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
         "2 unidentified connections already",
     ])
     .await;
+    // The line about one address does not hide another.
+    let third = [127, 0, 0, 4].into();
+    let crowd: Vec<Line> = (0..2).map(|_| connect_from(&cluster, third)).collect();
+    assert!(is_closed_at_once(connect_from(&cluster, third)));
+    logged(&["a connection was closed at once", "127.0.0.4"]).await;
+    drop(crowd);
     // Another address is heard, and a member comes back.
     let mut other = connect_from(&cluster, OTHER_STRANGER);
     other.refusal_of(&Frame::Hello(hello()));

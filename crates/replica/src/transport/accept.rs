@@ -85,9 +85,11 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
             format!("{count} other connections have not identified themselves yet ({pending})")
         }
     };
+    // An address at its own limit is the news, and the line about one must not hide the next.
+    let culprit = (!matches!(reached, LimitReached::Pending(_))).then(|| address.ip());
     if shared
-        .complaints
-        .is_due((None, format!("turned away: {reason}")), Instant::now())
+        .strangers
+        .is_due(format!("{culprit:?} is turned away: {reason}"), Instant::now())
     {
         tracing::warn!(%address, "a connection was closed at once: {reason}");
     }
