@@ -66,6 +66,8 @@ pub mod clock;
 pub mod codec;
 pub mod driver;
 pub mod encoding;
+#[cfg(test)]
+mod golden;
 pub mod health;
 pub mod large;
 pub mod link;

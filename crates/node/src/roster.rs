@@ -235,10 +235,11 @@ mod tests {
         [1, 2, 3].map(contact).into()
     }
 
-    fn configuration() -> Configuration {
+    fn roster(own: u64) -> Roster {
         let info = |id: u64| (NodeId(id), MemberContext::at("", format!("log:{id}")).into_info());
         let members = Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap();
-        members.with_info([info(2), info(4)]).unwrap()
+        let members = members.with_info([info(2), info(4)]).unwrap();
+        Roster::new(NodeId(own), Arc::new(members), &settings())
     }
 
     fn address(roster: &Roster, id: u64) -> Option<&str> {
@@ -248,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_log_says_where_members_are_and_settings_fill_in() {
-        let roster = Roster::new(NodeId(1), Arc::new(configuration()), &settings());
+        let roster = roster(1);
         assert_eq!(address(&roster, 1), None, "nobody dials itself");
         assert_eq!(address(&roster, 2), Some("log:2"));
         assert_eq!(address(&roster, 3), Some("set:3"));
@@ -284,7 +285,6 @@ mod tests {
 
     #[test]
     fn a_node_was_removed_if_most_of_the_other_voters_say_so() {
-        let roster = |own| Roster::new(NodeId(own), Arc::new(configuration()), &settings());
         assert!(roster(1).was_removed(|node| node.0 != 1), "both others");
         assert!(
             !roster(1).was_removed(|node| node.0 == 2),
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_majority_is_more_than_half_of_the_voters() {
-        let roster = Roster::new(NodeId(1), Arc::new(configuration()), &settings());
+        let roster = roster(1);
         assert!(roster.has_quorum(|node| node == NodeId(2)));
         assert!(
             !roster.has_quorum(|node| node == NodeId(4)),

@@ -182,9 +182,19 @@ struct NewGuest {
     age: u8,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Renamed {
+    #[serde(alias = "name")]
+    called: String,
+}
+
+fn new_guest(name: &str, age: u8) -> NewGuest {
+    let name = name.to_owned();
+    NewGuest { name, age }
+}
+
 fn hold(age: u8) -> New {
-    let (seat, name) = ("A1".to_owned(), "ann".to_owned());
-    let guests = vec![NewGuest { name, age }];
+    let (seat, guests) = ("A1".to_owned(), vec![new_guest("ann", age)]);
     New::Hold { seat, guests }
 }
 
@@ -193,12 +203,7 @@ fn a_shape_refuses_exactly_what_its_type_cannot_read_whole() {
     let shape = Shape::of::<Old>();
     assert!(shape.is_complete() && !Shape::of::<Tagged>().is_complete());
     let price = |price| [(IpAddr::from([10, 0, 0, 1]), price)].into();
-    let guest = |age| {
-        Some(NewGuest {
-            name: String::new(),
-            age,
-        })
-    };
+    let guest = |age| Some(new_guest("", age));
     for (command, expected) in [
         (hold(0), None),
         (New::Clear, None),
@@ -246,29 +251,13 @@ fn some_zero_is_not_an_empty_field() {
 
 #[test]
 fn a_type_that_has_gained_a_field_is_hashed_as_the_earlier_one() {
-    #[derive(Serialize, Deserialize)]
-    struct Renamed {
-        #[serde(alias = "name")]
-        called: String,
-    }
     fn as_old<T: Serialize + DeserializeOwned>(guests: Vec<T>) -> Option<Digest> {
         Extension::between(&Shape::of::<Vec<OldGuest>>(), &Shape::of::<Vec<T>>())?.digest(&guests)
     }
     let name = || "ann".to_owned();
     let old = digest(&vec![OldGuest { name: name() }]);
-    assert!(
-        as_old(vec![NewGuest { name: name(), age: 7 }])
-            .unwrap()
-            .agrees_with(&old)
-    );
-    assert!(
-        !as_old(vec![NewGuest {
-            name: "bob".to_owned(),
-            age: 7
-        }])
-        .unwrap()
-        .agrees_with(&old)
-    );
+    assert!(as_old(vec![new_guest("ann", 7)]).unwrap().agrees_with(&old));
+    assert!(!as_old(vec![new_guest("bob", 7)]).unwrap().agrees_with(&old));
     assert_eq!(as_old(vec![Renamed { called: name() }]), None);
     assert_eq!(as_old(vec![name()]), None);
     assert!(Extension::between(&Shape::of::<NewGuest>(), &Shape::of::<OldGuest>()).is_none());
@@ -276,11 +265,6 @@ fn a_type_that_has_gained_a_field_is_hashed_as_the_earlier_one() {
 
 #[test]
 fn an_alias_and_the_order_of_a_set_lose_nothing() {
-    #[derive(Serialize, Deserialize)]
-    struct Renamed {
-        #[serde(alias = "name")]
-        called: String,
-    }
     #[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
     enum Item {
         Left(u8),

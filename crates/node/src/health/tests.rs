@@ -1,7 +1,6 @@
 //! Members whose measurements and links a test sets, on a clock that it advances.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -11,6 +10,7 @@ use quorate_raft::{
 };
 
 use super::*;
+use crate::golden::check_golden;
 
 struct Member {
     monitor: Monitor,
@@ -63,12 +63,7 @@ impl Cluster {
             cut: BTreeSet::new(),
         };
         cluster.pass(3);
-        assert!(
-            cluster
-                .members
-                .iter()
-                .all(|member| member.verdict.state == State::Well)
-        );
+        assert!(cluster.verdicts().all(|verdict| verdict.state == State::Well));
         cluster
     }
 
@@ -108,6 +103,20 @@ impl Cluster {
     fn hang_disk(&mut self, id: usize) -> Started {
         let now = self.now;
         self.at(id).disk.begin(Operation::LogSync, now)
+    }
+
+    fn free_disk(&mut self, id: usize, started: Started) {
+        let now = self.now;
+        self.at(id).disk.end(started, now);
+    }
+
+    fn deliver(&mut self, from: u64, to: usize, report: &[u8]) {
+        let now = self.now;
+        self.at(to).monitor.receive(NodeId(from), report, now);
+    }
+
+    fn verdicts(&self) -> impl Iterator<Item = &Verdict> {
+        self.members.iter().map(|member| &member.verdict)
     }
 
     /// The state and the causes, such as `degraded silent:3`.
@@ -164,8 +173,7 @@ fn a_report_that_waited_during_a_pause_tells_no_time() {
     let waiting = cluster.at(1).monitor.report().encode();
     cluster.at(2).is_frozen = true;
     cluster.pass(600);
-    let now = cluster.now;
-    cluster.at(2).monitor.receive(NodeId(1), &waiting, now);
+    cluster.deliver(1, 2, &waiting);
     cluster.at(2).is_frozen = false;
     for (seconds, offset) in [(0, None), (3, Some(0))] {
         cluster.tick();
@@ -198,15 +206,14 @@ fn hung_disks_fail_their_members_and_a_majority_of_them_fails_all() {
         cluster.seen_by_all(),
         ["failing no_majority disk_hung:2 disk_hung:3"; 3]
     );
-    let now = cluster.now;
-    cluster.at(3).disk.end(hung, now);
+    cluster.free_disk(3, hung);
     cluster.pass(1);
     assert!(
         !cluster.at(1).verdict.serves(),
         "one sync that ends at last proves nothing"
     );
-    let (quick, now) = (cluster.hang_disk(3), cluster.now);
-    cluster.at(3).disk.end(quick, now);
+    let quick = cluster.hang_disk(3);
+    cluster.free_disk(3, quick);
     cluster.pass(1);
     assert_eq!(cluster.seen_by(1), "degraded disk_hung:2");
 }
@@ -239,18 +246,12 @@ fn a_frozen_member_is_silent_and_blames_nobody_when_it_wakes() {
     cluster.at(3).is_frozen = false;
     cluster.tick();
     assert_eq!(cluster.seen_by(3), "unknown");
-    let now = cluster.now;
-    cluster.at(3).disk.end(sync, now);
+    cluster.free_disk(3, sync);
     let probe = cluster.hang_disk(3);
-    cluster.at(3).disk.end(probe, now);
+    cluster.free_disk(3, probe);
     for _ in 0..12 {
         cluster.tick();
-        assert!(
-            cluster
-                .members
-                .iter()
-                .all(|member| member.verdict.findings.is_empty())
-        );
+        assert!(cluster.verdicts().all(|verdict| verdict.findings.is_empty()));
     }
     assert_eq!(cluster.seen_by_all(), ["well"; 3]);
 }
@@ -339,12 +340,7 @@ fn the_clock_that_differs_from_the_others_is_named() {
         cluster.at(2).clock = secs(clock);
         cluster.pass(1);
         let text = format!("degraded: n2 has a clock that is 6 minutes {way} the others");
-        assert!(
-            cluster
-                .members
-                .iter()
-                .all(|member| member.verdict.to_string() == text)
-        );
+        assert!(cluster.verdicts().all(|verdict| verdict.to_string() == text));
     }
 }
 
@@ -353,8 +349,7 @@ fn a_late_report_is_no_wrong_clock() {
     let mut cluster = Cluster::of(2);
     let old = cluster.at(2).monitor.report().encode();
     cluster.pass(60);
-    let now = cluster.now;
-    cluster.at(1).monitor.receive(NodeId(2), &old, now);
+    cluster.deliver(2, 1, &old);
     cluster.tick();
     assert_eq!(cluster.seen_by(1), "well");
 }
@@ -512,12 +507,7 @@ fn example() -> Report {
 #[test]
 fn a_report_is_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_release() {
     let bytes = example().encode();
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/health-report-v1.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, format!("{hex}\n")).unwrap();
-    }
-    assert_eq!(std::fs::read_to_string(path).unwrap().trim_end(), hex);
+    check_golden("health-report-v1.txt", [&bytes]);
     let field_100 = [0xa0, 0x06, 1];
     assert_eq!(Report::decode(&[&bytes[..], &field_100].concat()), Ok(example()));
     assert!(Report::decode(&[&[2], &bytes[1..]].concat()).is_err());
@@ -549,8 +539,7 @@ proptest! {
             *place.get_mut(&mut bytes) = byte;
         }
         let mut cluster = Cluster::of(3);
-        let now = cluster.now;
-        cluster.at(2).monitor.receive(NodeId(1), &bytes, now);
+        cluster.deliver(1, 2, &bytes);
         cluster.tick();
         prop_assert!(!cluster.at(2).verdict.to_string().contains('\n'));
     }

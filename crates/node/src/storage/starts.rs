@@ -311,6 +311,11 @@ mod tests {
         EntryId::new(Index(last), Term(1))
     }
 
+    fn known(number: u64, name: u64, holds: u64) -> Known {
+        let holds = Index(holds);
+        Known { number, name, holds }
+    }
+
     #[test]
     fn an_older_copy_is_known_by_its_starts_after_a_restart_too() {
         let disk = MemDisk::new();
@@ -386,11 +391,6 @@ mod tests {
     /// A released format never changes: what one version writes, every later one reads.
     #[test]
     fn the_format_is_as_it_was_released() {
-        let known = |number, name, holds| Known {
-            number,
-            name,
-            holds: Index(holds),
-        };
         let peers = [(PEER, known(3, 0xfeed, 7)), (NodeId(u64::MAX), known(1, 1, 0))];
         let released = include_str!("../../tests/golden/starts-v1.txt");
         assert_eq!(parse(released.as_bytes()), Ok(peers.into()));
@@ -399,11 +399,7 @@ mod tests {
 
     #[test]
     fn any_damage_is_refused() {
-        let known = Known {
-            number: 3,
-            name: 5,
-            holds: Index(7),
-        };
+        let known = known(3, 5, 7);
         let text = format(&[(PEER, known)].into());
         assert_eq!(parse(text.as_bytes()), Ok([(PEER, known)].into()));
         for byte in 0..text.len() {

@@ -1,13 +1,12 @@
 //! Supervisors that share one log, without Raft: the first member that runs leads, and every entry is committed at once.
 
-use std::path::Path;
-
 use proptest::prelude::*;
 use quorate_raft::{Index, Term};
 use serde::{Deserialize, Serialize};
 
 use super::*;
 use crate::apply::{Outcome, dispatch};
+use crate::golden::check_golden;
 use crate::machine::{Machine, StateMachine, Typed};
 
 /// Version 1 has the first four commands. Version 2 knows `Double`, and adds one more with each `Add`.
@@ -218,6 +217,12 @@ fn id_at(index: usize) -> EntryId {
     EntryId::new(Index(index as u64), Term(1))
 }
 
+#[track_caller]
+fn assert_refused<T>(result: Result<T, impl ToString>, part: &str) {
+    let refusal = result.err().expect("it is refused").to_string();
+    assert!(refusal.contains(part), "{refusal}");
+}
+
 #[test]
 fn a_version_counts_from_the_entry_at_which_all_run_it() {
     let mut cluster = Cluster::settled();
@@ -225,12 +230,8 @@ fn a_version_counts_from_the_entry_at_which_all_run_it() {
     cluster.restart::<2>(2);
     cluster.pass(2);
     assert_eq!(cluster.propose(1, Command::Add(5)), Ok(5));
-    let refusal = cluster.propose(1, Command::Double).unwrap_err();
-    assert!(
-        refusal
-            .to_string()
-            .contains("it needs version 2, and version 1 is in effect")
-    );
+    let too_new = cluster.propose(1, Command::Double);
+    assert_refused(too_new, "it needs version 2, and version 1 is in effect");
     cluster.restart::<1>(2);
     cluster.pass(2);
     (2..=3).for_each(|node| cluster.restart::<2>(node));
@@ -242,25 +243,10 @@ fn a_version_counts_from_the_entry_at_which_all_run_it() {
     assert_eq!(cluster.stopped, BTreeMap::new());
 
     assert_eq!(cluster.replay(new::<3>(0)), Ok(4022));
-    assert!(
-        cluster
-            .replay(new::<1>(0))
-            .unwrap_err()
-            .contains("cannot be rolled back")
-    );
-    assert!(
-        cluster
-            .replay(new::<4>(0))
-            .unwrap_err()
-            .contains("OLDEST_VERSION")
-    );
+    assert_refused(cluster.replay(new::<1>(0)), "cannot be rolled back");
+    assert_refused(cluster.replay(new::<4>(0)), "OLDEST_VERSION");
     let snapshot = cluster.member(1).snapshot();
-    assert!(
-        restored::<1>(snapshot)
-            .err()
-            .unwrap()
-            .contains("cannot be rolled back")
-    );
+    assert_refused(restored::<1>(snapshot), "cannot be rolled back");
 }
 
 #[test]
@@ -283,13 +269,7 @@ fn nothing_new_reaches_a_member_of_a_release_without_a_supervisor() {
     cluster.members.push(NodeId(2));
     assert_eq!(cluster.propose(1, Command::Add(1)), Ok(8));
     cluster.pass(10);
-    assert!(
-        cluster
-            .propose(1, Command::Double)
-            .unwrap_err()
-            .to_string()
-            .contains("n2")
-    );
+    assert_refused(cluster.propose(1, Command::Double), "n2");
     let [entry] = &cluster.log[..] else { panic!() };
     assert!(matches!(rmp_serde::from_slice(entry), Ok(Command::Add(1))));
     let state: Sum<1> = rmp_serde::from_slice(&cluster.member(1).snapshot()).unwrap();
@@ -536,7 +516,7 @@ fn a_new_field_hides_no_changed_rule_from_a_replay() {
         Ok(10)
     );
     let stop = cluster.replay(Box::new(Typed::<Counted<true>>::default()));
-    assert!(stop.unwrap_err().contains("context.version()"));
+    assert_refused(stop, "context.version()");
 }
 
 #[test]
@@ -572,17 +552,6 @@ fn eventful() -> Cluster {
     }
     cluster.propose(1, Command::AddSeed).unwrap();
     cluster
-}
-
-fn check_golden<'a>(name: &str, lines: impl IntoIterator<Item = &'a Bytes>) {
-    let text: String = lines.into_iter().map(|bytes| format!("{bytes:x}\n")).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(name);
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &text).unwrap();
-    }
-    assert_eq!(std::fs::read_to_string(path).unwrap(), text);
 }
 
 #[test]
