@@ -21,6 +21,15 @@ fn error(change: impl FnOnce(&mut ServerConfig)) -> String {
     config.check().unwrap_err().to_string()
 }
 
+fn error_with_member(name: &str, url: &str) -> String {
+    error(|config| config.initial_cluster.insert(name, url.parse().unwrap()))
+}
+
+#[track_caller]
+fn assert_says(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+}
+
 #[test]
 fn members_compute_the_same_ids() {
     let (a, b) = (three("a").check().unwrap(), three("b").check().unwrap());
@@ -47,7 +56,7 @@ fn defaults_make_a_cluster_of_one() {
 #[test]
 fn a_member_that_is_not_in_its_cluster_is_told_so() {
     let text = error(|config| config.name = "d".to_owned());
-    assert!(text.contains("no member named \"d\""), "{text}");
+    assert_says(&text, &["no member named \"d\""]);
 }
 
 #[test]
@@ -55,25 +64,19 @@ fn advertised_urls_must_be_those_of_the_cluster() {
     let text = error(|config| {
         config.initial_advertise_peer_urls = vec!["http://10.0.0.9:2380".parse().unwrap()];
     });
-    assert!(text.contains("10.0.0.9") && text.contains("10.0.0.1"), "{text}");
+    assert_says(&text, &["10.0.0.9", "10.0.0.1"]);
 }
 
 #[test]
 fn two_members_cannot_share_a_url() {
-    let text = error(|config| {
-        let url = "http://10.0.0.2:2380".parse().unwrap();
-        config.initial_cluster.insert("c", url);
-    });
-    assert!(text.contains("share"), "{text}");
+    let text = error_with_member("c", "http://10.0.0.2:2380");
+    assert_says(&text, &["share"]);
 }
 
 #[test]
 fn clients_and_peers_have_a_port_each() {
     let text = error(|config| config.listen_client_urls = config.listen_peer_urls.clone());
-    assert!(
-        text.contains("--listen-client-urls") && text.contains("--listen-peer-urls"),
-        "{text}"
-    );
+    assert_says(&text, &["--listen-client-urls", "--listen-peer-urls"]);
 }
 
 #[test]
@@ -83,16 +86,9 @@ fn members_do_not_reach_each_other_by_sockets() {
             .listen_peer_urls
             .push("unix:///run/a.sock".parse().unwrap())
     });
-    assert!(
-        text.contains("unix:///run/a.sock") && text.contains("http://"),
-        "{text}"
-    );
-    let text = error(|config| {
-        config
-            .initial_cluster
-            .insert("d", "unix:///run/d.sock".parse().unwrap())
-    });
-    assert!(text.contains("unix:///run/d.sock"), "{text}");
+    assert_says(&text, &["unix:///run/a.sock", "http://"]);
+    let text = error_with_member("d", "unix:///run/d.sock");
+    assert_says(&text, &["unix:///run/d.sock"]);
 }
 
 #[test]
@@ -109,25 +105,15 @@ fn urls_and_certificates_must_agree() {
         }
     };
     let text = error(secured);
-    assert!(text.contains("--peer-cert-file"), "{text}");
+    assert_says(&text, &["--peer-cert-file"]);
     let text = error(|config| config.peer_tls = Some(MemberTls::Automatic(TlsProtocol::default())));
-    assert!(
-        text.contains("would not be secured") && text.contains("--listen-peer-urls"),
-        "{text}"
-    );
-    let text = error(|config| {
-        config
-            .initial_cluster
-            .insert("d", "https://10.0.0.4:2380".parse().unwrap());
-    });
-    assert!(text.contains("differ in http:// and https://"), "{text}");
+    assert_says(&text, &["would not be secured", "--listen-peer-urls"]);
+    let text = error_with_member("d", "https://10.0.0.4:2380");
+    assert_says(&text, &["differ in http:// and https://"]);
     let text = error(|config| config.client_tls = Some(ClientTls::Automatic(TlsProtocol::default())));
-    assert!(
-        text.contains("would not be secured") && text.contains("--listen-client-urls"),
-        "{text}"
-    );
+    assert_says(&text, &["would not be secured", "--listen-client-urls"]);
     let text = error(|config| config.listen_client_urls = vec!["https://h:1".parse().unwrap()]);
-    assert!(text.contains("https://h:1 needs a certificate"), "{text}");
+    assert_says(&text, &["https://h:1 needs a certificate"]);
     let mut config = three("a");
     secured(&mut config);
     config.peer_tls = Some(MemberTls::Automatic(TlsProtocol::default()));
@@ -139,9 +125,9 @@ fn urls_and_certificates_must_agree() {
 #[test]
 fn an_election_lasts_five_heartbeats() {
     let text = error(|config| config.election_timeout = Duration::from_millis(499));
-    assert!(text.contains("5 times"), "{text}");
+    assert_says(&text, &["5 times"]);
     let text = error(|config| config.election_timeout = Duration::from_secs(51));
-    assert!(text.contains("50s"), "{text}");
+    assert_says(&text, &["50s"]);
 }
 
 #[test]
@@ -149,10 +135,7 @@ fn who_joins_names_somebody_to_ask() {
     let mut config = ServerConfig::new("a", "nowhere");
     config.initial_cluster_state = ClusterState::Existing;
     let text = config.check().unwrap_err().to_string();
-    assert!(
-        text.contains("nowhere") && text.contains("--initial-cluster"),
-        "{text}"
-    );
+    assert_says(&text, &["nowhere", "--initial-cluster"]);
     let mut config = three("a");
     config.initial_cluster_state = ClusterState::Existing;
     assert!(config.check().is_ok());
@@ -162,9 +145,9 @@ fn who_joins_names_somebody_to_ask() {
 fn witnesses_are_members_and_leave_somebody_with_the_data() {
     let witnesses = |names: &[&str]| names.iter().map(ToString::to_string).collect();
     let text = error(|config| config.initial_witnesses = witnesses(&["d"]));
-    assert!(text.contains("\"d\""), "{text}");
+    assert_says(&text, &["\"d\""]);
     let text = error(|config| config.initial_witnesses = witnesses(&["a", "b", "c"]));
-    assert!(text.contains("keep the data"), "{text}");
+    assert_says(&text, &["keep the data"]);
     let mut config = three("a");
     config.initial_witnesses = witnesses(&["c"]);
     let identity = config.check().unwrap();

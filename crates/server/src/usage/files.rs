@@ -253,22 +253,20 @@ mod tests {
         worker
     }
 
+    fn save_event(worker: &mut Worker, text: &str) {
+        let event = Event::new("leader", None, "", text);
+        worker.history.lock().add_event(event);
+        worker.save();
+    }
+
     #[test]
     fn what_could_not_be_written_is_written_later() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut first) = (directory.path().join(FILE), worker(directory.path()));
         std::os::unix::fs::symlink("missing/folder", &path).unwrap();
-        first
-            .history
-            .lock()
-            .add_event(Event::new("leader", None, "", "one"));
-        first.save();
+        save_event(&mut first, "one");
         assert!(first.history.lock().not_saved.is_some());
-        first
-            .history
-            .lock()
-            .add_event(Event::new("leader", None, "", "two"));
-        first.save();
+        save_event(&mut first, "two");
         assert_eq!(first.history.lock().not_saved, None);
         assert_eq!(worker(directory.path()).history.lock().events().count(), 2);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);

@@ -111,6 +111,8 @@ const READ_SIZE: usize = 4096;
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+    use super::frames::testing::frame;
+    use super::header_block::testing::{get, plain};
     use super::*;
     use crate::routing::read_filter::{FilteredStream, PREFACE};
 
@@ -132,18 +134,16 @@ mod tests {
 
     fn connection(blocks: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
-        bytes.extend(frames::testing::frame(4, 0, 0, &[]));
+        bytes.extend(frame(4, 0, 0, &[]));
         for (block, stream) in blocks.iter().zip((1..).step_by(2)) {
-            bytes.extend(frames::testing::frame(1, 4, stream, block));
-            bytes.extend(frames::testing::frame(0, 1, stream, b"\0\0\0\0\x03abc"));
+            bytes.extend(frame(1, 4, stream, block));
+            bytes.extend(frame(0, 1, stream, b"\0\0\0\0\x03abc"));
         }
         bytes
     }
 
     #[tokio::test]
     async fn in_pieces_of_any_size_the_same_arrives() {
-        use header_block::testing::{get, plain};
-
         let improper = [get(&plain("#initially=[a:1]")), get(&plain("http://b:2"))];
         let mended = [get(&plain("-initially--a-1-")), get(&plain("http---b-2"))];
         for size in [1, 2, 3, 10, 31, 1000] {
@@ -154,8 +154,6 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_proper_first_request_nothing_is_looked_at() {
-        use header_block::testing::{get, plain};
-
         let sent = connection(&[get(&plain("a:1")), get(&plain("http://b:2"))]);
         for size in [1, 7, 1000] {
             assert_eq!(passed(&sent, size).await, sent, "in pieces of {size}");
@@ -164,8 +162,6 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_not_http_2_or_ends_early_goes_on_as_it_came() {
-        use header_block::testing::{get, plain};
-
         let whole = connection(&[get(&plain("http://b:2"))]);
         let head = PREFACE.len() + 9 + 9;
         for cut in [0, 1, 23, 24, 30, 33, 40, head, head + 5] {
