@@ -161,11 +161,20 @@ mod tests {
         Op::DeleteRange(DeleteRange { keys, prev_kv: false })
     }
 
-    fn then(success: Vec<Op>) -> Txn {
+    fn either(success: Vec<Op>, failure: Vec<Op>) -> Txn {
         Txn {
             success,
-            ..Txn::default()
+            failure,
+            compares: vec![],
         }
+    }
+
+    fn then(success: Vec<Op>) -> Txn {
+        either(success, vec![])
+    }
+
+    fn nested(success: Vec<Op>) -> Op {
+        Op::Txn(then(success))
     }
 
     fn check(txn: Txn) -> Result<(), Error> {
@@ -177,25 +186,15 @@ mod tests {
         let puts = |n: usize| (0..n).map(|i| Op::Put(Put::new(i.to_string(), ""))).collect();
         assert_eq!(check(then(puts(128))), Ok(()));
         assert_eq!(check(then(puts(129))), Err(Error::TooManyOps));
-        let both = Txn {
-            success: puts(100),
-            failure: puts(100),
-            compares: vec![],
-        };
+        let both = either(puts(100), puts(100));
         assert_eq!(check(both), Ok(()));
     }
 
     #[test]
     fn a_nested_transaction_has_what_its_parent_leaves() {
-        let nested = |n: usize| {
-            then(
-                (0..n)
-                    .map(|_| Op::Range(crate::Range::new(KeyRange::all())))
-                    .collect(),
-            )
-        };
-        assert_eq!(check(then(vec![Op::Txn(nested(127))])), Ok(()));
-        assert_eq!(check(then(vec![Op::Txn(nested(128))])), Err(Error::TooManyOps));
+        let ranges = |n| vec![Op::Range(crate::Range::new(KeyRange::all())); n];
+        assert_eq!(check(then(vec![nested(ranges(127))])), Ok(()));
+        assert_eq!(check(then(vec![nested(ranges(128))])), Err(Error::TooManyOps));
     }
 
     #[test]
@@ -210,18 +209,10 @@ mod tests {
         assert_eq!(check(then(vec![put("a"), put("b")])), Ok(()));
         assert_eq!(check(then(vec![put("a"), put("a")])), Err(Error::DuplicateKey));
         assert_eq!(
-            check(then(vec![put("a"), Op::Txn(then(vec![put("a")]))])),
+            check(then(vec![put("a"), nested(vec![put("a")])])),
             Err(Error::DuplicateKey)
         );
-        let (success, failure) = (vec![put("a")], vec![put("a")]);
-        assert_eq!(
-            check(Txn {
-                success,
-                failure,
-                compares: vec![]
-            }),
-            Ok(())
-        );
+        assert_eq!(check(either(vec![put("a")], vec![put("a")])), Ok(()));
     }
 
     #[test]
@@ -237,7 +228,7 @@ mod tests {
         assert_eq!(check(then(vec![put("c"), span()])), Ok(()));
         assert_eq!(check(then(vec![span(), delete(KeyRange::all())])), Ok(()));
         assert_eq!(
-            check(then(vec![put("b"), Op::Txn(then(vec![span()]))])),
+            check(then(vec![put("b"), nested(vec![span()])])),
             Err(Error::DuplicateKey)
         );
     }
@@ -246,26 +237,18 @@ mod tests {
     fn a_key_may_be_put_beside_a_deletion_without_an_end() {
         let rest = || delete(KeyRange::From("a".into()));
         assert_eq!(check(then(vec![rest(), put("b")])), Ok(()));
-        assert_eq!(check(then(vec![Op::Txn(then(vec![rest()])), put("b")])), Ok(()));
+        assert_eq!(check(then(vec![nested(vec![rest()]), put("b")])), Ok(()));
     }
 
     #[test]
     fn the_lists_of_a_nested_transaction_exclude_each_other() {
-        let nested = Txn {
-            success: vec![put("a")],
-            failure: vec![put("a")],
-            compares: vec![],
-        };
-        assert_eq!(check(then(vec![Op::Txn(nested.clone())])), Ok(()));
+        let inner = either(vec![put("a")], vec![put("a")]);
+        assert_eq!(check(then(vec![Op::Txn(inner.clone())])), Ok(()));
         assert_eq!(
-            check(then(vec![Op::Txn(nested.clone()), Op::Txn(nested)])),
+            check(then(vec![Op::Txn(inner.clone()), Op::Txn(inner)])),
             Err(Error::DuplicateKey)
         );
-        let crossed = Txn {
-            success: vec![put("a")],
-            failure: vec![delete(KeyRange::Single("a".into()))],
-            compares: vec![],
-        };
+        let crossed = either(vec![put("a")], vec![delete(KeyRange::Single("a".into()))]);
         assert_eq!(check(then(vec![Op::Txn(crossed)])), Ok(()));
     }
 
