@@ -258,6 +258,10 @@ mod tests {
                 ttl: Duration::from_secs(60),
             }
         }
+
+        fn load(&self, method: &str) -> Jwt {
+            Jwt::load(&self.config(method)).unwrap()
+        }
     }
 
     fn alice() -> Credentials {
@@ -283,7 +287,7 @@ mod tests {
         for (methods, keys) in families {
             let keys = Keys::new(keys);
             for method in methods {
-                let jwt = Jwt::load(&keys.config(method)).unwrap();
+                let jwt = keys.load(method);
                 all.push((method, jwt.sign(&alice(), ISSUER).unwrap(), jwt));
             }
         }
@@ -299,7 +303,7 @@ mod tests {
     fn a_token_runs_out_by_the_clock_of_its_issuer() {
         let secret = "s".repeat(32);
         let keys = Keys::new((&secret, &secret));
-        let jwt = Jwt::load(&keys.config("HS256")).unwrap();
+        let jwt = keys.load("HS256");
         let signed = |at: u64, member: Option<&str>| {
             let claims = Claims {
                 username: "alice".to_owned(),
@@ -361,26 +365,17 @@ mod tests {
                 ..both.clone()
             };
             let (both, alone) = (Jwt::load(&both).unwrap(), Jwt::load(&alone).unwrap());
-            assert_eq!(
-                alone.check(&both.sign(&alice(), ISSUER).unwrap(), |_| None),
-                Some(alice()),
-                "{method}"
-            );
-            assert_eq!(
-                both.check(&alone.sign(&alice(), ISSUER).unwrap(), |_| None),
-                Some(alice()),
-                "{method}"
-            );
+            for (signer, checker) in [(&both, &alone), (&alone, &both)] {
+                let token = signer.sign(&alice(), ISSUER).unwrap();
+                assert_eq!(checker.check(&token, |_| None), Some(alice()), "{method}");
+            }
         }
     }
 
     #[test]
     fn a_member_without_a_private_key_checks_only() {
         let keys = Keys::new(RSA);
-        let token = Jwt::load(&keys.config("RS256"))
-            .unwrap()
-            .sign(&alice(), ISSUER)
-            .unwrap();
+        let token = keys.load("RS256").sign(&alice(), ISSUER).unwrap();
         let mut config = keys.config("RS256");
         config.private_key = None;
         let jwt = Jwt::load(&config).unwrap();
