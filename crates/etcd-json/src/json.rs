@@ -161,9 +161,10 @@ mod tests {
     use quorate_etcd_api::etcdserverpb::*;
     use quorate_etcd_api::mvccpb::{Event, KeyValue, event::EventType};
 
+    /// The message of this name in the package `etcdserverpb`.
     fn shape(name: &str) -> MessageType {
         let pool = DescriptorPool::decode(DESCRIPTOR_SET).unwrap();
-        MessageType::of(pool.get_message_by_name(name).unwrap())
+        MessageType::of(pool.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap())
     }
 
     fn read<T: Message + Default>(name: &str, json: &str) -> T {
@@ -202,20 +203,16 @@ mod tests {
             r#"{"key":"YQ==","range_end":"Yg==","limit":"3","sort_order":"DESCEND","keys_only":true}"#,
             r#"{"key":"YQ","rangeEnd":"Yg","limit":3,"sortOrder":2,"keysOnly":true,"revision":null}"#,
         ] {
-            assert_eq!(
-                read::<RangeRequest>("etcdserverpb.RangeRequest", json),
-                expected,
-                "{json}"
-            );
+            assert_eq!(read::<RangeRequest>("RangeRequest", json), expected, "{json}");
         }
-        let grant: LeaseGrantRequest = read("etcdserverpb.LeaseGrantRequest", r#"{"TTL":"5","ID":-1}"#);
+        let grant: LeaseGrantRequest = read("LeaseGrantRequest", r#"{"TTL":"5","ID":-1}"#);
         assert_eq!((grant.ttl, grant.id), (5, -1));
     }
 
     #[test]
     fn base64_is_read_in_both_alphabets() {
         for json in [r#"{"key":"+/8="}"#, r#"{"key":"-_8="}"#, r#"{"key":"-_8"}"#] {
-            let put: PutRequest = read("etcdserverpb.PutRequest", json);
+            let put: PutRequest = read("PutRequest", json);
             assert_eq!(put.key, [0xfb, 0xff].as_slice(), "{json}");
         }
     }
@@ -223,13 +220,10 @@ mod tests {
     #[test]
     fn nothing_is_an_empty_message_and_unknown_fields_are_ignored() {
         for json in ["", " \n", "{}", r#"{"new":{"key":"?"}}"#] {
-            assert_eq!(
-                read::<PutRequest>("etcdserverpb.PutRequest", json),
-                PutRequest::default()
-            );
+            assert_eq!(read::<PutRequest>("PutRequest", json), PutRequest::default());
         }
         let json = r#"{"success":[{"request_put":{"key":"YQ==","new":[1]},"new":1}]}"#;
-        let txn: TxnRequest = read("etcdserverpb.TxnRequest", json);
+        let txn: TxnRequest = read("TxnRequest", json);
         let op = txn.success.into_iter().next().unwrap().request.unwrap();
         assert!(matches!(op, request_op::Request::RequestPut(put) if put.key == "a"));
     }
@@ -237,41 +231,29 @@ mod tests {
     #[test]
     fn what_would_be_read_as_something_else_is_refused() {
         let cases = [
-            ("etcdserverpb.PutRequest", r#"{"key":"?"}"#, "base64"),
-            ("etcdserverpb.PutRequest", r#"{"key":1}"#, "base64"),
-            ("etcdserverpb.PutRequest", r#"{"key":"YQ=="} {}"#, "not JSON"),
-            ("etcdserverpb.PutRequest", r#"{"key":"YQ==""#, "not JSON"),
-            ("etcdserverpb.PutRequest", "[]", "not a PutRequest"),
-            ("etcdserverpb.PutRequest", r#"{"lease":"x"}"#, "not a PutRequest"),
-            ("etcdserverpb.PutRequest", r#"{"lease":1.5}"#, "integer"),
+            ("PutRequest", r#"{"key":"?"}"#, "base64"),
+            ("PutRequest", r#"{"key":1}"#, "base64"),
+            ("PutRequest", r#"{"key":"YQ=="} {}"#, "not JSON"),
+            ("PutRequest", r#"{"key":"YQ==""#, "not JSON"),
+            ("PutRequest", "[]", "not a PutRequest"),
+            ("PutRequest", r#"{"lease":"x"}"#, "not a PutRequest"),
+            ("PutRequest", r#"{"lease":1.5}"#, "integer"),
             (
-                "etcdserverpb.AuthenticateRequest",
+                "AuthenticateRequest",
                 r#""secret""#,
                 "AuthenticateRequest: invalid type: string, expected a map",
             ),
-            (
-                "etcdserverpb.PutRequest",
-                r#"{"lease":99999999999999999999}"#,
-                "out of range",
-            ),
-            ("etcdserverpb.RangeRequest", r#"{"sort_order":"DOWN"}"#, "DOWN"),
-            (
-                "etcdserverpb.TxnRequest",
-                r#"{"compare":[{"result":"SAME"}]}"#,
-                "SAME",
-            ),
-            (
-                "etcdserverpb.TxnRequest",
-                r#"{"compare":[{"version":1,"lease":2}]}"#,
-                "oneof",
-            ),
+            ("PutRequest", r#"{"lease":99999999999999999999}"#, "out of range"),
+            ("RangeRequest", r#"{"sort_order":"DOWN"}"#, "DOWN"),
+            ("TxnRequest", r#"{"compare":[{"result":"SAME"}]}"#, "SAME"),
+            ("TxnRequest", r#"{"compare":[{"version":1,"lease":2}]}"#, "oneof"),
         ];
         for (name, json, part) in cases {
             let message = refused(name, json);
             assert!(message.contains(part), "{json}: {message}");
         }
         let deep = format!("{}1", r#"{"success":[{"request_txn":"#.repeat(1000));
-        assert!(refused("etcdserverpb.TxnRequest", &deep).contains("recursion limit"));
+        assert!(refused("TxnRequest", &deep).contains("recursion limit"));
     }
 
     #[test]
@@ -295,7 +277,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            written("etcdserverpb.WatchResponse", &response),
+            written("WatchResponse", &response),
             concat!(
                 r#"{"header":{"cluster_id":"18446744073709551615","revision":"7"},"#,
                 r#""events":[{"type":"DELETE","kv":{"key":"+/8=","mod_revision":"7"}}]}"#
@@ -305,8 +287,8 @@ mod tests {
             header: None,
             hash: 9,
         };
-        assert_eq!(written("etcdserverpb.HashResponse", &hash), r#"{"hash":9}"#);
-        assert_eq!(written("etcdserverpb.PutResponse", &PutResponse::default()), "{}");
+        assert_eq!(written("HashResponse", &hash), r#"{"hash":9}"#);
+        assert_eq!(written("PutResponse", &PutResponse::default()), "{}");
         let members = MemberListResponse {
             members: vec![Member {
                 client_ur_ls: vec!["http://a".to_owned()],
@@ -316,7 +298,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            written("etcdserverpb.MemberListResponse", &members),
+            written("MemberListResponse", &members),
             r#"{"members":[{"clientURLs":["http://a"],"isLearner":true}]}"#
         );
     }
