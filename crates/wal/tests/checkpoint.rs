@@ -1,11 +1,10 @@
 //! Checkpoints are complete or absent, and every changed byte is noticed.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use crate::common::{Numbers, body};
+use crate::common::{Numbers, body, set_len, shared, write};
 use quorate_wal::{
-    CheckpointError, CheckpointReader, CheckpointWriter, Disk, DiskOp, MemDisk, OpenMode, list_checkpoints,
+    CheckpointError, CheckpointReader, CheckpointWriter, Disk, DiskOp, MemDisk, list_checkpoints,
     remove_checkpoint, remove_unfinished_checkpoints,
 };
 
@@ -14,8 +13,7 @@ fn dir() -> &'static Path {
 }
 
 fn writer(disk: &MemDisk, name: &str) -> CheckpointWriter {
-    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    CheckpointWriter::create(disk, dir(), name, b"meta").unwrap()
+    CheckpointWriter::create(shared(disk), dir(), name, b"meta").unwrap()
 }
 
 fn chunks() -> Vec<Vec<u8>> {
@@ -84,8 +82,7 @@ fn a_crash_at_any_point_leaves_the_old_one_or_the_new_one() {
         let op = [DiskOp::Write, DiskOp::Sync, DiskOp::Rename, DiskOp::SyncDir]
             [usize::try_from(seed % 4).unwrap()];
         disk.fail_nth(op, 1 + numbers.below(6));
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let done = CheckpointWriter::create(shared, dir(), "a", b"meta").and_then(|mut writer| {
+        let done = CheckpointWriter::create(shared(&disk), dir(), "a", b"meta").and_then(|mut writer| {
             chunks().iter().try_for_each(|chunk| writer.write_chunk(chunk))?;
             writer.finish()
         });
@@ -106,34 +103,19 @@ fn every_flipped_byte_and_every_cut_is_noticed() {
     write_all(&disk, "a");
     let path = dir().join("a.ckpt");
     let length = disk.contents(&path).unwrap().len() as u64;
+    let is_damaged = |disk: &MemDisk| matches!(read_all(disk, "a"), Err(CheckpointError::Damaged { .. }));
     for offset in 0..length {
         for mask in [1, 0x80, 0xff] {
             let disk = disk.fork();
             disk.flip(&path, offset, mask).unwrap();
-            let error = read_all(&disk, "a").expect_err("the flip must be noticed");
-            assert!(
-                matches!(error, CheckpointError::Damaged { .. }),
-                "byte {offset}: {error}"
-            );
+            assert!(is_damaged(&disk), "byte {offset}: {:?}", read_all(&disk, "a"));
         }
         let cut = disk.fork();
-        cut.open(&path, OpenMode::ReadWrite)
-            .unwrap()
-            .set_len(offset)
-            .unwrap();
-        assert!(
-            matches!(read_all(&cut, "a"), Err(CheckpointError::Damaged { .. })),
-            "cut to {offset}"
-        );
+        set_len(&cut, &path, offset);
+        assert!(is_damaged(&cut), "cut to {offset}");
     }
-    disk.open(&path, OpenMode::ReadWrite)
-        .unwrap()
-        .set_len(length + 1)
-        .unwrap();
-    assert!(matches!(
-        read_all(&disk, "a"),
-        Err(CheckpointError::Damaged { .. })
-    ));
+    set_len(&disk, &path, length + 1);
+    assert!(is_damaged(&disk));
 }
 
 #[test]
@@ -146,9 +128,8 @@ fn chunks_that_changed_places_are_noticed() {
     let path = dir().join("a.ckpt");
     let bytes = disk.contents(&path).unwrap();
     let start = bytes.windows(64).position(|window| window == [1; 64]).unwrap();
-    let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
-    file.write_at(start as u64, &[2; 64]).unwrap();
-    file.write_at(start as u64 + 64, &[1; 64]).unwrap();
+    write(&disk, &path, start as u64, &[2; 64]);
+    write(&disk, &path, start as u64 + 64, &[1; 64]);
     let reader = CheckpointReader::open(&disk, dir(), "a").unwrap();
     assert!(reader.chunk(0).is_err() && reader.chunk(1).is_err() && reader.verify().is_err());
 }
@@ -189,9 +170,8 @@ fn bad_names_and_sizes_are_refused() {
             Err(CheckpointError::BadName(_))
         ));
     }
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let meta = vec![0; (1 << 20) + 1];
-    let refused = CheckpointWriter::create(shared, dir(), "a", &meta);
+    let refused = CheckpointWriter::create(shared(&disk), dir(), "a", &meta);
     assert!(matches!(refused, Err(CheckpointError::TooLarge { .. })));
     let chunk = vec![0; (16 << 20) + 1];
     let mut writer = writer(&disk, "a");
@@ -228,10 +208,7 @@ fn a_newer_version_is_named() {
     header[8] = 2;
     let crc = crc32c::crc32c(&header[..28]);
     header[28..].copy_from_slice(&crc.to_le_bytes());
-    disk.open(&path, OpenMode::ReadWrite)
-        .unwrap()
-        .write_at(0, &header)
-        .unwrap();
+    write(&disk, &path, 0, &header);
     let opened = CheckpointReader::open(&disk, dir(), "a").map(|_| ());
     assert!(matches!(
         opened,
@@ -250,8 +227,7 @@ fn any_flipped_bit_is_found_and_two_are_not() {
     let file = dir().join("a.ckpt");
     for offset in 0..whole.contents(&file).unwrap().len() as u64 {
         let disk = whole.fork();
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let find = || quorate_wal::checkpoint::flipped_bit(&shared, dir(), "a");
+        let find = || quorate_wal::checkpoint::flipped_bit(&shared(&disk), dir(), "a");
         disk.flip(&file, offset, 1 << (offset % 8)).unwrap();
         find().unwrap().correct(&disk).unwrap();
         assert_eq!(read_all(&disk, "a").unwrap(), chunks(), "byte {offset}");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::common::*;
 use proptest::prelude::*;
-use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode, Record, Wal, read_log};
+use quorate_wal::{DiskOp, MemDisk, Record, Wal, read_log};
 
 /// Batches of records. The first `synced` of them were synced together, the others not.
 struct Scenario {
@@ -64,8 +64,7 @@ impl Scenario {
             .get(&1)
             .map_or(0, |g| g.base.index.max(g.entries.keys().last().map_or(0, |i| *i)));
         for record in [entry(next + 1, 9, body(77, 900)), state("after the crash")] {
-            wal.append(std::slice::from_ref(&record)).unwrap();
-            wal.sync().unwrap();
+            durably(wal, std::slice::from_ref(&record));
             expected.apply(&record);
         }
         disk.lose_unsynced();
@@ -90,43 +89,42 @@ fn small_batches() -> Vec<Vec<Record>> {
 
 /// Returns a disk whose next segments are recycled ones, full of old records.
 fn disk_with_spares() -> MemDisk {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     for index in 1..=60 {
-        wal.append(&[entry(
-            index,
-            1,
-            body(index, 150 + usize::try_from(index).unwrap() * 9),
-        )])
-        .unwrap();
-        wal.sync().unwrap();
+        let len = 150 + usize::try_from(index).unwrap() * 9;
+        durably(&mut wal, &[entry(index, 1, body(index, len))]);
     }
-    wal.append(&[reset(0, 0), state("")]).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &[reset(0, 0), state("")]);
     assert_eq!(wal.stats().spares, 2);
     // The rest of the last segment is used up, so that the next append begins a recycled one.
     let before = wal.stats().reclaimed;
     while wal.stats().reclaimed == before {
-        wal.append(&[state("filler")]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &[state("filler")]);
     }
-    wal.append(&[state(""), reset(0, 0)]).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &[state(""), reset(0, 0)]);
     disk
+}
+
+fn in_a_fresh_segment() -> Scenario {
+    Scenario::new(MemDisk::new(), small_batches(), 1)
+}
+
+fn in_a_recycled_segment() -> Scenario {
+    let mut batches = small_batches();
+    batches[0].splice(0..0, [state(""), reset(0, 0)]);
+    Scenario::new(disk_with_spares(), batches, 1)
 }
 
 #[test]
 fn every_set_of_torn_sectors_in_a_fresh_segment_leaves_a_prefix() {
-    let scenario = Scenario::new(MemDisk::new(), small_batches(), 1);
+    let scenario = in_a_fresh_segment();
     let kept = every_outcome(&scenario);
     assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
 }
 
 #[test]
 fn every_set_of_torn_sectors_in_a_recycled_segment_leaves_a_prefix() {
-    let mut batches = small_batches();
-    batches[0].splice(0..0, [state(""), reset(0, 0)]);
-    let scenario = Scenario::new(disk_with_spares(), batches, 1);
+    let scenario = in_a_recycled_segment();
     let kept = every_outcome(&scenario);
     assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
 }
@@ -162,11 +160,8 @@ fn every_prefix_of_the_bytes_leaves_a_prefix_of_the_batches() {
     let mut most = 0;
     for length in DATA..=end {
         let disk = scenario.disk.fork();
-        let handle = disk.open(Path::new(FIRST), OpenMode::ReadWrite).unwrap();
-        handle
-            .write_at(length, &vec![0; usize::try_from(end - length).unwrap()])
-            .unwrap();
-        handle.sync_data().unwrap();
+        let zeros = vec![0; usize::try_from(end - length).unwrap()];
+        write(&disk, FIRST, length, &zeros);
         let kept = scenario.check(&disk);
         assert!(kept >= most, "a longer prefix of {length} bytes keeps no less");
         most = kept;
@@ -269,15 +264,7 @@ fn a_crash_after_any_failed_call_leaves_a_prefix() {
 
 #[test]
 fn a_crash_while_opening_changes_nothing_that_the_next_open_finds() {
-    for (base, batches) in [
-        (MemDisk::new(), small_batches()),
-        (disk_with_spares(), {
-            let mut batches = small_batches();
-            batches[0].splice(0..0, [state(""), reset(0, 0)]);
-            batches
-        }),
-    ] {
-        let scenario = Scenario::new(base, batches, 1);
+    for scenario in [in_a_fresh_segment(), in_a_recycled_segment()] {
         let mut numbers = Numbers(5);
         let mut failures = 0;
         for seed in 0..60 {
@@ -346,15 +333,8 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
     let nothing = GroupModel::default();
     let head = |group: &u64| {
         let group = model.0.get(group).unwrap_or(&nothing);
-        let last = group
-            .entries
-            .last_key_value()
-            .map_or(group.base.index, |(index, _)| *index);
-        let term = group
-            .entries
-            .last_key_value()
-            .map_or(group.base.term, |(_, (term, _))| *term);
-        (group.base, last, term)
+        let last = last_of(group);
+        (group.base, last.index, last.term)
     };
     Some(match step {
         Step::Put {
@@ -370,12 +350,7 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
             } else {
                 last_term + 1
             };
-            Record::Entry {
-                group: *group,
-                index,
-                term,
-                body: body(number, *len),
-            }
+            entry_of(*group, index, term, body(number, *len))
         }
         Step::State { group, len } => Record::State {
             group: *group,
@@ -404,8 +379,7 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
 }
 
 fn run_against_twin(steps: &[Step]) {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let (mut records, mut synced) = (Vec::new(), 0);
     let mut model = Model::default();
     for (number, step) in steps.iter().enumerate() {

@@ -6,15 +6,13 @@ use std::sync::Arc;
 
 use crate::common::*;
 use quorate_wal::salvage::{flipped_bits, salvage_log};
-use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, OpenMode, Options, ReadError, Record, Wal, read_log};
+use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, OpenMode, Options, ReadError, Record, read_log};
 
 /// Creates a log and syncs each of the batches.
 fn synced(batches: &[Vec<Record>]) -> MemDisk {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     for batch in batches {
-        wal.append(batch).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, batch);
     }
     disk.kill_process();
     disk
@@ -33,8 +31,13 @@ fn batches() -> Vec<Vec<Record>> {
     ]
 }
 
-fn damaged_at(result: Result<(Wal, quorate_wal::Recovered), OpenError>) -> (PathBuf, u64) {
-    match result.map(|_| ()) {
+/// The log after the first `number` batches.
+fn model(number: usize) -> Model {
+    Model::of(batches()[..number].iter().flatten())
+}
+
+fn damaged_at(disk: &MemDisk) -> (PathBuf, u64) {
+    match open(disk).map(|_| ()) {
         Err(OpenError::Damaged { file, offset, .. }) => (file, offset),
         other => panic!("expected damage, got {other:?}"),
     }
@@ -147,10 +150,6 @@ mod table {
         (model, recovered.cut.map(|cut| (cut.offset, cut.bytes)))
     }
 
-    fn model(number: usize) -> Model {
-        Model::of(batches()[..number].iter().flatten())
-    }
-
     #[test]
     fn row_1_whole_frames_are_taken() {
         assert_eq!(kept(&synced(&batches())), (model(4), None));
@@ -158,8 +157,7 @@ mod table {
 
     #[test]
     fn row_2_a_bad_frame_before_another_segment_is_damage() {
-        let disk = MemDisk::new();
-        let (mut wal, _) = open(&disk).unwrap();
+        let (disk, mut wal) = new_log();
         for index in 1..=20 {
             wal.append(&[entry(index, 1, body(index, 1000))]).unwrap();
         }
@@ -167,7 +165,7 @@ mod table {
         for (file, frame) in [(FIRST, 2), (FIRST, 0), (SECOND, 3)] {
             let disk = disk.fork();
             write(&disk, file, DATA + frame * 3 * SECTOR, &[0; 1536]);
-            assert_eq!(damaged_at(open(&disk)), (file.into(), DATA + frame * 3 * SECTOR));
+            assert_eq!(damaged_at(&disk), (file.into(), DATA + frame * 3 * SECTOR));
         }
     }
 
@@ -175,10 +173,10 @@ mod table {
     fn row_3_a_bad_frame_before_one_written_after_its_sync_is_damage() {
         let disk = synced(&batches());
         zero(&disk, FRAMES[2], FRAMES[3]);
-        assert_eq!(damaged_at(open(&disk)), (FIRST.into(), FRAMES[2]));
+        assert_eq!(damaged_at(&disk), (FIRST.into(), FRAMES[2]));
         let disk = synced(&batches());
         zero(&disk, FRAMES[2] + SECTOR, FRAMES[3]);
-        assert_eq!(damaged_at(open(&disk)).0, Path::new(FIRST));
+        assert_eq!(damaged_at(&disk).0, Path::new(FIRST));
     }
 
     #[test]
@@ -191,12 +189,12 @@ mod table {
         let disk = synced(&batches());
         let place = usize::try_from(FRAMES[1]).unwrap();
         write(&disk, FIRST, FRAMES[1], &other[place..place + 512]);
-        assert_eq!(damaged_at(open(&disk)), (FIRST.into(), FRAMES[1]));
+        assert_eq!(damaged_at(&disk), (FIRST.into(), FRAMES[1]));
         // The end of one frame after the beginning of another, which no interrupted write can cause.
         let disk = synced(&batches());
         let end = usize::try_from(FRAMES[1]).unwrap() - 512;
         write(&disk, FIRST, FRAMES[1] - SECTOR, &other[end..end + 512]);
-        assert_eq!(damaged_at(open(&disk)).0, Path::new(FIRST));
+        assert_eq!(damaged_at(&disk).0, Path::new(FIRST));
     }
 
     #[test]
@@ -205,7 +203,7 @@ mod table {
         for within in [110, 3, 500] {
             let disk = synced(&batches());
             disk.flip(Path::new(FIRST), FRAMES[3] + within, 4).unwrap();
-            let (file, offset) = damaged_at(open(&disk));
+            let (file, offset) = damaged_at(&disk);
             assert_eq!(file, Path::new(FIRST));
             assert!((FRAMES[3]..=FRAMES[3] + within).contains(&offset));
         }
@@ -213,10 +211,8 @@ mod table {
 
     #[test]
     fn row_6_an_unfinished_tail_is_cut_and_stays_cut() {
-        let unsynced = MemDisk::new();
-        let (mut wal, _) = open(&unsynced).unwrap();
-        wal.append(&batches()[0]).unwrap();
-        wal.sync().unwrap();
+        let (unsynced, mut wal) = new_log();
+        durably(&mut wal, &batches()[0]);
         batches()[1..].iter().for_each(|batch| wal.append(batch).unwrap());
         unsynced.kill_process();
         for (from, to, left, bytes) in [
@@ -244,10 +240,8 @@ mod table {
     }
 }
 
-fn write(disk: &MemDisk, file: &str, offset: u64, bytes: &[u8]) {
-    let file = disk.open(Path::new(file), OpenMode::ReadWrite).unwrap();
-    file.write_at(offset, bytes).unwrap();
-    file.sync_data().unwrap();
+fn with_id(wal_id: u128) -> Options {
+    Options { wal_id, ..options() }
 }
 
 #[test]
@@ -256,24 +250,18 @@ fn a_file_that_was_cut_short_is_damage_at_every_length() {
     let length = disk.contents(Path::new(FIRST)).unwrap().len() as u64;
     for keep in (0..length).step_by(500) {
         let disk = disk.fork();
-        disk.open(Path::new(FIRST), OpenMode::ReadWrite)
-            .unwrap()
-            .set_len(keep)
-            .unwrap();
-        assert_eq!(damaged_at(open(&disk)).0, Path::new(FIRST), "cut to {keep} bytes");
+        set_len(&disk, FIRST, keep);
+        assert_eq!(damaged_at(&disk).0, Path::new(FIRST), "cut to {keep} bytes");
     }
 }
 
 /// Creates a log of several segments, the first of which have been freed.
 fn long_log() -> (MemDisk, Vec<PathBuf>) {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     for index in 1..=80 {
-        wal.append(&[entry(index, 1, body(index, 900))]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &[entry(index, 1, body(index, 900))]);
     }
-    wal.append(&[compact(30, 1)]).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &[compact(30, 1)]);
     disk.kill_process();
     let names = disk.list(Path::new(DIR)).unwrap();
     let files = names
@@ -294,14 +282,14 @@ fn a_missing_segment_is_damage_wherever_it_was() {
         if at == files.len() - 1 {
             // The newest segment has the base that was written again. Without it, the first entries follow
             // nothing.
-            damaged_at(open(&disk));
+            damaged_at(&disk);
         } else {
-            assert_eq!(damaged_at(open(&disk)).0, *file);
+            assert_eq!(damaged_at(&disk).0, *file);
         }
     }
     let disk = disk.fork();
     files.iter().for_each(|file| disk.remove(file).unwrap());
-    assert_eq!(damaged_at(open(&disk)).0, Path::new(DIR), "spares without a log");
+    assert_eq!(damaged_at(&disk).0, Path::new(DIR), "spares without a log");
 }
 
 #[test]
@@ -311,41 +299,26 @@ fn segments_that_changed_places_are_damage() {
     disk.rename(&files[0], &aside).unwrap();
     disk.rename(&files[1], &files[0]).unwrap();
     disk.rename(&aside, &files[1]).unwrap();
-    damaged_at(open(&disk));
+    damaged_at(&disk);
 }
 
 #[test]
 fn a_segment_of_another_log_is_damage() {
     let (disk, files) = long_log();
     let foreign = MemDisk::new();
-    let (mut wal, _) = open_with(
-        &foreign,
-        Options {
-            wal_id: 77,
-            ..options()
-        },
-    )
-    .unwrap();
+    let (mut wal, _) = open_with(&foreign, with_id(77)).unwrap();
     for index in 1..=80 {
-        wal.append(&[entry(index, 1, body(index, 900))]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &[entry(index, 1, body(index, 900))]);
     }
     let bytes = foreign.contents(&files[1]).unwrap();
-    write(&disk, files[1].to_str().unwrap(), 0, &bytes);
-    assert_eq!(damaged_at(open(&disk)), (files[1].clone(), 0));
+    write(&disk, &files[1], 0, &bytes);
+    assert_eq!(damaged_at(&disk), (files[1].clone(), 0));
 }
 
 #[test]
 fn an_existing_log_keeps_its_id() {
     let disk = synced(&batches());
-    let (wal, _) = open_with(
-        &disk,
-        Options {
-            wal_id: 5,
-            ..options()
-        },
-    )
-    .unwrap();
+    let (wal, _) = open_with(&disk, with_id(5)).unwrap();
     assert_eq!(wal.id(), WAL_ID);
 }
 
@@ -372,7 +345,7 @@ fn a_newer_version_is_named_with_both_numbers() {
     // Damage to the version number must not be taken for a newer version.
     let disk = synced(&batches());
     disk.flip(Path::new(FIRST), 8, 8).unwrap();
-    assert_eq!(damaged_at(open(&disk)), (FIRST.into(), 0));
+    assert_eq!(damaged_at(&disk), (FIRST.into(), 0));
 }
 
 #[test]
@@ -397,10 +370,8 @@ fn the_message_names_file_offset_and_what_to_do() {
 
 #[test]
 fn rot_under_a_running_log_is_noticed_by_its_reader() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
-    wal.append(&batches().concat()).unwrap();
-    wal.sync().unwrap();
+    let (disk, mut wal) = new_log();
+    durably(&mut wal, &batches().concat());
     let reader = wal.reader();
     assert_eq!(reader.read(1, 1, 5, u64::MAX).unwrap().len(), 5);
     disk.flip(Path::new(FIRST), DATA + 200, 1).unwrap();
@@ -425,20 +396,12 @@ fn random_bytes_are_refused_without_a_panic() {
         let bytes: Vec<u8> = (0..1 + numbers.below(900))
             .map(|_| numbers.next().to_le_bytes()[0])
             .collect();
-        write(
-            &disk,
-            FIRST,
-            if round % 2 == 0 {
-                offset
-            } else {
-                offset / SECTOR * SECTOR
-            },
-            &bytes,
-        );
+        let aligned = offset / SECTOR * SECTOR;
+        let at = if round % 2 == 0 { offset } else { aligned };
+        write(&disk, FIRST, at, &bytes);
         if let Ok((found, _)) = recover(&disk) {
             // The result may be a prefix, because a damaged last batch can look like an unfinished one.
-            let prefix = |count: usize| Model::of(batches()[..count].iter().flatten());
-            assert!((3..=4).any(|count| found == prefix(count)), "round {round}");
+            assert!((3..=4).any(|count| found == model(count)), "round {round}");
         }
     }
     let disk = MemDisk::new();
@@ -446,7 +409,7 @@ fn random_bytes_are_refused_without_a_panic() {
     let file: Arc<dyn quorate_wal::DiskFile> = disk.open(Path::new(FIRST), OpenMode::CreateNew).unwrap();
     let bytes: Vec<u8> = (0..20_000).map(|_| numbers.next().to_le_bytes()[0]).collect();
     file.write_at(0, &bytes).unwrap();
-    assert_eq!(damaged_at(open(&disk)), (FIRST.into(), 0));
+    assert_eq!(damaged_at(&disk), (FIRST.into(), 0));
 }
 
 /// The bytes of the first segment that its header and its frames take.
@@ -464,8 +427,7 @@ fn any_flipped_bit_is_found_and_corrected() {
     for offset in written_bytes(&whole) {
         let disk = whole.fork();
         disk.flip(Path::new(FIRST), offset, 1 << (offset % 8)).unwrap();
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        for bit in flipped_bits(&shared, Path::new(DIR), usize::MAX) {
+        for bit in flipped_bits(&shared(&disk), Path::new(DIR), usize::MAX) {
             bit.correct(&disk).unwrap();
             corrected += 1;
         }
@@ -491,7 +453,7 @@ fn two_flipped_bits_or_one_in_a_large_record_are_left_alone() {
     let found = |mask, largest| {
         let disk = whole.fork();
         disk.flip(Path::new(FIRST), at + 9, mask).unwrap();
-        flipped_bits(&(Arc::new(disk) as Arc<dyn Disk>), Path::new(DIR), largest).len()
+        flipped_bits(&shared(&disk), Path::new(DIR), largest).len()
     };
     assert_eq!([found(1, 700), found(1, 699), found(3, 700)], [1, 0, 0]);
 }

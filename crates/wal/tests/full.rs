@@ -16,21 +16,17 @@ fn fill(disk: &MemDisk) {
 /// Appends entries from `from` on until there is no more space. Returns their number.
 fn append_while_there_is_room(wal: &mut Wal, records: &mut Vec<Record>, from: u64) -> u64 {
     for index in from.. {
-        let record = entry(index, 3, body(index, 600));
         if !wal.reserve([600]).unwrap() {
             return index - from;
         }
-        wal.append(std::slice::from_ref(&record)).unwrap();
-        wal.sync().unwrap();
-        records.push(record);
+        durably_noted(wal, records, entry(index, 3, body(index, 600)));
     }
     unreachable!("there is an end to all room")
 }
 
 #[test]
 fn a_log_without_room_says_so_and_goes_on_when_there_is_some() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = Vec::new();
     fill(&disk);
     let count = append_while_there_is_room(&mut wal, &mut records, 1);
@@ -39,23 +35,17 @@ fn a_log_without_room_says_so_and_goes_on_when_there_is_some() {
     assert!(wal.can_compact(), "something is kept back for that");
     disk.clear_faults();
     assert!(wal.reserve([600]).unwrap());
-    let more = entry(count + 1, 3, body(9, 600));
-    wal.append(std::slice::from_ref(&more)).unwrap();
-    wal.sync().unwrap();
-    records.push(more);
+    durably_noted(&mut wal, &mut records, entry(count + 1, 3, body(9, 600)));
     disk.lose_unsynced();
     assert_eq!(recover(&disk).unwrap().0, Model::of(&records));
 }
 
 #[test]
 fn a_log_on_a_full_disk_lives_on_the_segments_that_it_lets_go() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = Vec::new();
     for index in 1..=15 {
-        records.push(entry(index, 1, body(index, 600)));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, entry(index, 1, body(index, 600)));
         assert!(wal.reserve_ahead().unwrap());
     }
     fill(&disk);
@@ -64,10 +54,8 @@ fn a_log_on_a_full_disk_lives_on_the_segments_that_it_lets_go() {
         let count = append_while_there_is_room(&mut wal, &mut records, next);
         assert!(count > 0, "round {round}");
         next += count;
-        records.push(compact(next - 1, 3));
         assert!(wal.can_compact());
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, compact(next - 1, 3));
     }
     disk.lose_unsynced();
     assert_eq!(recover(&disk).unwrap().0, Model::of(&records));
@@ -77,8 +65,7 @@ fn a_log_on_a_full_disk_lives_on_the_segments_that_it_lets_go() {
 fn what_was_reserved_needs_no_more_room() {
     let mut numbers = Numbers(1);
     for _ in 0..200 {
-        let disk = MemDisk::new();
-        let (mut wal, _) = open(&disk).unwrap();
+        let (disk, mut wal) = new_log();
         let mut index = 0;
         for _ in 0..6 {
             let sizes: Vec<usize> = (0..=numbers.below(12))
@@ -93,10 +80,8 @@ fn what_was_reserved_needs_no_more_room() {
                     entry(index, 1, body(index, *size))
                 })
                 .collect();
-            wal.append(&batch).unwrap();
-            wal.sync().unwrap();
-            wal.append(&[compact(index - 1, 1)]).unwrap();
-            wal.sync().unwrap();
+            durably(&mut wal, &batch);
+            durably(&mut wal, &[compact(index - 1, 1)]);
             disk.clear_faults();
         }
     }
@@ -104,8 +89,7 @@ fn what_was_reserved_needs_no_more_room() {
 
 #[test]
 fn a_spare_that_finds_no_room_leaves_nothing_behind() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     disk.set_capacity(options().segment_bytes + 100);
     let names = disk.list(DIR.as_ref()).unwrap();
     assert!(!wal.reserve([15_000, 15_000]).unwrap());
@@ -119,8 +103,7 @@ fn a_spare_that_finds_no_room_leaves_nothing_behind() {
 
 /// Creates a log whose last segment is a recycled one, and whose process died while writing to it.
 fn with_an_unfinished_tail(numbers: &mut Numbers) -> (MemDisk, Vec<Record>) {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = Vec::new();
     for index in 1..=70 {
         records.push(entry(index, 1, body(index, 600)));
@@ -128,8 +111,7 @@ fn with_an_unfinished_tail(numbers: &mut Numbers) -> (MemDisk, Vec<Record>) {
             records.push(compact(index - 1, 1));
         }
         let last = records.len() - if index % 10 == 0 { 2 } else { 1 };
-        wal.append(&records[last..]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &records[last..]);
     }
     for _ in 0..=numbers.below(3) {
         let index = 71;
@@ -188,8 +170,7 @@ fn a_start_after_a_crash_needs_no_room() {
             continue;
         }
         went_on += 1;
-        wal.append(&[entry(next, 3, "more")]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &[entry(next, 3, "more")]);
         disk.lose_unsynced();
         let (model, _) = recover(&disk).unwrap();
         assert_eq!(model.0[&1].entries[&next].1, "more");
@@ -251,8 +232,7 @@ fn nothing_is_written_to_a_segment_that_has_a_successor() {
         begun += u32::from(full.has_renamed.load(Ordering::Relaxed));
         let written = opened.ok().map(|(mut wal, recovered)| {
             let next = recovered.groups[&1].last.index + 1;
-            wal.append(&[entry(next, 3, "more")]).unwrap();
-            wal.sync().unwrap();
+            durably(&mut wal, &[entry(next, 3, "more")]);
             next
         });
         disk.kill_process();
@@ -276,12 +256,9 @@ fn a_segment_that_a_crash_cut_short_is_no_reserve() {
         cuts += u32::from(recovered.cut.is_some());
         let first = recovered.groups[&1].last.index + 1;
         for index in first..first + 14 {
-            records.push(entry(index, 3, body(index, 600)));
-            wal.append(&records[records.len() - 1..]).unwrap();
-            wal.sync().unwrap();
+            durably_noted(&mut wal, &mut records, entry(index, 3, body(index, 600)));
         }
-        wal.append(&[compact(first + 12, 3)]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &[compact(first + 12, 3)]);
         fill(&disk);
         let count = append_while_there_is_room(&mut wal, &mut records, first + 14);
         assert!(count > 0);

@@ -5,7 +5,6 @@
 //! quorate-wal golden::`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use crate::common::*;
 use quorate_wal::{CheckpointReader, CheckpointWriter, Disk, MemDisk, OpenMode, Record};
@@ -16,23 +15,13 @@ fn records() -> Vec<Record> {
         entry(1, 1, "first"),
         entry(2, 1, ""),
         entry(3, 3, body(3, 600)),
-        Record::Entry {
-            group: u64::MAX,
-            index: 1,
-            term: 9,
-            body: "another group".into(),
-        },
+        entry_of(u64::MAX, 1, 9, "another group"),
         Record::Reset {
             group: 7,
             index: 40,
             term: 2,
         },
-        Record::Entry {
-            group: 7,
-            index: 41,
-            term: 2,
-            body: "after a snapshot".into(),
-        },
+        entry_of(7, 41, 2, "after a snapshot"),
         entry(3, 4, "replaced"),
         compact(1, 1),
     ]
@@ -62,15 +51,10 @@ fn disk_with(file: &str, bytes: &[u8]) -> MemDisk {
 #[test]
 fn a_segment_of_version_1_is_read() {
     let disk = MemDisk::new();
-    let options = quorate_wal::Options {
-        segment_bytes: 8 << 10,
-        ..options()
-    };
-    let (mut wal, _) = open_with(&disk, options).unwrap();
+    let (mut wal, _) = open_with(&disk, with_segments(8 << 10)).unwrap();
     let records = records();
     for batch in [&records[..4], &records[4..7], &records[7..]] {
-        wal.append(batch).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, batch);
     }
     let golden = check_golden("v1.wal", &disk.contents(Path::new(FIRST)).unwrap());
     let (model, recovered) = recover(&disk_with(FIRST, &golden)).unwrap();
@@ -81,8 +65,8 @@ fn a_segment_of_version_1_is_read() {
 #[test]
 fn a_checkpoint_of_version_1_is_read() {
     let disk = MemDisk::new();
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let mut writer = CheckpointWriter::create(shared, Path::new(DIR), "v1", b"index 9, term 4").unwrap();
+    let mut writer =
+        CheckpointWriter::create(shared(&disk), Path::new(DIR), "v1", b"index 9, term 4").unwrap();
     for chunk in [&b"one"[..], &body(2, 300), &[]] {
         writer.write_chunk(chunk).unwrap();
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::common::*;
-use quorate_wal::{Disk, LogId, MemDisk, OpenError, Options, ReadError, Record, WalError};
+use quorate_wal::{Disk, LogId, MemDisk, OpenError, ReadError, Record, WalError};
 
 #[test]
 fn what_was_synced_is_found_again() {
@@ -17,8 +17,7 @@ fn what_was_synced_is_found_again() {
     ];
     let (mut wal, recovered) = open(&disk).unwrap();
     assert_eq!(recovered, Default::default());
-    wal.append(&records).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &records);
     drop(wal);
     disk.lose_unsynced();
     let (model, recovered) = recover(&disk).unwrap();
@@ -29,8 +28,7 @@ fn what_was_synced_is_found_again() {
 
 #[test]
 fn a_reader_sees_what_is_appended_and_stops_at_max_bytes() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (_, mut wal) = new_log();
     let reader = wal.reader();
     wal.append(&[entry(1, 1, body(1, 100)), entry(2, 1, body(2, 100))])
         .unwrap();
@@ -61,8 +59,7 @@ fn a_reader_sees_what_is_appended_and_stops_at_max_bytes() {
 
 #[test]
 fn an_entry_replaces_everything_after_it() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let records = [
         entry(1, 1, "a"),
         entry(2, 1, "b"),
@@ -78,8 +75,7 @@ fn an_entry_replaces_everything_after_it() {
 
 #[test]
 fn a_batch_with_a_refused_record_leaves_nothing() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (_, mut wal) = new_log();
     wal.append(&[entry(1, 1, "a"), compact(1, 1), entry(2, 1, "b")])
         .unwrap();
     let before = wal.stats();
@@ -112,8 +108,7 @@ fn a_batch_with_a_refused_record_leaves_nothing() {
 
 #[test]
 fn the_largest_body_fits_and_one_byte_more_does_not() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let limit = match wal.append(&[state(body(1, 16 << 10))]) {
         Err(WalError::TooLarge { limit, .. }) => usize::try_from(limit).unwrap(),
         other => panic!("{other:?}"),
@@ -129,17 +124,11 @@ fn the_largest_body_fits_and_one_byte_more_does_not() {
 
 #[test]
 fn groups_do_not_mix_and_a_batch_goes_on_in_the_next_segment() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = Vec::new();
     for index in 1..=60 {
         for group in [1, 2, 9] {
-            records.push(Record::Entry {
-                group,
-                index,
-                term: group,
-                body: body(index * group, 300),
-            });
+            records.push(entry_of(group, index, group, body(index * group, 300)));
         }
     }
     wal.append(&records).unwrap();
@@ -152,8 +141,7 @@ fn groups_do_not_mix_and_a_batch_goes_on_in_the_next_segment() {
 
 #[test]
 fn one_sync_covers_all_appends_and_none_is_done_for_nothing() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (_, mut wal) = new_log();
     wal.append(&[entry(1, 1, "a")]).unwrap();
     wal.append(&[entry(2, 1, "b")]).unwrap();
     wal.sync().unwrap();
@@ -163,8 +151,7 @@ fn one_sync_covers_all_appends_and_none_is_done_for_nothing() {
 
 #[test]
 fn compaction_frees_segments_and_carries_what_is_still_needed() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = vec![
         state("the vote"),
         Record::State {
@@ -179,14 +166,10 @@ fn compaction_frees_segments_and_carries_what_is_still_needed() {
     ];
     wal.append(&records).unwrap();
     for index in 1..=200 {
-        records.push(entry(index, 1, body(index, 300)));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, entry(index, 1, body(index, 300)));
     }
     let before = wal.stats();
-    records.push(compact(150, 1));
-    wal.append(&records[records.len() - 1..]).unwrap();
-    wal.sync().unwrap();
+    durably_noted(&mut wal, &mut records, compact(150, 1));
     let after = wal.stats();
     assert!(after.segments < before.segments / 2, "{before:?} {after:?}");
     assert_eq!(after.spares, 2);
@@ -199,8 +182,7 @@ fn compaction_frees_segments_and_carries_what_is_still_needed() {
 
 #[test]
 fn a_log_that_is_compacted_for_long_stays_small() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = vec![state("kept through a hundred segments")];
     wal.append(&records).unwrap();
     for index in 1..=4000 {
@@ -210,8 +192,7 @@ fn a_log_that_is_compacted_for_long_stays_small() {
             records.push(compact(index - 5, (index - 5) / 100));
             from = records.len() - 2;
         }
-        wal.append(&records[from..]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &records[from..]);
     }
     let stats = wal.stats();
     assert!(
@@ -225,23 +206,16 @@ fn a_log_that_is_compacted_for_long_stays_small() {
 
 #[test]
 fn the_old_bytes_of_a_recycled_segment_are_not_records() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     let mut records = Vec::new();
     for index in 1..=120 {
-        records.push(entry(index, 1, body(index, 300)));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, entry(index, 1, body(index, 300)));
     }
-    records.push(compact(120, 1));
-    wal.append(&records[120..]).unwrap();
-    wal.sync().unwrap();
+    durably_noted(&mut wal, &mut records, compact(120, 1));
     assert_eq!(wal.stats().spares, 2);
     // Each recycled segment gets at most one short frame before the process is gone.
     for index in 121..=150 {
-        records.push(entry(index, 2, body(index, 5000)));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, entry(index, 2, body(index, 5000)));
         let recovered = recover(&disk.fork()).unwrap();
         assert_eq!(recovered.0, Model::of(&records));
         assert_eq!(recovered.1.cut, None);
@@ -255,9 +229,7 @@ fn a_log_goes_on_in_its_last_segment_when_the_rest_of_it_is_blank() {
     for index in 1..=20 {
         let (mut wal, recovered) = open(&disk).unwrap();
         assert_eq!(contents(&wal, &recovered), Model::of(&records));
-        records.push(entry(index, index, "x"));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, entry(index, index, "x"));
         assert_eq!(wal.stats().segments, 1);
     }
 }
@@ -265,14 +237,8 @@ fn a_log_goes_on_in_its_last_segment_when_the_rest_of_it_is_blank() {
 #[test]
 fn options_that_make_no_sense_are_refused() {
     for segment_bytes in [0, 512, 4096, 8191, 8193, 2 << 30] {
-        let options = Options {
-            segment_bytes,
-            ..options()
-        };
-        assert!(matches!(
-            open_with(&MemDisk::new(), options),
-            Err(OpenError::BadOptions(_))
-        ));
+        let opened = open_with(&MemDisk::new(), with_segments(segment_bytes));
+        assert!(matches!(opened, Err(OpenError::BadOptions(_))));
     }
 }
 
@@ -281,35 +247,24 @@ fn segments_of_another_size_are_read_and_new_ones_have_the_new_size() {
     let disk = MemDisk::new();
     let mut records = Vec::new();
     for (start, segment_bytes) in [(0, 16 << 10), (50, 32 << 10), (100, 8 << 10)] {
-        let (mut wal, recovered) = open_with(
-            &disk,
-            Options {
-                segment_bytes,
-                ..options()
-            },
-        )
-        .unwrap();
+        let (mut wal, recovered) = open_with(&disk, with_segments(segment_bytes)).unwrap();
         assert_eq!(contents(&wal, &recovered), Model::of(&records));
         for index in start + 1..=start + 50 {
             records.push(entry(index, 1, body(index, 700)));
             wal.append(&records[records.len() - 1..]).unwrap();
         }
-        records.push(compact(start + 30, 1));
-        wal.append(&records[records.len() - 1..]).unwrap();
-        wal.sync().unwrap();
+        durably_noted(&mut wal, &mut records, compact(start + 30, 1));
     }
     assert_eq!(recover(&disk).unwrap().0, Model::of(&records));
 }
 
 #[test]
 fn segments_that_a_crash_kept_from_being_let_go_are_let_go_at_the_next_open() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     for index in 1..=80 {
         wal.append(&[entry(index, 1, body(index, 900))]).unwrap();
     }
-    wal.append(&[compact(60, 1)]).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &[compact(60, 1)]);
     let spare = disk
         .list(Path::new(DIR))
         .unwrap()
@@ -327,10 +282,8 @@ fn segments_that_a_crash_kept_from_being_let_go_are_let_go_at_the_next_open() {
 
 #[test]
 fn a_segment_gives_back_its_room_when_its_tail_is_cut() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
-    wal.append(&[entry(1, 1, "a")]).unwrap();
-    wal.sync().unwrap();
+    let (disk, mut wal) = new_log();
+    durably(&mut wal, &[entry(1, 1, "a")]);
     wal.append(&[entry(2, 1, body(2, 600))]).unwrap();
     let mut sectors = 0;
     disk.crash_choosing(&mut |_| {
@@ -352,8 +305,7 @@ fn a_segment_gives_back_its_room_when_its_tail_is_cut() {
 
 #[test]
 fn a_reader_in_another_thread_never_sees_wrong_entries_while_segments_are_recycled() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (_, mut wal) = new_log();
     let reader = wal.reader();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let (has_read, first_entries) = std::sync::mpsc::channel();

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::common::*;
-use quorate_wal::{DirLock, Disk, LockError, OpenMode, Options, OsDisk, Record, Wal};
+use quorate_wal::{DirLock, Disk, LockError, OpenMode, Options, OsDisk, Wal};
 
 fn real_disk() -> (tempfile::TempDir, Arc<OsDisk>) {
     let dir = tempfile::tempdir().unwrap();
@@ -33,13 +33,11 @@ fn a_log_on_real_files_is_found_again() {
         let mut from = if round == 0 { 0 } else { records.len() };
         for index in round * 50 + 1..=round * 50 + 50 {
             records.push(entry(index, 1, body(index, 500)));
-            wal.append(&records[from..]).unwrap();
-            wal.sync().unwrap();
+            durably(&mut wal, &records[from..]);
             from = records.len();
         }
         records.push(compact(round * 50 + 40, 1));
-        wal.append(&records[from..]).unwrap();
-        wal.sync().unwrap();
+        durably(&mut wal, &records[from..]);
         assert!(wal.stats().reclaimed > 0);
     }
 }
@@ -202,13 +200,7 @@ fn an_append_overwrites_the_stale_rest_of_its_page() {
         .unwrap();
     file.write_at(4096, &[0xaa; 8704]).unwrap();
     for (index, stale) in (1..).zip([4608; 8].into_iter().chain([512; 8]).chain([0])) {
-        wal.append(&[Record::Entry {
-            group: 1,
-            index,
-            term: 1,
-            body: "entry".into(),
-        }])
-        .unwrap();
+        wal.append(&[entry(index, 1, "entry")]).unwrap();
         let bytes = std::fs::read(dir.path().join("log/00000001.wal")).unwrap();
         let found = bytes.chunks(512).filter(|sector| **sector == [0xaa; 512]).count() * 512;
         assert_eq!((bytes.len(), found), (12_800, stale), "after entry {index}");

@@ -43,8 +43,7 @@ fn every_kind_of_error_stops_the_log_for_good() {
         (DiskOp::SyncDir, 1),
         (DiskOp::Remove, 1),
     ] {
-        let disk = MemDisk::new();
-        let (mut wal, _) = open(&disk).unwrap();
+        let (disk, mut wal) = new_log();
         disk.fail_nth(op, nth);
         let first = run(&mut wal);
         assert!(matches!(first, WalError::Io { .. }), "{op:?}: {first}");
@@ -71,8 +70,7 @@ fn every_kind_of_error_stops_the_log_for_good() {
 
 #[test]
 fn a_full_disk_stops_the_log_between_segments_and_loses_nothing() {
-    let disk = MemDisk::new();
-    let (mut wal, _) = open(&disk).unwrap();
+    let (disk, mut wal) = new_log();
     disk.set_capacity(3 * options().segment_bytes);
     let mut synced = Vec::new();
     let error = loop {
@@ -99,8 +97,7 @@ fn an_error_while_opening_is_told_and_opening_again_works() {
     disk.fail_nth(DiskOp::Allocate, 1);
     assert!(matches!(open(&disk).map(|_| ()), Err(OpenError::Io { .. })));
     let (mut wal, _) = open(&disk).unwrap();
-    wal.append(&[state("x")]).unwrap();
-    wal.sync().unwrap();
+    durably(&mut wal, &[state("x")]);
     disk.fail_nth(DiskOp::Read, 1);
     let Err(OpenError::Io { file, .. }) = open(&disk).map(|_| ()) else {
         panic!("a read failed")

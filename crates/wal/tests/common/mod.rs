@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_wal::{Disk, LogId, MemDisk, OpenError, Options, Reader, Record, Recovered, Wal};
+use quorate_wal::{Disk, LogId, MemDisk, OpenError, OpenMode, Options, Reader, Record, Recovered, Wal};
 
 pub const DIR: &str = "log";
 pub const FIRST: &str = "log/00000001.wal";
@@ -17,10 +17,21 @@ pub const SECTOR: u64 = 512;
 pub const WAL_ID: u128 = 0x1234_5678_9abc_def0_0fed_cba9_8765_4321;
 
 pub fn options() -> Options {
+    with_segments(16 << 10)
+}
+
+pub fn with_segments(segment_bytes: u64) -> Options {
     Options {
-        segment_bytes: 16 << 10,
+        segment_bytes,
         ..Options::new(WAL_ID)
     }
+}
+
+/// An empty log on a disk of its own.
+pub fn new_log() -> (MemDisk, Wal) {
+    let disk = MemDisk::new();
+    let (wal, _) = open(&disk).unwrap();
+    (disk, wal)
 }
 
 pub fn open(disk: &MemDisk) -> Result<(Wal, Recovered), OpenError> {
@@ -28,13 +39,46 @@ pub fn open(disk: &MemDisk) -> Result<(Wal, Recovered), OpenError> {
 }
 
 pub fn open_with(disk: &MemDisk, options: Options) -> Result<(Wal, Recovered), OpenError> {
-    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Wal::open(disk, Path::new(DIR), options)
+    Wal::open(shared(disk), Path::new(DIR), options)
+}
+
+pub fn shared(disk: &MemDisk) -> Arc<dyn Disk> {
+    Arc::new(disk.clone())
+}
+
+/// Appends a batch and syncs it.
+#[track_caller]
+pub fn durably(wal: &mut Wal, batch: &[Record]) {
+    wal.append(batch).unwrap();
+    wal.sync().unwrap();
+}
+
+/// Appends one record, syncs it, and adds it to the `records` that the log is expected to hold.
+#[track_caller]
+pub fn durably_noted(wal: &mut Wal, records: &mut Vec<Record>, record: Record) {
+    durably(wal, std::slice::from_ref(&record));
+    records.push(record);
+}
+
+/// Overwrites a part of a file, durably.
+pub fn write(disk: &MemDisk, file: impl AsRef<Path>, offset: u64, bytes: &[u8]) {
+    let file = disk.open(file.as_ref(), OpenMode::ReadWrite).unwrap();
+    file.write_at(offset, bytes).unwrap();
+    file.sync_data().unwrap();
+}
+
+pub fn set_len(disk: &MemDisk, file: impl AsRef<Path>, len: u64) {
+    let file = disk.open(file.as_ref(), OpenMode::ReadWrite).unwrap();
+    file.set_len(len).unwrap();
 }
 
 pub fn entry(index: u64, term: u64, body: impl Into<Bytes>) -> Record {
+    entry_of(1, index, term, body)
+}
+
+pub fn entry_of(group: u64, index: u64, term: u64, body: impl Into<Bytes>) -> Record {
     Record::Entry {
-        group: 1,
+        group,
         index,
         term,
         body: body.into(),
@@ -153,7 +197,7 @@ pub fn contents_of(reader: &Reader, recovered: &Recovered) -> Model {
     model
 }
 
-fn last_of(group: &GroupModel) -> LogId {
+pub fn last_of(group: &GroupModel) -> LogId {
     let last = group.entries.last_key_value();
     last.map_or(group.base, |(index, (term, _))| LogId::new(*index, *term))
 }
