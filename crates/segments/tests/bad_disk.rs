@@ -1,41 +1,28 @@
 //! Disks with lasting faults: unreadable sectors, and no room for what would make room.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
+use crate::common::busy_disk::BusyDisk;
 use crate::common::*;
-use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
 use quorate_segments::{
     Background, Options, Position, ReadError, SegmentList, Segments, SegmentsError, read_scattered,
 };
-use quorate_wal::{Disk, DiskOp, MemDisk};
-
-fn at(main: u64) -> Position {
-    Position::new(main, 0)
-}
+use quorate_wal::{DiskOp, MemDisk};
 
 fn open_on(disk: &BusyDisk, list: &SegmentList) -> (Segments, Background) {
-    let kept = std::slice::from_ref(list);
-    Segments::open(Arc::new(disk.clone()), Path::new(DIR), options(), kept).unwrap()
-}
-
-fn files(disk: &MemDisk) -> Vec<PathBuf> {
-    let names = disk.list(Path::new(DIR)).unwrap();
-    names.iter().map(|name| Path::new(DIR).join(name)).collect()
+    open_with(disk, options(), std::slice::from_ref(list)).unwrap()
 }
 
 /// The first segment, of which some bytes in the middle cannot be read.
 fn break_a_segment(disk: &BusyDisk) -> PathBuf {
-    let names = files(&disk.disk);
-    let file = names.iter().find(|name| name.extension().unwrap() == "segment");
-    let file = file.unwrap().clone();
+    let file = files(&disk.disk, ".segment").remove(0);
     disk.faults.lock().unwrap().unreadable = Some((file.clone(), 500..900));
     file
 }
 
 fn check_all_records(background: &mut Background) {
-    (0..200).for_each(|_| assert!(background.maintain(1000).is_ok()));
+    take_steps(background, 200);
 }
 
 #[test]
@@ -60,11 +47,7 @@ fn unreadable_records_are_named_and_can_be_repaired() {
     let (segments, _background) = open_on(&disk, &list);
     let found = contents(&segments);
     assert_eq!(found.len(), 200, "none of them needs the broken file");
-    assert!(
-        found
-            .iter()
-            .all(|(position, record)| *record == object(position.main))
-    );
+    assert_objects(&found);
 }
 
 #[test]
@@ -112,7 +95,7 @@ fn more_records_than_fit_into_memory_are_repaired_in_turns() {
         waiting_limit: 2000,
         ..options()
     };
-    let opened = Segments::open(Arc::new(disk.clone()), Path::new(DIR), options, &[list]);
+    let opened = open_with(&disk, options, &[list]);
     let (segments, mut background) = opened.unwrap();
     let file = break_a_segment(&disk);
     disk.faults.lock().unwrap().unreadable = Some((file, 100..4000));
@@ -152,7 +135,7 @@ fn a_segment_with_unreadable_records_is_kept() {
     background.release(list.number()).unwrap();
     check_all_records(&mut background);
     assert_eq!(segments.damages().len(), lost.len());
-    assert!(files(&disk.disk).contains(&file));
+    assert!(files(&disk.disk, "").contains(&file));
 
     disk.faults.lock().unwrap().unreadable = None;
     check_all_records(&mut background);
@@ -161,7 +144,7 @@ fn a_segment_with_unreadable_records_is_kept() {
     background.list().unwrap();
     background.release(list_with_it.number()).unwrap();
     work(&mut background);
-    assert!(!files(&disk.disk).contains(&file), "it was rewritten");
+    assert!(!files(&disk.disk, "").contains(&file), "it was rewritten");
 }
 
 #[test]
@@ -172,11 +155,10 @@ fn a_disk_of_which_little_can_be_read_stops_the_engine() {
         waiting_limit: 1 << 20,
         ..options()
     };
-    let (segments, mut background) =
-        Segments::open(Arc::new(disk.clone()), Path::new(DIR), options, &[]).unwrap();
+    let (segments, mut background) = open_with(&disk, options, &[]).unwrap();
     (1..12_000).for_each(|main| segments.push(at(main), Bytes::new()).unwrap());
     background.list().unwrap();
-    disk.faults.lock().unwrap().unreadable = Some((files(&disk.disk)[0].clone(), 0..u64::MAX));
+    disk.faults.lock().unwrap().unreadable = Some((files(&disk.disk, "")[0].clone(), 0..u64::MAX));
     let failed = (0..100).find_map(|_| background.maintain(10_000).err());
     assert!(
         matches!(failed, Some(SegmentsError::Io { action: "read", .. })),
@@ -207,7 +189,7 @@ fn a_dictionary_that_cannot_be_restored_leaves_no_files() {
     let (disk, list) = stored(24);
     let (segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     work(&mut background);
-    let before = files(&disk);
+    let before = files(&disk, "");
     disk.flip(&before[0], in_dictionary(&disk, &before[0]), 1)
         .unwrap();
     // The live records fit, so a rewrite is begun. The header, the table and the dictionary do not.
@@ -215,8 +197,8 @@ fn a_dictionary_that_cannot_be_restored_leaves_no_files() {
     disk.set_capacity(used as u64 + segments.usage().live_bytes);
     let failed = (0..50).filter(|_| background.maintain(1000).is_err());
     assert!(failed.count() > 3);
-    assert_eq!(files(&disk), before);
+    assert_eq!(files(&disk, ""), before);
     disk.clear_faults();
-    (0..50).for_each(|_| assert!(background.maintain(1000).is_ok()));
+    take_steps(&mut background, 50);
     open(&disk, &[background.list().unwrap()]).unwrap();
 }

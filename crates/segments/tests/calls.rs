@@ -6,15 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::common::busy_disk::BusyDisk;
 use crate::common::*;
-use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
-use quorate_segments::{OpenError, Options, Place, Position, Segments, SegmentsError};
+use quorate_segments::{Load, OpenError, Options, Place, Position, Segments, SegmentsError};
 use quorate_wal::{Disk, DiskOp, MemDisk};
-
-fn at(main: u64) -> Position {
-    Position::new(main, 0)
-}
 
 #[test]
 fn records_come_in_order() {
@@ -74,8 +70,7 @@ fn whoever_was_refused_finds_room_after_some_steps() {
             waiting_limit,
             ..options()
         };
-        let (segments, mut background) =
-            Segments::open(Arc::new(MemDisk::new()), Path::new(DIR), options, &[]).unwrap();
+        let (segments, mut background) = open_with(&MemDisk::new(), options, &[]).unwrap();
         segments.push(at(1), Bytes::from_static(b"1")).unwrap();
         let push = |main| segments.push(at(main), vec![1; size].into());
         let refused = (2..).find(|main| push(*main).is_err()).unwrap();
@@ -164,9 +159,8 @@ fn files_have_at_most_twice_the_living_bytes() {
     let usage = segments.usage();
     assert!(usage.dead_bytes * 3 <= usage.live_bytes + 3000, "{usage:?}");
     assert_eq!(usage.disk_bytes, list.disk_bytes());
-    let names = disk.list(Path::new(DIR)).unwrap();
-    let files = names.iter().filter(|name| name.ends_with(".segment"));
-    assert_eq!(files.count(), list.segments(), "{names:?}");
+    let names = files(&disk, ".segment");
+    assert_eq!(names.len(), list.segments(), "{names:?}");
 }
 
 #[test]
@@ -201,11 +195,7 @@ fn a_full_disk_is_named_and_the_work_goes_on_when_there_is_room() {
     let (segments, _background) = open(&disk, &[list]).unwrap();
     let found = contents(&segments);
     assert_eq!(found.len() as u64, count - 1);
-    assert!(
-        found
-            .iter()
-            .all(|(position, record)| *record == object(position.main))
-    );
+    assert_objects(&found);
 }
 
 #[test]
@@ -228,9 +218,7 @@ fn a_dictionary_that_comes_during_rewriting_does_no_harm() {
         segments.usage().tail_bytes < 20_000,
         "the first records are read from their file"
     );
-    for (position, record) in contents(&segments) {
-        assert_eq!(record, object(position.main));
-    }
+    assert_objects(&contents(&segments));
 }
 
 /// The file was begun, but none of the records that it was for is there any more.
@@ -296,8 +284,7 @@ fn after_a_failure_every_call_says_so() {
 #[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn a_background_that_panics_stops_the_engine() {
     let disk = BusyDisk::new(&MemDisk::new());
-    let (segments, mut background) =
-        Segments::open(Arc::new(disk.clone()), Path::new(DIR), options(), &[]).unwrap();
+    let (segments, mut background) = open_with(&disk, options(), &[]).unwrap();
     push_one(&segments).unwrap();
     disk.meanwhile(|| panic!("a bug"));
     std::thread::spawn(move || background.list()).join().unwrap_err();
@@ -361,15 +348,13 @@ fn threads_read_while_segments_are_written_and_rewritten() {
 
 #[test]
 fn the_same_calls_leave_the_same_bytes() {
-    let files = || {
+    let bytes = || {
         let (disk, list) = stored(300);
-        let names = disk.list(Path::new(DIR)).unwrap();
-        let files = names
-            .iter()
-            .map(|name| disk.contents(&Path::new(DIR).join(name)).unwrap());
+        let names = files(&disk, "");
+        let files = names.iter().map(|name| disk.contents(name).unwrap());
         (list.encode(), files.collect::<Vec<_>>())
     };
-    assert!(files() == files());
+    assert!(bytes() == bytes());
 }
 
 #[test]
@@ -385,7 +370,7 @@ fn bad_options_are_refused() {
         },
     ];
     for options in bad {
-        let opened = Segments::open(Arc::new(MemDisk::new()), Path::new(DIR), options, &[]);
+        let opened = open_with(&MemDisk::new(), options, &[]);
         assert!(matches!(opened, Err(OpenError::BadOptions(_))));
     }
 }
@@ -394,16 +379,10 @@ fn bad_options_are_refused() {
 fn on_a_disk_that_is_short_of_room_one_removed_record_is_worth_a_rewrite() {
     let (disk, list) = stored(400);
     let (segments, mut background) = open(&disk, &[list]).unwrap();
-    segments.remove(Position::new(200, 0)).unwrap();
-    while background
-        .reclaim(10_000, quorate_segments::Load::Idle, 0)
-        .unwrap()
-    {}
+    segments.remove(at(200)).unwrap();
+    while background.reclaim(10_000, Load::Idle, 0).unwrap() {}
     assert!(segments.usage().dead_bytes > 0);
-    while background
-        .reclaim_all(10_000, quorate_segments::Load::Idle, 0)
-        .unwrap()
-    {}
+    while background.reclaim_all(10_000, Load::Idle, 0).unwrap() {}
     assert_eq!((segments.usage().dead_bytes, contents(&segments).len()), (0, 399));
 }
 
@@ -411,7 +390,7 @@ fn on_a_disk_that_is_short_of_room_one_removed_record_is_worth_a_rewrite() {
 fn the_step_of_earlier_releases_writes_reclaims_and_scrubs() {
     let disk = MemDisk::new();
     let (segments, mut background) = open(&disk, &[]).unwrap();
-    let positions = || (1..=200).map(|main| Position::new(main, 0));
+    let positions = || (1..=200).map(at);
     for position in positions() {
         segments.push(position, object(position.main)).unwrap();
         while background.step(1000).unwrap() {}
@@ -427,12 +406,9 @@ fn the_step_of_earlier_releases_writes_reclaims_and_scrubs() {
         segments.usage()
     );
 
-    let (disk, list) = crate::common::stored(20);
+    let (disk, list) = stored(20);
     let (segments, mut background) = open(&disk, &[list]).unwrap();
-    let dir = std::path::Path::new(crate::common::DIR);
-    let names = disk.list(dir).unwrap();
-    let first = names.iter().find(|name| name.ends_with(".segment")).unwrap();
-    disk.flip(&dir.join(first), 95, 1).unwrap();
+    disk.flip(&files(&disk, ".segment")[0], 95, 1).unwrap();
     assert!(!background.step(1000).unwrap());
     assert_eq!(segments.damages().len(), 1);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::common::{Maintain, *};
+use crate::common::*;
 use bytes::Bytes;
 use quorate_segments::{Background, Position, SegmentList, Segments, SegmentsError};
 use quorate_wal::{DiskOp, MemDisk};
@@ -48,8 +48,8 @@ fn go_on(segments: &Segments, background: &mut Background, disk: &MemDisk, map: 
     let mut map = map.clone();
     let next = segments.last().main + 1;
     for main in next..next + 30 {
-        segments.push(Position::new(main, 0), object(main)).unwrap();
-        map.insert(Position::new(main, 0), object(main));
+        segments.push(at(main), object(main)).unwrap();
+        map.insert(at(main), object(main));
         background.maintain(1000).unwrap();
     }
     let list = background.list().unwrap();
@@ -67,7 +67,7 @@ fn act(
     let mut map = Map::new();
     let push = |range: Range<u64>, map: &mut Map, background: &mut Background| {
         for main in range {
-            let position = Position::new(main, 0);
+            let position = at(main);
             segments.push(position, object(main))?;
             map.insert(position, object(main));
             background.maintain(3000)?;
@@ -77,14 +77,14 @@ fn act(
     push(1..120, &mut map, background)?;
     lists.push((background.list()?, map.clone()));
     for main in (1..90).filter(|main| main % 4 > 0) {
-        segments.remove(Position::new(main, 0))?;
-        map.remove(&Position::new(main, 0));
+        segments.remove(at(main))?;
+        map.remove(&at(main));
     }
     push(120..200, &mut map, background)?;
     while background.maintain(2000)? {}
     segments.cut()?;
     let at_cut = map.clone();
-    segments.remove(Position::new(199, 0))?;
+    segments.remove(at(199))?;
     push(200..230, &mut map, background)?;
     lists.push((background.list()?, at_cut));
     push(230..300, &mut map, background)

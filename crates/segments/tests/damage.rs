@@ -4,24 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::common::{Maintain, *};
+use crate::common::*;
 use quorate_segments::{ListError, OpenError, Position, ReadError, SegmentList, Segments};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
 const RECORDS: u64 = 24;
-
-/// The files of a small engine with two segments, the first of which it names in its list.
-fn files(disk: &MemDisk, suffix: &str) -> Vec<PathBuf> {
-    let names = disk.list(Path::new(DIR)).unwrap();
-    let names = names.iter().filter(|name| name.ends_with(suffix));
-    names.map(|name| Path::new(DIR).join(name)).collect()
-}
-
-fn write(disk: &MemDisk, file: &Path, offset: u64, bytes: &[u8]) {
-    let file = disk.open(file, OpenMode::ReadWrite).unwrap();
-    file.write_at(offset, bytes).unwrap();
-    file.sync_data().unwrap();
-}
 
 fn cut(disk: &MemDisk, file: &Path, length: u64) {
     let file = disk.open(file, OpenMode::ReadWrite).unwrap();
@@ -34,7 +21,7 @@ fn damaged(segments: &Segments, file: &Path, offset: u64) -> Vec<Position> {
     let mut damaged = Vec::new();
     let mut next = 1;
     for (position, record) in segments.from(Position::START).unwrap() {
-        assert_eq!(position, Position::new(next, 0));
+        assert_eq!(position, at(next));
         let alone = segments.place(position).unwrap().unwrap().read();
         match record {
             Ok(record) => assert_eq!((&record, &alone.unwrap()), (&object(next), &record)),
@@ -220,11 +207,11 @@ fn a_damaged_list_is_refused() {
     let (disk, _) = stored(200);
     let (segments, mut background) = open(&disk, &[]).unwrap();
     for main in 1..=100 {
-        segments.push(Position::new(main, 0), object(main)).unwrap();
+        segments.push(at(main), object(main)).unwrap();
         background.maintain(1000).unwrap();
     }
     background.list().unwrap();
-    segments.remove(Position::new(7, 0)).unwrap();
+    segments.remove(at(7)).unwrap();
     let list = background.list().unwrap();
     let bytes = list.encode();
     assert_eq!(SegmentList::decode(&bytes), Ok(list));
@@ -263,7 +250,7 @@ fn a_list_that_ends_before_its_records_is_refused() {
     ));
     let late = with_number(&list, 24, RECORDS + 1).unwrap();
     let (segments, _background) = open(&disk, &[late]).unwrap();
-    assert_eq!(segments.last(), Position::new(RECORDS + 1, 0));
+    assert_eq!(segments.last(), at(RECORDS + 1));
 }
 
 #[test]
@@ -282,9 +269,7 @@ fn damage_is_found_without_reading_and_repaired() {
     let (segments, mut background) = open(&disk, &[list]).unwrap();
     work(&mut background);
     disk.flip(&file, 500, 1).unwrap();
-    for _ in 0..200 {
-        background.maintain(1000).unwrap();
-    }
+    take_steps(&mut background, 200);
     let damages = segments.damages();
     let [damage] = &damages[..] else {
         panic!("{damages:?}")
@@ -296,7 +281,7 @@ fn damage_is_found_without_reading_and_repaired() {
     let right = object(damage.position.main);
     assert!(segments.repair(damage.position, right.clone()).unwrap());
     assert!(
-        !segments.repair(Position::new(9999, 0), right).unwrap(),
+        !segments.repair(at(9999), right).unwrap(),
         "there is no such record"
     );
     assert_eq!(contents(&segments).len(), 200, "it is served at once");
@@ -304,9 +289,7 @@ fn damage_is_found_without_reading_and_repaired() {
     let list = background.list().unwrap();
     disk.lose_unsynced();
     let (segments, _background) = open(&disk, &[list]).unwrap();
-    for (position, record) in contents(&segments) {
-        assert_eq!(record, object(position.main));
-    }
+    assert_objects(&contents(&segments));
 }
 
 #[test]
@@ -320,7 +303,7 @@ fn a_damaged_record_stays_damaged_when_its_segment_is_rewritten() {
     };
     let others = (1..=RECORDS).filter(|main| *main != position.main);
     for main in others.take(20) {
-        segments.remove(Position::new(main, 0)).unwrap();
+        segments.remove(at(main)).unwrap();
     }
     work(&mut background);
     let [damage] = &segments.damages()[..] else {
@@ -339,9 +322,7 @@ fn a_segment_whose_table_has_rotted_is_rewritten_in_time() {
     work(&mut background);
     let length = disk.contents(&file).unwrap().len() as u64;
     disk.flip(&file, length - 70, 1).unwrap();
-    for _ in 0..20 {
-        background.maintain(1000).unwrap();
-    }
+    take_steps(&mut background, 20);
     let list = background.list().unwrap();
     disk.lose_unsynced();
     let (reopened, _background) = open(&disk, &[list]).unwrap();
@@ -356,9 +337,7 @@ fn a_dictionary_that_has_rotted_is_restored_in_time() {
     let file = files(&disk, ".segment")[0].clone();
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     disk.flip(&file, in_dictionary(&disk, &file), 1).unwrap();
-    for _ in 0..20 {
-        background.maintain(1000).unwrap();
-    }
+    take_steps(&mut background, 20);
     let list = background.list().unwrap();
     disk.lose_unsynced();
     let (segments, _background) = open(&disk, &[list]).unwrap();

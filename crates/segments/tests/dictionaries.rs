@@ -4,7 +4,6 @@
 
 use crate::common::*;
 use bytes::Bytes;
-use quorate_segments::Position;
 
 /// A record that only a dictionary of its own kind can pack.
 fn other_kind(main: u64) -> Bytes {
@@ -23,7 +22,7 @@ fn an_untypical_beginning_is_forgotten_and_stays_readable() {
     let mut stored_bytes = |range: std::ops::Range<u64>| {
         let before = segments.usage().live_bytes;
         for main in range {
-            segments.append(Position::new(main, 0), other_kind(main)).unwrap();
+            segments.append(at(main), other_kind(main)).unwrap();
             while background.write(10_000).unwrap() {}
         }
         segments.usage().live_bytes - before
@@ -36,7 +35,7 @@ fn an_untypical_beginning_is_forgotten_and_stays_readable() {
     assert!(late < early - early / 10, "{early} bytes at first, then {late}");
 
     for main in (1..4000).filter(|main| main % 200 != 100) {
-        segments.remove(Position::new(main, 0)).unwrap();
+        segments.remove(at(main)).unwrap();
     }
     work(&mut background);
     let list = background.list().unwrap();
@@ -48,8 +47,6 @@ fn an_untypical_beginning_is_forgotten_and_stays_readable() {
             other_kind(main)
         }
     };
-    let expected = (100..4000)
-        .step_by(200)
-        .map(|main| (Position::new(main, 0), record(main)));
+    let expected = (100..4000).step_by(200).map(|main| (at(main), record(main)));
     assert_eq!(contents(&open(&disk, &[list]).unwrap().0), expected.collect());
 }

@@ -121,6 +121,6 @@ fn packed_records_of_version_1_are_read() {
     }
     let (segments, list, disk) = load("v1-packed");
     assert_eq!(disk.list(Path::new(DIR)).unwrap().len(), list.segments());
-    let expected = (1..=60).map(|main| (Position::new(main, 0), object(main)));
+    let expected = (1..=60).map(|main| (at(main), object(main)));
     assert_eq!(contents(&segments), expected.collect());
 }

@@ -1,13 +1,12 @@
 //! Files and lists with any values in them, but with right checksums. They open and are read, or are refused by name:
 //! nothing panics, and nothing is allocated that the files do not pay for.
 
-use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use crate::common::{Maintain, *};
+use crate::common::*;
 use proptest::prelude::*;
 use quorate_segments::{OpenError, Position, ReadError, SegmentList};
-use quorate_wal::{Disk, MemDisk, OpenMode};
+use quorate_wal::MemDisk;
 
 /// A place in a part of the engine, and what is written there.
 #[derive(Clone, Debug)]
@@ -84,24 +83,17 @@ fn mangle_segment(file: &mut [u8], changes: &[Change]) -> u32 {
     crc
 }
 
-fn replace(disk: &MemDisk, path: &Path, bytes: &[u8]) {
-    let file = disk.open(path, OpenMode::ReadWrite).unwrap();
-    file.write_at(0, bytes).unwrap();
-}
-
 fn check(changes: &[Change]) {
     static STORED: LazyLock<(MemDisk, SegmentList)> = LazyLock::new(|| stored(40));
     let disk = STORED.0.fork();
     let mut list = STORED.1.encode();
-    let names = disk.list(Path::new(DIR)).unwrap();
-    let paths: Vec<PathBuf> = names.iter().map(|name| Path::new(DIR).join(name)).collect();
-    for path in &paths {
+    for path in &files(&disk, "") {
         let mut file = disk.contents(path).unwrap();
 
         let crc = mangle_segment(&mut file, changes);
         // The first segment of the list.
         put(&mut list, 64 + 16, crc);
-        replace(&disk, path, &file);
+        write(&disk, path, 0, &file);
     }
     let end = list.len() - 4;
     for change in changes.iter().filter(|change| change.part == Part::List) {
@@ -124,11 +116,11 @@ fn check(changes: &[Change]) {
         assert!(matches!(record, Ok(_) | Err(ReadError::Damaged(_))), "{position}");
     }
     if let Some(main) = segments.last().main.checked_add(1) {
-        segments.push(Position::new(main, 0), object(main)).unwrap();
+        segments.push(at(main), object(main)).unwrap();
         background.list().unwrap();
     }
     for main in 1..30 {
-        segments.remove(Position::new(main, 0)).unwrap();
+        segments.remove(at(main)).unwrap();
     }
     (0..20).for_each(|_| assert!(background.maintain(5000).is_ok()));
     background.list().unwrap();

@@ -4,11 +4,10 @@
 //! the newest kept list was begun. Some of the calls come while the background work writes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use crate::common::busy_disk::BusyDisk;
 use crate::common::*;
-use crate::common::{Maintain, busy_disk::BusyDisk};
 use bytes::Bytes;
 use quorate_segments::{Background, OpenError, Position, SegmentList, Segments, SegmentsError};
 use quorate_wal::{Disk, DiskOp, MemDisk};
@@ -321,7 +320,7 @@ impl Twins {
 }
 
 fn open_busy(disk: &BusyDisk, kept: &[SegmentList]) -> Result<(Segments, Background), OpenError> {
-    Segments::open(Arc::new(disk.clone()), Path::new(DIR), options(), kept)
+    open_with(disk, options(), kept)
 }
 
 #[test]

@@ -2,14 +2,14 @@
 #![allow(dead_code, unreachable_pub, missing_docs, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_segments::{
     Background, Load, OpenError, Options, Position, SegmentList, Segments, SegmentsError,
 };
-use quorate_wal::{Disk, MemDisk};
+use quorate_wal::{Disk, MemDisk, OpenMode};
 
 pub mod busy_disk;
 
@@ -26,8 +26,19 @@ pub fn options() -> Options {
 }
 
 pub fn open(disk: &MemDisk, kept: &[SegmentList]) -> Result<(Segments, Background), OpenError> {
-    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Segments::open(disk, Path::new(DIR), options(), kept)
+    open_with(disk, options(), kept)
+}
+
+pub fn open_with(
+    disk: &(impl Disk + Clone + 'static),
+    options: Options,
+    kept: &[SegmentList],
+) -> Result<(Segments, Background), OpenError> {
+    Segments::open(Arc::new(disk.clone()), Path::new(DIR), options, kept)
+}
+
+pub fn at(main: u64) -> Position {
+    Position::new(main, 0)
 }
 
 pub trait Maintain {
@@ -57,6 +68,27 @@ pub fn work(background: &mut Background) {
     while background.maintain(10_000).unwrap() {}
 }
 
+/// Takes exactly this many small steps, in which the records are scrubbed.
+pub fn take_steps(background: &mut Background, count: usize) {
+    for _ in 0..count {
+        background.maintain(1000).unwrap();
+    }
+}
+
+/// The files whose names end in `suffix`. A small engine has two segments, the first of which it names in its list.
+pub fn files(disk: &MemDisk, suffix: &str) -> Vec<PathBuf> {
+    let names = disk.list(Path::new(DIR)).unwrap();
+    let names = names.iter().filter(|name| name.ends_with(suffix));
+    names.map(|name| Path::new(DIR).join(name)).collect()
+}
+
+/// Overwrites a part of a file, durably.
+pub fn write(disk: &MemDisk, file: &Path, offset: u64, bytes: &[u8]) {
+    let file = disk.open(file, OpenMode::ReadWrite).unwrap();
+    file.write_at(offset, bytes).unwrap();
+    file.sync_data().unwrap();
+}
+
 /// Everything that can be read, in order. The invariants are checked on the way.
 pub fn contents(segments: &Segments) -> BTreeMap<Position, Bytes> {
     quorate_segments::invariants::check(segments);
@@ -82,12 +114,20 @@ pub fn object(seed: u64) -> Bytes {
     (text + "]}").into()
 }
 
+/// Checks that each record is the object of its position.
+#[track_caller]
+pub fn assert_objects(found: &BTreeMap<Position, Bytes>) {
+    for (position, record) in found {
+        assert_eq!(*record, object(position.main));
+    }
+}
+
 /// A disk with a list of `count` objects at 1.0, 2.0 and so on, and that list.
 pub fn stored(count: u64) -> (MemDisk, SegmentList) {
     let disk = MemDisk::new();
     let (segments, mut background) = open(&disk, &[]).unwrap();
     for main in 1..=count {
-        segments.push(Position::new(main, 0), object(main)).unwrap();
+        segments.push(at(main), object(main)).unwrap();
         background.maintain(10_000).unwrap();
     }
     let list = background.list().unwrap();
