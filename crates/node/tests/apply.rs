@@ -5,14 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_node::apply::{Applier, ApplyTask, Reading, Respond, SnapshotPolicy};
-use quorate_node::codec::Incarnation;
-use quorate_node::codec::frame::ClusterId;
 use quorate_node::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate_node::storage::{Identity, Options, Snapshots, Storage};
-use quorate_raft::{Configuration, EntryId, GroupId, Index, NodeId, Payload, SnapshotMeta};
+use quorate_node::storage::{Snapshots, Storage};
+use quorate_raft::{Configuration, EntryId, Index, NodeId, Payload, SnapshotMeta};
 use quorate_wal::MemDisk;
 
-use crate::storage::{command, id, save_snapshot};
+use crate::storage::{command, id, options, save_snapshot};
 
 fn meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta {
@@ -23,21 +21,11 @@ fn meta(index: u64, term: u64) -> SnapshotMeta {
 
 /// The snapshots of a new directory.
 fn snapshots() -> Snapshots {
-    let options = Options {
-        directory: "data".to_owned(),
-        identity: Identity {
-            cluster: ClusterId(1),
-            node: NodeId(1),
-            incarnation: Incarnation(7),
-        },
-        group: GroupId(1),
-        configuration: Configuration::new([NodeId(1)], []).unwrap(),
-        wal: quorate_wal::Options::new(7),
-    };
-    Storage::open(Arc::new(MemDisk::new()), options)
-        .unwrap()
-        .0
-        .snapshots()
+    let mut options = options(7);
+    options.configuration = Configuration::new([NodeId(1)], []).unwrap();
+    options.wal = quorate_wal::Options::new(7);
+    let (storage, _) = Storage::open(Arc::new(MemDisk::new()), options).unwrap();
+    storage.snapshots()
 }
 
 /// Remembers what was applied, and counts the batches.
@@ -134,8 +122,7 @@ fn entries(range: std::ops::RangeInclusive<u64>) -> Task {
 
 #[test]
 fn proposers_are_answered_with_what_their_own_entry_gave() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     let (second, second_answer) = slot();
     let (third, third_answer) = slot();
     let mut task = entries(1..=3);
@@ -148,8 +135,7 @@ fn proposers_are_answered_with_what_their_own_entry_gave() {
 
 #[test]
 fn a_query_waits_until_its_index_is_applied() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     let (responder, answer) = slot();
     let reading = Reading { query: (), responder };
     let mut task = entries(1..=1);
@@ -162,8 +148,7 @@ fn a_query_waits_until_its_index_is_applied() {
 
 #[test]
 fn an_unknown_command_ends_the_applier_and_answers_nobody() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     let (proposer, answer) = slot();
     let mut task = entries(1..=1);
     task.entries[0].payload = Payload::Command(Bytes::from_static(b"unknown"));
@@ -178,8 +163,7 @@ fn chunks_of(applier: &mut LogApplier) -> Vec<Bytes> {
 
 #[test]
 fn a_snapshot_is_of_one_index_while_commands_go_on() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     applier.process(entries(1..=2)).unwrap();
     assert!(!applier.snapshot_due());
     applier.process(entries(3..=3)).unwrap();
@@ -239,8 +223,7 @@ fn a_restart_goes_on_from_the_snapshot() {
 
 #[test]
 fn a_large_state_is_not_written_again_for_a_few_entries() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     applier.process(entries(1..=30)).unwrap();
     applier.begin_snapshot().unwrap();
     let bytes: usize = chunks_of(&mut applier).iter().map(|chunk| chunk.len()).sum();
@@ -264,8 +247,7 @@ fn a_large_state_is_not_written_again_for_a_few_entries() {
 
 #[test]
 fn a_snapshot_that_was_put_off_is_due_again() {
-    let snapshots = snapshots();
-    let mut applier = applier(&snapshots);
+    let mut applier = applier(&snapshots());
     let mut last = 0;
     while !applier.snapshot_due() {
         last += 1;

@@ -6,7 +6,6 @@
     reason = "small numbers, named frames"
 )]
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -20,12 +19,26 @@ use quorate_node::segments::{Gap, Position};
 use quorate_raft::message::*;
 use quorate_raft::*;
 
+use crate::golden::{self, hex, unhex};
 use crate::storage::id;
 
 fn encoded(frame: &Frame) -> BytesMut {
     let mut bytes = BytesMut::new();
     frame::encode(frame, &mut bytes);
     bytes
+}
+
+fn hello(version: u32, incarnation: Incarnation, stream: StreamKind, start: Option<StartRecord>) -> Frame {
+    Frame::Hello(Hello {
+        version,
+        oldest_version: 1,
+        cluster: ClusterId(0xcafe),
+        from: NodeId(2),
+        to: NodeId(3),
+        incarnation,
+        stream,
+        start,
+    })
 }
 
 fn configuration() -> Arc<Configuration> {
@@ -204,16 +217,7 @@ fn frames_new_in_version_3() -> Vec<Frame> {
 
 fn frames_new_in_version_4() -> Vec<Frame> {
     vec![
-        Frame::Hello(Hello {
-            version: 4,
-            oldest_version: 1,
-            cluster: ClusterId(0xcafe),
-            from: NodeId(2),
-            to: NodeId(3),
-            incarnation: Incarnation(5),
-            stream: StreamKind::Signals,
-            start: None,
-        }),
+        hello(4, Incarnation(5), StreamKind::Signals, None),
         Frame::Report(Bytes::new()),
         Frame::Report(Bytes::from_static(b"all is well")),
         Frame::Receipt { bytes: 1 << 40 },
@@ -229,21 +233,9 @@ fn frames_new_in_version_5() -> Vec<Frame> {
 
 fn frames_of_version_1() -> Vec<Frame> {
     let incarnation = Incarnation(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
-    let hello = |stream| {
-        Frame::Hello(Hello {
-            version: 1,
-            oldest_version: 1,
-            cluster: ClusterId(0xcafe),
-            from: NodeId(2),
-            to: NodeId(3),
-            incarnation,
-            stream,
-            start: None,
-        })
-    };
     let mut frames = vec![
-        hello(StreamKind::Messages),
-        hello(StreamKind::Bulk),
+        hello(1, incarnation, StreamKind::Messages, None),
+        hello(1, incarnation, StreamKind::Bulk, None),
         Frame::Welcome(Welcome {
             version: 1,
             incarnation,
@@ -415,18 +407,7 @@ proptest! {
 #[test]
 fn a_handshake_says_which_start_of_the_node_it_is() {
     let start = StartRecord::default().next(7, id(9, 2)).next(8, id(12, 3));
-    let hello = |start| {
-        Frame::Hello(Hello {
-            version: 2,
-            oldest_version: 1,
-            cluster: ClusterId(0xcafe),
-            from: NodeId(2),
-            to: NodeId(3),
-            incarnation: Incarnation(5),
-            stream: StreamKind::Messages,
-            start,
-        })
-    };
+    let hello = |start| hello(2, Incarnation(5), StreamKind::Messages, start);
     let welcome = |start| {
         Frame::Welcome(Welcome {
             version: 2,
@@ -487,26 +468,15 @@ fn each_version_of_the_protocol_is_as_it_was_released() {
 }
 
 fn check_golden(file: &str, frames: &[Frame]) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(file);
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let line = |frame: &Frame| match frame {
         Frame::Message(envelope) => format!("# {}\n{}\n", envelope.message, hex(&encoded(frame))),
         frame => format!("# {}\n{}\n", frame.name(), hex(&encoded(frame))),
     };
     let lines: String = frames.iter().map(line).collect();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &lines).unwrap();
-    }
-    let golden = std::fs::read_to_string(&path).unwrap();
+    let golden = golden::read(file, || lines.clone());
     assert_eq!(lines, golden, "what is written has changed");
     for (line, frame) in golden.lines().filter(|line| !line.starts_with('#')).zip(frames) {
-        let bytes: Vec<u8> = (0..line.len())
-            .step_by(2)
-            .map(|n| u8::from_str_radix(&line[n..n + 2], 16).unwrap())
-            .collect();
-        let decoded = frame::decode(&mut BytesMut::from(&bytes[..]), MAX_BODY_BYTES).unwrap();
+        let decoded = frame::decode(&mut BytesMut::from(&unhex(line)[..]), MAX_BODY_BYTES).unwrap();
         assert_eq!(
             decoded.as_ref(),
             Some(frame),

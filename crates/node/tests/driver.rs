@@ -118,6 +118,10 @@ fn propose(driver: &mut Driver<Notes>, proposer: &'static str) {
     });
 }
 
+fn read(driver: &mut Driver<Notes>, reader: &'static str, consistency: Consistency) {
+    driver.handle(DriverInput::Read { reader, consistency });
+}
+
 #[test]
 fn what_is_beyond_the_limits_is_refused_in_the_same_flush_and_not_held() {
     let mut driver = leader();
@@ -189,10 +193,7 @@ fn a_proposer_goes_to_the_apply_side_with_its_entry_once_that_is_durable() {
 fn a_reader_goes_to_the_apply_side_with_the_index_to_wait_for() {
     let mut driver = leader();
     let commit = driver.status().commit_index;
-    driver.handle(DriverInput::Read {
-        reader: "a",
-        consistency: Consistency::Linearizable,
-    });
+    read(&mut driver, "a", Consistency::Linearizable);
     driver.flush();
     let reads: Vec<(Index, &str)> = driver
         .ports()
@@ -207,10 +208,7 @@ fn a_reader_goes_to_the_apply_side_with_the_index_to_wait_for() {
 fn without_a_leader_requests_fail_by_way_of_the_ports() {
     let mut driver = driver_of(3);
     propose(&mut driver, "proposer");
-    driver.handle(DriverInput::Read {
-        reader: "reader",
-        consistency: Consistency::Linearizable,
-    });
+    read(&mut driver, "reader", Consistency::Linearizable);
     driver.handle(DriverInput::TransferLeadership {
         to: Transferee::Node(NodeId(2)),
         operator: "operator",
@@ -297,27 +295,18 @@ fn leader_with_lease() -> Driver<Notes> {
         driver.flush();
     }
     let (term, verdict) = (Term(1), PreVerdict::Granted);
-    hear(
-        &mut driver,
-        0,
-        Message::PreVoteResponse(PreVoteResponse { term, verdict }),
-    );
+    let pre_vote = Message::PreVoteResponse(PreVoteResponse { term, verdict });
+    hear(&mut driver, 0, pre_vote);
     persist(&mut driver);
     hear(&mut driver, 1, Message::VoteResponse(Verdict::Granted));
     persist(&mut driver);
     let match_index = Index(1);
-    hear(
-        &mut driver,
-        1,
-        Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }),
-    );
+    let accepted = Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index });
+    hear(&mut driver, 1, accepted);
     driver.tell_time(at(400));
     let (round, verified) = (Round(1), Index(1));
-    hear(
-        &mut driver,
-        1,
-        Message::HeartbeatResponse(HeartbeatResponse { round, verified }),
-    );
+    let heartbeat = Message::HeartbeatResponse(HeartbeatResponse { round, verified });
+    hear(&mut driver, 1, heartbeat);
     assert_eq!(driver.status().commit_index, Index(1));
     driver.ports_mut().tasks.clear();
     driver.ports_mut().sent.clear();
@@ -327,10 +316,7 @@ fn leader_with_lease() -> Driver<Notes> {
 /// Sends a read at this moment. True if it is answered without a message to the other members.
 fn reads_at(driver: &mut Driver<Notes>, reading: ClockReading, consistency: Consistency) -> bool {
     driver.tell_time(reading);
-    driver.handle(DriverInput::Read {
-        reader: "a",
-        consistency,
-    });
+    read(driver, "a", consistency);
     driver.flush();
     let tasks = std::mem::take(&mut driver.ports_mut().tasks);
     let asked = !std::mem::take(&mut driver.ports_mut().sent).is_empty();

@@ -5,6 +5,7 @@
 mod apply;
 mod codec;
 mod driver;
+mod golden;
 mod segments;
 mod sessions;
 mod storage;

@@ -33,7 +33,7 @@ fn meta(index: u64, term: u64) -> SnapshotMeta {
     }
 }
 
-fn options(incarnation: u128) -> Options {
+pub(crate) fn options(incarnation: u128) -> Options {
     Options {
         directory: "data".to_owned(),
         identity: Identity {
@@ -80,15 +80,16 @@ fn durably(storage: &mut Storage, writes: &[Write]) {
 }
 
 /// A log of entries 1 to `last` of term 1, and a vote.
-fn with_entries(disk: &MemDisk, last: u64) -> Storage {
-    let (mut storage, _) = open(disk);
+fn with_entries(last: u64) -> (MemDisk, Storage) {
+    let disk = MemDisk::new();
+    let (mut storage, _) = open(&disk);
     let mut first = write(1, (1..=last).map(|index| command(index, 1)).collect());
     first.hard_state = Some(HardState {
         term: Term(1),
         vote: Some(NodeId(2)),
     });
     durably(&mut storage, &[first]);
-    storage
+    (disk, storage)
 }
 
 pub(crate) fn save_snapshot(snapshots: &Snapshots, meta: &SnapshotMeta, chunks: &[&str]) {
@@ -100,11 +101,15 @@ pub(crate) fn save_snapshot(snapshots: &Snapshots, meta: &SnapshotMeta, chunks: 
 }
 
 fn read(storage: &Storage, from: u64, to: u64) -> Result<Vec<Entry>, LogReadError> {
+    read_at_most(storage, from, to, 1 << 20)
+}
+
+fn read_at_most(storage: &Storage, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, LogReadError> {
     let request = ReadLog {
         purpose: Purpose::Apply,
         from: Index(from),
         to: Index(to),
-        max_bytes: 1 << 20,
+        max_bytes,
     };
     storage.reader().read(&request).unwrap()
 }
@@ -131,8 +136,7 @@ fn a_group_keeps_the_members_it_began_with() {
 
 #[test]
 fn what_was_synced_is_found_after_a_crash() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 3);
+    let (disk, mut storage) = with_entries(3);
     durably(&mut storage, &[write(2, vec![command(4, 2), command(5, 2)])]);
     drop(storage);
     disk.lose_unsynced();
@@ -150,8 +154,7 @@ fn what_was_synced_is_found_after_a_crash() {
 
 #[test]
 fn what_was_only_appended_may_be_lost() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 3);
+    let (disk, mut storage) = with_entries(3);
     storage.append(&[write(2, vec![command(4, 1)])]).unwrap();
     drop(storage);
     disk.lose_unsynced();
@@ -160,8 +163,7 @@ fn what_was_only_appended_may_be_lost() {
 
 #[test]
 fn entries_replace_all_from_the_first_of_them_on() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 5);
+    let (disk, mut storage) = with_entries(5);
     durably(&mut storage, &[write(2, vec![command(3, 2)])]);
     assert_eq!(read(&storage, 2, 9), Ok(vec![command(2, 1), command(3, 2)]));
     drop(storage);
@@ -170,8 +172,7 @@ fn entries_replace_all_from_the_first_of_them_on() {
 
 #[test]
 fn compacted_entries_are_gone_and_stay_so() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 5);
+    let (disk, mut storage) = with_entries(5);
     save_snapshot(&storage.snapshots(), &meta(4, 1), &["state"]);
     storage.compact(id(3, 1)).unwrap();
     durably(&mut storage, &[write(2, vec![command(6, 1)])]);
@@ -186,8 +187,7 @@ fn compacted_entries_are_gone_and_stay_so() {
 
 #[test]
 fn configurations_in_the_log_after_the_snapshot_are_found() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 2);
+    let (disk, mut storage) = with_entries(2);
     let joint = Arc::new(Configuration::joint([NodeId(1)], [NodeId(2)], []).unwrap());
     let change = Entry {
         id: id(3, 1),
@@ -201,8 +201,7 @@ fn configurations_in_the_log_after_the_snapshot_are_found() {
 /// The node crashed after the received snapshot was durable, and before the log was reset to it.
 #[test]
 fn a_snapshot_ahead_of_the_log_resets_it() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 3);
+    let (disk, storage) = with_entries(3);
     save_snapshot(&storage.snapshots(), &meta(9, 4), &["state"]);
     drop(storage);
     for _ in 0..2 {
@@ -225,8 +224,7 @@ fn a_snapshot_ahead_of_the_log_resets_it() {
 
 #[test]
 fn a_snapshot_that_contradicts_the_log_resets_it() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 5);
+    let (disk, storage) = with_entries(5);
     save_snapshot(&storage.snapshots(), &meta(3, 2), &["state"]);
     drop(storage);
     assert_eq!(open(&disk).1.stored.last, id(3, 2), "S14");
@@ -235,8 +233,7 @@ fn a_snapshot_that_contradicts_the_log_resets_it() {
 /// A leader without committed entries sent it. The core has refused it, but its file is there.
 #[test]
 fn a_snapshot_that_lacks_committed_entries_is_passed_over() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 10);
+    let (disk, mut storage) = with_entries(10);
     storage
         .append_with(&[write(2, vec![command(11, 1)])], &[(0, Index(8))])
         .unwrap();
@@ -253,8 +250,7 @@ fn a_snapshot_that_lacks_committed_entries_is_passed_over() {
 
 #[test]
 fn a_snapshot_within_the_log_keeps_what_follows() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 5);
+    let (disk, storage) = with_entries(5);
     save_snapshot(&storage.snapshots(), &meta(3, 1), &["state"]);
     drop(storage);
     let stored = open(&disk).1.stored;
@@ -267,8 +263,7 @@ fn a_snapshot_within_the_log_keeps_what_follows() {
 
 #[test]
 fn a_log_that_does_not_reach_back_to_a_snapshot_is_refused() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 5);
+    let (disk, mut storage) = with_entries(5);
     let snapshots = storage.snapshots();
     save_snapshot(&snapshots, &meta(4, 1), &["state"]);
     storage.compact(id(4, 1)).unwrap();
@@ -289,8 +284,7 @@ fn a_log_that_does_not_reach_back_to_a_snapshot_is_refused() {
 
 #[test]
 fn a_directory_whose_log_was_taken_away_is_refused() {
-    let disk = MemDisk::new();
-    drop(with_entries(&disk, 5));
+    let (disk, _) = with_entries(5);
     for name in disk.list("wal".as_ref()).unwrap() {
         disk.remove(&Path::new("wal").join(name)).unwrap();
     }
@@ -319,8 +313,7 @@ fn a_snapshot_that_overtakes_the_first_sync_of_the_log_is_no_lost_log() {
 
 #[test]
 fn a_reset_survives_and_the_log_goes_on_after_it() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 3);
+    let (disk, mut storage) = with_entries(3);
     save_snapshot(&storage.snapshots(), &meta(9, 4), &["state"]);
     let mut reset = write(2, vec![command(10, 4)]);
     reset.reset = Some(meta(9, 4));
@@ -367,8 +360,7 @@ fn an_identity_that_is_damaged_or_newer_is_refused() {
     let disk = MemDisk::new();
     drop(open(&disk));
     let file = disk.open("IDENTITY".as_ref(), OpenMode::ReadWrite).unwrap();
-    let mut text = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read_at(0, &mut text).unwrap();
+    let text = disk.contents("IDENTITY".as_ref()).unwrap();
     for at in 0..text.len() {
         for bit in 0..8 {
             file.write_at(at as u64, &[text[at] ^ (1 << bit)]).unwrap();
@@ -403,8 +395,7 @@ fn an_identity_whose_writing_was_cut_short_is_written_anew() {
 
 #[test]
 fn the_newest_two_snapshots_are_kept_and_those_being_sent() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 9);
+    let (_, storage) = with_entries(9);
     let snapshots = storage.snapshots();
     save_snapshot(&snapshots, &meta(1, 1), &["one"]);
     let sending = snapshots.send(id(1, 1)).unwrap();
@@ -421,8 +412,7 @@ fn the_newest_two_snapshots_are_kept_and_those_being_sent() {
 
 #[test]
 fn a_snapshot_is_written_once_at_a_time_and_counts_when_it_is_whole() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 9);
+    let (disk, storage) = with_entries(9);
     let snapshots = storage.snapshots();
     let mut writer = snapshots.create(&meta(4, 1)).unwrap();
     writer.write_chunk(b"half").unwrap();
@@ -470,15 +460,7 @@ fn a_read_is_bounded_by_what_entries_weigh_in_memory() {
     };
     let weight = stripped(1).weight();
     durably(&mut storage, &[write(1, (1..=100).map(stripped).collect())]);
-    let bounded = |max_bytes| {
-        let request = ReadLog {
-            purpose: Purpose::Apply,
-            from: Index(1),
-            to: Index(100),
-            max_bytes,
-        };
-        storage.reader().read(&request).unwrap().unwrap().len()
-    };
+    let bounded = |max_bytes| read_at_most(&storage, 1, 100, max_bytes).unwrap().len();
     assert_eq!(bounded(10 * weight), 10);
     assert_eq!(bounded(1), 1);
     assert_eq!(bounded(1 << 20), 100);
@@ -486,8 +468,7 @@ fn a_read_is_bounded_by_what_entries_weigh_in_memory() {
 
 #[test]
 fn what_is_committed_is_kept_with_the_next_write_and_counts_none_of_it() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 3);
+    let (disk, mut storage) = with_entries(3);
     let writes = [write(2, vec![command(4, 1)]), write(3, vec![command(5, 1)])];
     storage
         .append_with(&writes, &[(0, Index(2)), (1, Index(4))])
@@ -512,8 +493,7 @@ fn what_is_committed_is_kept_with_the_next_write_and_counts_none_of_it() {
 fn lose_end(disk: &MemDisk) {
     let path = Path::new("wal/00000001.wal");
     let file = disk.open(path, OpenMode::ReadWrite).unwrap();
-    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read_at(0, &mut bytes).unwrap();
+    let bytes = disk.contents(path).unwrap();
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 512 * 512;
     file.write_at(last as u64, &[0; 512]).unwrap();
     file.sync_data().unwrap();
@@ -522,8 +502,7 @@ fn lose_end(disk: &MemDisk) {
 #[test]
 fn a_log_that_lost_its_end_is_refused_after_a_stop_in_good_order() {
     for stops in [true, false] {
-        let disk = MemDisk::new();
-        let mut storage = with_entries(&disk, 3);
+        let (disk, mut storage) = with_entries(3);
         durably(&mut storage, &[write(2, vec![command(4, 1)])]);
         if stops {
             storage.end().unwrap();
@@ -548,8 +527,7 @@ fn a_log_that_lost_its_end_is_refused_after_a_stop_in_good_order() {
 
 #[test]
 fn what_was_noted_of_a_running_node_must_be_there_and_what_was_not_need_not() {
-    let disk = MemDisk::new();
-    let mut storage = with_entries(&disk, 3);
+    let (disk, mut storage) = with_entries(3);
     storage
         .append_with(&[write(2, vec![command(4, 1)])], &[(0, Index(3))])
         .unwrap();
@@ -568,8 +546,7 @@ fn what_was_noted_of_a_running_node_must_be_there_and_what_was_not_need_not() {
 
 #[test]
 fn a_directory_that_a_peer_knew_to_be_older_is_not_used_again() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 3);
+    let (disk, storage) = with_entries(3);
     let file = storage.progress_file();
     file.retire("an older copy,\nsays n2").unwrap();
     drop(storage);
@@ -581,8 +558,7 @@ fn a_directory_that_a_peer_knew_to_be_older_is_not_used_again() {
 
 #[test]
 fn a_start_on_a_full_disk_is_the_one_before_with_the_log_as_it_is() {
-    let disk = MemDisk::new();
-    let storage = with_entries(&disk, 3);
+    let (disk, storage) = with_entries(3);
     let first = storage.progress_file().start().unwrap();
     drop(storage);
     disk.kill_process();
@@ -602,15 +578,9 @@ fn with_large_entries(disk: &MemDisk, members: &Configuration) -> (Storage, Hous
         durably(&mut storage, &[write(index, vec![Entry { id, payload }])]);
     }
     for index in [40, 82] {
-        let configuration = Arc::new(members.clone());
-        save_snapshot(
-            &storage.snapshots(),
-            &SnapshotMeta {
-                id: id(index, 1),
-                configuration,
-            },
-            &["state"],
-        );
+        let mut meta = meta(index, 1);
+        meta.configuration = Arc::new(members.clone());
+        save_snapshot(&storage.snapshots(), &meta, &["state"]);
     }
     let mut allowance = Allowance::of(16 << 10);
     allowance.retained_bytes = 24 << 10;
@@ -674,8 +644,9 @@ fn the_log_stays_for_a_backup_only_while_that_is_affordable() {
 
 #[test]
 fn any_flipped_bit_of_a_small_file_is_corrected() {
-    let whole = MemDisk::new();
-    with_entries(&whole, 3).end().unwrap();
+    let (whole, mut storage) = with_entries(3);
+    storage.end().unwrap();
+    drop(storage);
     for name in ["IDENTITY", "PROGRESS"].map(Path::new) {
         let text = whole.contents(name).unwrap();
         for bit in 0..text.len() as u64 * 8 {

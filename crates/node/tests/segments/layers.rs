@@ -8,6 +8,7 @@ use quorate_raft::Index;
 use super::shelf::Saving;
 use super::transfer::Line;
 use super::*;
+use crate::golden::{self, hex, unhex};
 
 fn open(disk: MemDisk) -> Member {
     Member::open_saving(disk, 1, Saving::Changes).unwrap()
@@ -70,13 +71,7 @@ fn a_snapshot_writes_its_changes_and_old_layers_go() {
 #[test]
 fn a_crash_at_any_call_of_the_disk_leaves_a_whole_snapshot() {
     let start = with(&[90, 100, 110]).disk;
-    for op in [
-        DiskOp::Write,
-        DiskOp::Sync,
-        DiskOp::SyncDir,
-        DiskOp::Rename,
-        DiskOp::Remove,
-    ] {
+    for op in CHANGING_OPS {
         for nth in 1.. {
             let mut member = open(start.fork());
             member.disk.fail_nth(op, nth);
@@ -185,26 +180,22 @@ fn an_older_release_is_offered_no_changes_even_by_a_member_that_has_received_the
 
 #[test]
 fn snapshots_with_layers_are_read_as_ever() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/layers-v1.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+    let golden = golden::read("layers-v1.txt", || {
         let (disk, mut lines) = (with(&[3, 6, 7]).disk, String::new());
         for dir in ["segments", "snapshots"] {
             for name in disk.list(Path::new(dir)).unwrap() {
                 let bytes = disk.contents(&Path::new(dir).join(&name)).unwrap();
-                let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-                lines += &format!("{dir}/{name} {hex}\n");
+                lines += &format!("{dir}/{name} {}\n", hex(&bytes));
             }
         }
-        std::fs::write(&golden, lines).unwrap();
-    }
+        lines
+    });
     let disk = MemDisk::new();
-    for line in std::fs::read_to_string(golden).unwrap().lines() {
+    for line in golden.lines() {
         let (path, hex) = line.split_once(' ').unwrap();
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         disk.create_dir(Path::new(path).parent().unwrap()).unwrap();
         let file = disk.open(Path::new(path), OpenMode::CreateNew).unwrap();
-        file.write_at(0, &Vec::from_iter((0..hex.len()).step_by(2).map(byte)))
-            .unwrap();
+        file.write_at(0, &unhex(hex)).unwrap();
     }
     let member = open(disk);
     assert_eq!(

@@ -25,7 +25,7 @@ impl<T> Respond<T> for Nobody {
     fn respond(self, _value: T) {}
 }
 
-pub(crate) struct Peer(pub(crate) Snapshots);
+struct Peer(Snapshots);
 
 impl Owner for Peer {
     fn fetch(&self, wanted: &mut Wanted) {
@@ -79,6 +79,12 @@ impl Member {
     pub(crate) fn restart(self) -> Self {
         self.disk.lose_unsynced();
         Self::open_saving(self.disk, 1, self.applier.machine().1).unwrap()
+    }
+
+    /// Lets the member fetch damaged records from `peer`.
+    pub(crate) fn repair_from(&self, peer: &Self) {
+        let owner = Arc::new(Peer(peer.snapshots.clone()));
+        self.records.store().set_owner(owner);
     }
 
     pub(crate) fn segments(&self) -> Segments {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::{Member, Outcome, Peer};
+use member::{Member, Outcome};
 use proptest::prelude::*;
 use quorate_node::codec::Fetch;
 use quorate_node::maintenance::Maintenance;
@@ -22,6 +22,14 @@ use shelf::{Shelf, at, numbers};
 
 const ALL: usize = usize::MAX;
 const HISTORY: [(u64, u64); 4] = [(200, 1), (260, 2), (400, 1), (420, 4)];
+/// The calls of the disk that the crash tests let fail.
+const CHANGING_OPS: [DiskOp; 5] = [
+    DiskOp::Write,
+    DiskOp::Sync,
+    DiskOp::SyncDir,
+    DiskOp::Rename,
+    DiskOp::Remove,
+];
 
 /// The records after some commands of the history.
 fn after(commands: u64) -> Vec<u64> {
@@ -39,13 +47,7 @@ fn after(commands: u64) -> Vec<u64> {
 /// Lets each call of the disk fail in turn, and crashes there. The newest snapshot must be whole afterwards.
 fn crash_everywhere(work: impl Fn(&mut Member) -> Outcome) {
     let (start, mut crashes) = (Member::with(&HISTORY[..1]).disk, 0);
-    for op in [
-        DiskOp::Write,
-        DiskOp::Sync,
-        DiskOp::SyncDir,
-        DiskOp::Rename,
-        DiskOp::Remove,
-    ] {
+    for op in CHANGING_OPS {
         for nth in 1.. {
             let mut member = Member::open(start.fork(), 1).unwrap();
             let failing = member.disk.count(op) + nth;
@@ -279,10 +281,7 @@ fn a_lost_file_is_refused_alone_and_fetched_among_others() {
             "it may be the last copy"
         );
         let damaged = member.segments().usage().damaged_records as u64;
-        member
-            .records
-            .store()
-            .set_owner(Arc::new(Peer(peer.snapshots.clone())));
+        member.repair_from(&peer);
         member.idle().unwrap();
         let usage = member.segments().usage();
         assert_eq!((usage.damaged_records, usage.repaired_records), (0, damaged));
@@ -296,7 +295,7 @@ fn a_sender_passes_on_no_damage() {
     sender.disk.flip(&sender.files()[0], 100, 1).unwrap();
     let mut member = Member::open(MemDisk::new(), 3).unwrap();
     assert!(member.receive(&sender, ALL).is_err());
-    sender.records.store().set_owner(Arc::new(Peer(peer.snapshots)));
+    sender.repair_from(&peer);
     member.receive(&sender, ALL).unwrap();
     assert_eq!(numbers(&member.restart().segments()), after(1));
 }

@@ -43,16 +43,12 @@ impl Line {
             message: Message::InstallSnapshot(meta.clone()),
         };
         let kind = MemberKind::Full;
-        let mut sender = Sender::open(
-            snapshots,
-            &SendSnapshot {
-                kind,
-                announcement,
-                meta,
-            },
-            7,
-        )
-        .unwrap();
+        let request = SendSnapshot {
+            kind,
+            announcement,
+            meta,
+        };
+        let mut sender = Sender::open(snapshots, &request, 7).unwrap();
         let mut frames = VecDeque::new();
         while sender.offer(version, &mut queue(&mut frames))? == Sent::Prepared {}
         let requested = None;
@@ -191,10 +187,7 @@ fn a_record_that_no_member_has_travels_as_lost_and_is_repaired_when_it_turns_up(
         299
     );
     let healthy = Member::with(&[(300, 1)]);
-    member
-        .records
-        .store()
-        .set_owner(Arc::new(Peer(healthy.snapshots)));
+    member.repair_from(&healthy);
     assert!(member.records.store().repair());
     assert_eq!(
         (numbers(&member.segments()).len(), member.segments().lost()),

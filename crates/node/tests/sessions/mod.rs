@@ -2,7 +2,6 @@
 //! and in bytes.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use quorate_raft::{EntryId, Index, Term};
 mod subject;
 mod twin;
 
+use crate::golden::{self, hex};
 use subject::{Journal, Order, Subject, applied, machine, order, request};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -286,7 +286,6 @@ fn commands() -> Vec<Command<Bytes>> {
 /// The encodings must never change: logs and snapshots are older than the program that reads them.
 #[test]
 fn the_formats_are_those_of_version_1() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut lines = String::new();
     for command in commands() {
         let bytes = command.encode();
@@ -301,27 +300,16 @@ fn the_formats_are_those_of_version_1() {
     subject.open(LONG);
     subject.pass(Duration::from_millis(1500));
     subject.apply(request(first, 3, 2, order(1)));
-    subject.apply(request(
-        first,
-        5,
-        2,
-        Order {
-            value: 2,
-            response_bytes: 50,
-        },
-    ));
+    let large = Order {
+        value: 2,
+        response_bytes: 50,
+    };
+    subject.apply(request(first, 5, 2, large));
     let snapshot = subject.snapshot(1 << 20);
     lines += &format!("# a snapshot's table of sessions\n{}\n", hex(&snapshot[0]));
 
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/sessions-v1.txt");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, &lines).unwrap();
-    }
-    assert_eq!(
-        lines,
-        std::fs::read_to_string(&path).unwrap(),
-        "what is written has changed"
-    );
+    let golden = golden::read("sessions-v1.txt", || lines.clone());
+    assert_eq!(lines, golden, "what is written has changed");
 }
 
 #[test]
