@@ -54,6 +54,11 @@ impl World {
     }
 }
 
+#[track_caller]
+fn assert_says(error: impl std::fmt::Display, words: &str) {
+    assert!(error.to_string().contains(words), "{error}");
+}
+
 /// The results of both ends of a connection on which the dialer speaks first.
 struct Met {
     accepted: Result<Stream, HandshakeError>,
@@ -160,8 +165,7 @@ async fn whoever_has_no_good_certificate_is_refused_and_told_so() {
     ];
     for (connector, here, there) in cases {
         let met = meet(&acceptor, &connector).await;
-        let error = met.accepted.expect_err(here).to_string();
-        assert!(error.contains(here), "{error}");
+        assert_says(met.accepted.expect_err(here), here);
         let error = met.dialed.expect_err(there);
         assert!(error.contains("refused") && error.contains(there), "{error}");
     }
@@ -176,10 +180,9 @@ async fn a_listener_that_is_not_who_was_dialed_is_left() {
     ];
     for (leaf, why) in cases {
         let met = meet(&world.acceptor_with(&leaf), &world.connector(&Leaf::default())).await;
-        let error = met.dialed.expect_err(why);
-        assert!(error.contains(why), "{error}");
-        let error = met.accepted.expect_err("the dialer went away").to_string();
-        assert!(error.contains("refused the TLS handshake"), "{error}");
+        assert_says(met.dialed.expect_err(why), why);
+        let error = met.accepted.expect_err("the dialer went away");
+        assert_says(error, "refused the TLS handshake");
     }
     let distrustful = Trust::CertifiedBy(world.theirs.write(world.directory.path(), "other-ca"));
     let pair = world.issue("client", &Leaf::default());
@@ -212,7 +215,7 @@ async fn who_says_nothing_or_no_tls_is_not_waited_for() {
             .accept(stream, Duration::from_millis(200))
             .await
             .unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}");
+        assert_says(error, expected);
         let mut rest = Vec::new();
         // Closed, by whatever means.
         let _ = client.read_to_end(&mut rest).await;
@@ -227,40 +230,32 @@ async fn new_files_count_and_bad_ones_do_not() {
     let name = async || {
         let met = meet(&acceptor, &connector).await;
         let accepted = met.accepted.map_err(|error| error.to_string())?;
-        Ok::<_, String>(accepted.peer_certificate().unwrap().common_name())
+        Ok::<_, String>(accepted.peer_certificate().unwrap().common_name().unwrap())
     };
     let refresh = || {
         acceptor.refresh();
         connector.refresh();
     };
     let pair = world.issue("client", &Leaf::named("new"));
-    assert_eq!(name().await.unwrap().as_deref(), Some("old"));
+    assert_eq!(name().await.unwrap(), "old");
     refresh();
-    assert_eq!(name().await.unwrap().as_deref(), Some("new"));
+    assert_eq!(name().await.unwrap(), "new");
 
     let key = fs::read(&pair.key_file).unwrap();
     world.issue("client", &Leaf::named("newest"));
     let newest = fs::read(&pair.key_file).unwrap();
     fs::write(&pair.key_file, key).unwrap();
     refresh();
-    assert_eq!(
-        name().await.unwrap().as_deref(),
-        Some("new"),
-        "the key is not the certificate's"
-    );
+    assert_eq!(name().await.unwrap(), "new", "the key is not the certificate's");
     fs::write(&pair.key_file, newest).unwrap();
     refresh();
-    assert_eq!(
-        name().await.unwrap().as_deref(),
-        Some("newest"),
-        "the key came later"
-    );
+    assert_eq!(name().await.unwrap(), "newest", "the key came later");
 
     fs::remove_file(&pair.cert_file).unwrap();
     fs::write(world.directory.path().join("ca.pem"), "nothing").unwrap();
     refresh();
     refresh();
-    assert_eq!(name().await.unwrap().as_deref(), Some("newest"));
+    assert_eq!(name().await.unwrap(), "newest");
 
     // The acceptor now trusts only another authority.
     let ca = world.theirs.write(world.directory.path(), "ca");
@@ -268,12 +263,7 @@ async fn new_files_count_and_bad_ones_do_not() {
     assert!(name().await.unwrap_err().contains("not by an authority"));
     world.ours.write(world.directory.path(), "ca");
     acceptor.refresh();
-    assert_eq!(
-        name().await.unwrap().as_deref(),
-        Some("newest"),
-        "{}",
-        ca.display()
-    );
+    assert_eq!(name().await.unwrap(), "newest", "{}", ca.display());
 }
 
 #[test]
@@ -290,52 +280,34 @@ fn what_is_wrong_with_a_file_names_it() {
         "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
     )
     .unwrap();
-    let error = |cert: &std::path::Path, key: &std::path::Path, clients: &Clients| {
+    // Returns the error, whose text must name all these files.
+    let error = |cert: &std::path::Path, key: &std::path::Path, clients: &Clients, names: &[&str]| {
         let pair = KeyPairFiles {
             cert_file: cert.to_owned(),
             key_file: key.to_owned(),
         };
         let error = Acceptor::open(pair, clients, &[]).err().unwrap();
-        (error.to_string(), error)
+        let text = error.to_string();
+        assert!(names.iter().all(|name| text.contains(name)), "{names:?}: {text}");
+        error
     };
     let (cert, key) = (good.cert_file.as_path(), good.key_file.as_path());
-    let missing = directory.join("missing.pem");
-    let (text, kind) = error(&missing, key, &Clients::Anyone);
-    assert!(
-        matches!(kind, TlsError::Read { .. }) && text.contains("missing.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(&empty, key, &Clients::Anyone);
-    assert!(
-        matches!(kind, TlsError::NoCertificate(_)) && text.contains("empty.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(cert, cert, &Clients::Anyone);
-    assert!(
-        matches!(kind, TlsError::NoKey(_)) && text.contains("good.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(&broken, key, &Clients::Anyone);
-    assert!(
-        matches!(kind, TlsError::Malformed { .. }) && text.contains("broken.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(cert, &other.key_file, &Clients::Anyone);
-    assert!(matches!(kind, TlsError::Mismatch { .. }), "{text}");
-    assert!(
-        text.contains("other-key.pem") && text.contains("good.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(cert, key, &Clients::CertifiedBy(broken.clone()));
-    assert!(
-        matches!(kind, TlsError::Malformed { .. }) && text.contains("broken.pem"),
-        "{text}"
-    );
-    let (text, kind) = error(cert, key, &Clients::CertifiedBy(key.to_owned()));
-    assert!(
-        matches!(kind, TlsError::NoCertificate(_)) && text.contains("good-key.pem"),
-        "{text}"
-    );
+    let (missing, anyone) = (directory.join("missing.pem"), Clients::Anyone);
+    let kind = error(&missing, key, &anyone, &["missing.pem"]);
+    assert!(matches!(kind, TlsError::Read { .. }), "{kind}");
+    let kind = error(&empty, key, &anyone, &["empty.pem"]);
+    assert!(matches!(kind, TlsError::NoCertificate(_)), "{kind}");
+    let kind = error(cert, cert, &anyone, &["good.pem"]);
+    assert!(matches!(kind, TlsError::NoKey(_)), "{kind}");
+    let kind = error(&broken, key, &anyone, &["broken.pem"]);
+    assert!(matches!(kind, TlsError::Malformed { .. }), "{kind}");
+    let kind = error(cert, &other.key_file, &anyone, &["other-key.pem", "good.pem"]);
+    assert!(matches!(kind, TlsError::Mismatch { .. }), "{kind}");
+    let kind = error(cert, key, &Clients::CertifiedBy(broken.clone()), &["broken.pem"]);
+    assert!(matches!(kind, TlsError::Malformed { .. }), "{kind}");
+    let by_a_key = Clients::CertifiedBy(key.to_owned());
+    let kind = error(cert, key, &by_a_key, &["good-key.pem"]);
+    assert!(matches!(kind, TlsError::NoCertificate(_)), "{kind}");
 }
 
 #[tokio::test]
@@ -391,10 +363,8 @@ async fn whoever_was_revoked_is_refused_at_either_end_and_lists_are_read_again()
     let path = world.directory.path();
     let acceptor = world.acceptor_on(revoking(world.ours.revoke(path, "revoked", &[7])));
     let met = meet(&acceptor, &world.connector(&Leaf::named("alice").numbered(7))).await;
-    let error = met.accepted.unwrap_err().to_string();
-    assert!(error.contains("it was revoked"), "{error}");
-    let error = met.dialed.unwrap_err();
-    assert!(error.contains("CertificateRevoked"), "{error}");
+    assert_says(met.accepted.unwrap_err(), "it was revoked");
+    assert_says(met.dialed.unwrap_err(), "CertificateRevoked");
     let eight = world.connector(&Leaf::named("alice").numbered(8));
     assert!(meet(&acceptor, &eight).await.accepted.is_ok());
 
@@ -406,8 +376,7 @@ async fn whoever_was_revoked_is_refused_at_either_end_and_lists_are_read_again()
     // The one that listens is number 1.
     let dialer = world.connector_on(revoking(world.ours.revoke(path, "servers", &[1])));
     let met = meet(&world.acceptor_on(Policy::default()), &dialer).await;
-    let error = met.dialed.unwrap_err();
-    assert!(error.contains("it was revoked"), "{error}");
+    assert_says(met.dialed.unwrap_err(), "it was revoked");
 
     // An authority without a list revokes nothing.
     let other = world.acceptor_on(revoking(world.theirs.revoke(path, "others", &[7])));
@@ -445,8 +414,7 @@ async fn what_was_shown_is_looked_at_again_by_what_counts_now() {
         acceptor.recheck(&dialer),
         connector.recheck("127.0.0.1", &listener),
     ] {
-        let error = error.unwrap_err().to_string();
-        assert!(error.contains("it was revoked"), "{error}");
+        assert_says(error.unwrap_err(), "it was revoked");
     }
     assert!(acceptor.has_revoked(&dialer));
 }
@@ -507,8 +475,7 @@ async fn a_list_in_der_form_is_read_and_what_is_none_is_named() {
         fs::write(&file, contents).unwrap();
         let pair = world.issue("server", &Leaf::for_hosts(["127.0.0.1"]));
         let opened = Acceptor::open_with(pair, &clients, revoking(file), &[]);
-        let error = opened.err().expect(name).to_string();
-        assert!(error.contains(name), "{error}");
+        assert_says(opened.err().expect(name), name);
     }
 }
 
@@ -528,8 +495,7 @@ async fn only_allowed_names_and_hosts_are_let_in() {
         let acceptor = world.acceptor_on(allowing(allowed));
         assert!(meet(&acceptor, &world.connector(&good)).await.accepted.is_ok());
         let met = meet(&acceptor, &world.connector(&bad)).await;
-        let error = met.accepted.unwrap_err().to_string();
-        assert!(error.contains("not among those allowed"), "{error}");
+        assert_says(met.accepted.unwrap_err(), "not among those allowed");
         assert!(met.dialed.unwrap_err().contains("AccessDenied"));
     }
 }
