@@ -43,10 +43,8 @@ impl Subject {
             Call::KeepAlive(lease) => self.keep_alive(env.lease(*lease)).await,
             Call::TimeToLive { lease, keys } => {
                 let (id, keys) = (env.lease(*lease), *keys);
-                ask!(
-                    self.lease.lease_time_to_live,
-                    pb::LeaseTimeToLiveRequest { id, keys }
-                )
+                let request = pb::LeaseTimeToLiveRequest { id, keys };
+                ask!(self.lease.lease_time_to_live, request)
             }
             Call::Leases => ask!(self.lease.lease_leases, pb::LeaseLeasesRequest {}),
             Call::Watch(watch) => {
@@ -87,23 +85,19 @@ impl Subject {
         }
         if let Call::MemberAdd { urls } = call {
             let (peer_ur_ls, is_learner) = (urls.clone(), false);
-            return ask!(
-                self.cluster.member_add,
-                pb::MemberAddRequest {
-                    peer_ur_ls,
-                    is_learner
-                }
-            );
+            let request = pb::MemberAddRequest {
+                peer_ur_ls,
+                is_learner,
+            };
+            return ask!(self.cluster.member_add, request);
         }
         if let Call::MemberRemove(id) = call {
             return ask!(self.cluster.member_remove, pb::MemberRemoveRequest { id: *id });
         }
         if let Call::MemberUpdate { member, urls } = call {
             let (id, peer_ur_ls) = (env.member(*member), urls.clone());
-            return ask!(
-                self.cluster.member_update,
-                pb::MemberUpdateRequest { id, peer_ur_ls }
-            );
+            let request = pb::MemberUpdateRequest { id, peer_ur_ls };
+            return ask!(self.cluster.member_update, request);
         }
         if let Call::MemberPromote(member) = call {
             let id = env.member(*member);
@@ -126,13 +120,12 @@ impl Subject {
             id: BRIEF_LEASE,
             keys: true,
         };
-        let looked_at = self.lease.lease_time_to_live(request).await;
-        let looked_at = self.outcome(looked_at);
-        let revoked = self
-            .lease
-            .lease_revoke(pb::LeaseRevokeRequest { id: BRIEF_LEASE })
-            .await;
-        Outcome::all(vec![granted, looked_at, self.outcome(revoked)])
+        let looked_at = ask!(self.lease.lease_time_to_live, request);
+        let revoked = ask!(
+            self.lease.lease_revoke,
+            pb::LeaseRevokeRequest { id: BRIEF_LEASE }
+        );
+        Outcome::all(vec![granted, looked_at, revoked])
     }
 
     async fn keep_alive(&mut self, id: i64) -> Outcome {
@@ -170,8 +163,7 @@ impl Subject {
             member_id,
             alarm,
         };
-        let response = self.maintenance.alarm(request).await;
-        self.outcome(response)
+        ask!(self.maintenance.alarm, request)
     }
 
     async fn alarmed(&mut self, kind: i32, member: MemberRef, state: State) -> Result<Outcome> {
@@ -197,38 +189,22 @@ impl Subject {
 /// The calls that are tried under an alarm: puts, transactions that put or only delete, a read, a deletion, a
 /// compaction, and the life of a lease.
 fn forbidden_or_allowed() -> Vec<Call> {
-    let keys = || Keys {
-        key: "c".into(),
-        range_end: "".into(),
-    };
-    let put = || Put {
-        key: "c".into(),
-        value: Value::Text("1".into()),
-        lease: LeaseRef::Id(0),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let put = || Put::of("c", Value::Text("1".into()));
     let delete = || Delete {
-        keys: keys(),
+        keys: Keys::single("c"),
         prev_kv: true,
     };
-    let range = || Range::of(keys());
-    let txn = |success, failure| Txn {
-        compares: Vec::new(),
-        success,
-        failure,
-    };
+    let range = || Range::of(Keys::single("c"));
     vec![
         Call::Put(put()),
-        Call::Txn(txn(vec![Op::Put(put())], vec![])),
-        Call::Txn(txn(vec![], vec![Op::Put(put())])),
-        Call::Txn(txn(vec![Op::Delete(delete())], vec![])),
-        Call::Txn(txn(vec![Op::Range(range())], vec![])),
-        Call::Txn(txn(
-            vec![Op::Txn(txn(vec![Op::Delete(delete())], vec![]))],
-            vec![],
-        )),
+        Call::Txn(Txn::of(vec![Op::Put(put())])),
+        Call::Txn(Txn {
+            failure: vec![Op::Put(put())],
+            ..Txn::default()
+        }),
+        Call::Txn(Txn::of(vec![Op::Delete(delete())])),
+        Call::Txn(Txn::of(vec![Op::Range(range())])),
+        Call::Txn(Txn::of(vec![Op::Txn(Txn::of(vec![Op::Delete(delete())]))])),
         Call::Range(range()),
         Call::Delete(delete()),
         Call::Compact {

@@ -48,16 +48,12 @@ impl Subject {
             AuthCall::UserGet(name) => ask!(self.auth.user_get, pb::AuthUserGetRequest { name }),
             AuthCall::UserList => ask!(self.auth.user_list, pb::AuthUserListRequest {}),
             AuthCall::UserGrantRole { user, role } => {
-                ask!(
-                    self.auth.user_grant_role,
-                    pb::AuthUserGrantRoleRequest { user, role }
-                )
+                let request = pb::AuthUserGrantRoleRequest { user, role };
+                ask!(self.auth.user_grant_role, request)
             }
             AuthCall::UserRevokeRole { user: name, role } => {
-                ask!(
-                    self.auth.user_revoke_role,
-                    pb::AuthUserRevokeRoleRequest { name, role }
-                )
+                let request = pb::AuthUserRevokeRoleRequest { name, role };
+                ask!(self.auth.user_revoke_role, request)
             }
             AuthCall::Role(call) => self.call_roles(call).await,
             AuthCall::LogIn { name, password } => self.log_in(name, password).await?,
@@ -84,17 +80,13 @@ impl Subject {
                 keys,
             } => {
                 let perm = keys.map(|keys| permission(kind, keys));
-                ask!(
-                    self.auth.role_grant_permission,
-                    pb::AuthRoleGrantPermissionRequest { name, perm }
-                )
+                let request = pb::AuthRoleGrantPermissionRequest { name, perm };
+                ask!(self.auth.role_grant_permission, request)
             }
             RoleCall::Revoke { role, keys } => {
                 let Keys { key, range_end } = keys;
-                ask!(
-                    self.auth.role_revoke_permission,
-                    pb::AuthRoleRevokePermissionRequest { role, key, range_end }
-                )
+                let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
+                ask!(self.auth.role_revoke_permission, request)
             }
         }
     }

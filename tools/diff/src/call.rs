@@ -30,6 +30,16 @@ pub(crate) struct Keys {
     pub(crate) range_end: Bytes,
 }
 
+impl Keys {
+    /// One key, without a range.
+    pub(crate) fn single(key: &'static str) -> Keys {
+        Keys {
+            key: key.into(),
+            range_end: Bytes::new(),
+        }
+    }
+}
+
 /// A member in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberRef {
@@ -85,6 +95,20 @@ pub(crate) struct Put {
     pub(crate) ignore_lease: bool,
 }
 
+impl Put {
+    /// A put without a lease or any option.
+    pub(crate) fn of(key: impl Into<Bytes>, value: Value) -> Put {
+        Put {
+            key: key.into(),
+            value,
+            lease: LeaseRef::Id(0),
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        }
+    }
+}
+
 /// A value. A long one is given only by its length.
 #[derive(Clone, Debug)]
 pub(crate) enum Value {
@@ -134,6 +158,14 @@ pub(crate) struct Txn {
 }
 
 impl Txn {
+    /// A transaction that always carries out these operations.
+    pub(crate) fn of(success: Vec<Op>) -> Txn {
+        Txn {
+            success,
+            ..Txn::default()
+        }
+    }
+
     /// True if the transaction has neither compares nor operations.
     pub(crate) fn is_empty(&self) -> bool {
         self.compares.is_empty() && self.success.is_empty() && self.failure.is_empty()

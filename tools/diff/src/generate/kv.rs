@@ -115,22 +115,15 @@ pub(super) fn compact(rng: &mut Rng) -> Call {
 
 /// Requests near the limits of size. Some are refused by etcd, some by its gRPC library before they reach it.
 pub(super) fn huge(rng: &mut Rng) -> Call {
-    let long = |key: &'static str, bytes| Put {
-        key: Bytes::from_static(key.as_bytes()),
-        value: Value::Long { bytes },
-        lease: LeaseRef::Id(0),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
+    let long = |key: &'static str, bytes| Put::of(key, Value::Long { bytes });
     match rng.below(4) {
         0 => Call::Put(long("a", rng.pick(&[1_500_000, 1_572_864, 1_600_000]))),
         1 => Call::Put(long("a", 3_000_000)),
         // Two such revisions, with the values before them, are more than a watch response holds.
-        _ => Call::Txn(Txn {
-            success: vec![Op::Put(long("a", 700_000)), Op::Put(long("b", 700_000))],
-            ..Txn::default()
-        }),
+        _ => Call::Txn(Txn::of(vec![
+            Op::Put(long("a", 700_000)),
+            Op::Put(long("b", 700_000)),
+        ])),
     }
 }
 
@@ -158,34 +151,21 @@ fn wide(rng: &mut Rng) -> Txn {
     let count = rng.pick(&[126, 127, 128, 129]);
     let ops = (0..count)
         .map(|number: u32| match rng.one_in(3) {
-            true => Op::Put(Put {
-                key: format!("w{number:03}").into(),
-                value: value(rng),
-                lease: LeaseRef::Id(0),
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            }),
+            true => Op::Put(Put::of(format!("w{number:03}"), value(rng))),
             false => Op::Range(Range {
-                keys: single("a"),
+                keys: Keys::single("a"),
                 ..range(rng)
             }),
         })
         .collect();
-    let list = Txn {
-        success: ops,
-        ..Txn::default()
-    };
+    let list = Txn::of(ops);
     match rng.below(3) {
         0 => list,
         1 => Txn {
             compares: list.success.iter().map(|_| compare(rng)).collect(),
             ..Txn::default()
         },
-        _ => Txn {
-            success: vec![Op::Txn(list)],
-            ..Txn::default()
-        },
+        _ => Txn::of(vec![Op::Txn(list)]),
     }
 }
 
@@ -267,13 +247,6 @@ fn key(rng: &mut Rng) -> Bytes {
         true => rng.pick(rare),
         false => rng.pick(common),
     })
-}
-
-fn single(key: &'static str) -> Keys {
-    Keys {
-        key: Bytes::from_static(key.as_bytes()),
-        range_end: Bytes::new(),
-    }
 }
 
 fn value(rng: &mut Rng) -> Value {
