@@ -163,10 +163,12 @@ async fn a_watcher_may_see_what_a_range_may() {
     root.permit("r", Type::Read, "k", "").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     let mut stream = Stream::open(&mut alice).await;
-    for (key, end) in [("k", "\0"), ("", "\0"), ("k", "l"), ("b", "")] {
-        stream.check_refused(watch(key, end), DENIED).await;
+    let beyond = [("k", "\0"), ("", "\0"), ("k", "l"), ("b", "")].map(|(key, end)| watch(key, end));
+    stream.ask_for_all(beyond.iter().cloned().chain([watch("k", "")]));
+    for request in &beyond {
+        stream.check_refused(request, DENIED).await;
     }
-    stream.create(watch("k", "")).await;
+    stream.next_created().await;
     for key in ["k2", "z", "k"] {
         root.try_put(key).await.unwrap();
     }
@@ -187,10 +189,8 @@ async fn a_watcher_ends_with_its_right() {
     root.permit("r", Type::Read, "k", "").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     let mut stream = Stream::open(&mut alice).await;
-    let ids = [
-        stream.create(watch("k", "")).await,
-        stream.create(watch("a/", "a0")).await,
-    ];
+    stream.ask_for_all([watch("k", ""), watch("a/", "a0")]);
+    let ids = [stream.next_created().await, stream.next_created().await];
     root.forbid("r", "k", "").await.unwrap();
     let canceled = stream.next().await;
     assert!(canceled.canceled && !canceled.created, "{canceled:?}");

@@ -1,11 +1,13 @@
 //! The dashboard's calls: the rights that each needs, and their pages. tests/browser has the tests of the page.
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::authpb::permission::Type;
 use quorate_server::DashboardMode;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, leased_put, until};
+use crate::harness::{Cluster, leased_put, retry_within};
 use crate::http::{fetch, get, send};
 use crate::users::{cluster, guard};
 
@@ -324,10 +326,14 @@ async fn the_page_of_an_earlier_release_gets_its_calls_and_fields() {
         let mut load = status["past"]["load"].as_array().unwrap().iter();
         load.any(|second| second["writes"][0] != 0) && status["past"]["leaders"][0].is_object()
     };
-    let status = until(
-        async || call(&cluster, None, "status", &json!({})).await.1,
-        is_sampled,
-    )
+    let status = retry_within(Duration::from_secs(120), async || {
+        let (_, status) = call(&cluster, None, "status", &json!({})).await;
+        if is_sampled(&status) {
+            Ok(status)
+        } else {
+            Err(status)
+        }
+    })
     .await;
     assert_eq!(status["past"]["leaders"][0]["name"], status["members"][0]["name"]);
     assert_eq!(status["members"][0]["connected"], true);

@@ -195,15 +195,27 @@ impl Drop for Scratch {
 }
 
 /// Repeats an attempt until it succeeds. The test fails with the last error if that takes too long.
-pub(crate) async fn retry<T, E: Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "waited in vain: {error:?}"),
+pub(crate) async fn retry<T, E: Debug>(attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
+    retry_within(PATIENCE, attempt).await
+}
+
+/// Like `retry`, with its own time limit. The limit also ends an attempt that hangs.
+pub(crate) async fn retry_within<T, E: Debug>(
+    limit: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    let mut last_error = None;
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(error) => last_error = Some(error),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    };
+    let outcome = tokio::time::timeout(limit, attempts).await;
+    outcome.unwrap_or_else(|_| panic!("waited {limit:?} in vain, last error: {last_error:?}"))
 }
 
 /// Waits until a condition is true.

@@ -131,8 +131,9 @@ async fn watchers_are_bounded_by_stream_and_in_all() {
     let mut client = cluster.client(0);
     let mut open = async |count: usize| {
         let (mut stream, mut reasons) = (Stream::open(&mut client).await, Vec::new());
-        for n in 0..count {
-            reasons.push(stream.ask_for(watch(&n.to_string(), "")).await.cancel_reason);
+        stream.ask_for_all((0..count).map(|n| watch(&n.to_string(), "")));
+        for _ in 0..count {
+            reasons.push(stream.next().await.cancel_reason);
         }
         (stream, reasons)
     };

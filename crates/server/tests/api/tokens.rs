@@ -219,8 +219,10 @@ async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
         (None, empty),
     ] {
         let mut stream = Stream::open(&mut cluster.client(0).showing(token.as_deref())).await;
-        for _ in 0..2 {
-            stream.check_refused(watch("a/1", ""), reason).await;
+        let requests = [watch("a/1", ""), watch("a/1", "")];
+        stream.ask_for_all(requests.clone());
+        for request in &requests {
+            stream.check_refused(request, reason).await;
         }
     }
 }

@@ -50,6 +50,13 @@ impl Stream {
             .unwrap()
     }
 
+    /// Asks for all these watchers at once, and reads no response.
+    pub(crate) fn ask_for_all(&self, requests: impl IntoIterator<Item = WatchCreateRequest>) {
+        for request in requests {
+            self.send(RequestUnion::CreateRequest(request));
+        }
+    }
+
     /// Asks for a watcher and returns the next response.
     pub(crate) async fn ask_for(&mut self, request: WatchCreateRequest) -> WatchResponse {
         self.send(RequestUnion::CreateRequest(request));
@@ -58,7 +65,13 @@ impl Stream {
 
     /// Creates a watcher and returns its id.
     pub(crate) async fn create(&mut self, request: WatchCreateRequest) -> i64 {
-        let created = self.ask_for(request).await;
+        self.send(RequestUnion::CreateRequest(request));
+        self.next_created().await
+    }
+
+    /// Checks that the next response creates a watcher, and returns its id.
+    pub(crate) async fn next_created(&mut self) -> i64 {
+        let created = self.next().await;
         assert!(
             created.created && !created.canceled && created.events.is_empty(),
             "{created:?}"
@@ -66,9 +79,9 @@ impl Stream {
         created.watch_id
     }
 
-    /// Checks that a watcher is created and canceled at once, for this reason.
-    pub(crate) async fn check_refused(&mut self, request: WatchCreateRequest, reason: &str) {
-        let response = self.ask_for(request.clone()).await;
+    /// Checks that the next response creates and cancels the watcher of this request, for this reason.
+    pub(crate) async fn check_refused(&mut self, request: &WatchCreateRequest, reason: &str) {
+        let response = self.next().await;
         assert!(response.created && response.canceled, "{request:?}: {response:?}");
         assert_eq!((response.watch_id, response.cancel_reason.as_str()), (-1, reason));
     }
@@ -250,7 +263,8 @@ async fn what_cannot_be_watched_is_created_and_canceled_with_a_reason() {
         ),
     ];
     for (request, reason) in bad {
-        stream.check_refused(request, reason).await;
+        stream.send(RequestUnion::CreateRequest(request.clone()));
+        stream.check_refused(&request, reason).await;
     }
 }
 
