@@ -300,7 +300,7 @@ def old_majority_without_line(trial: Trial) -> None:
         raise Failure("the old cluster has acknowledged writes that the new one lacks")
     trial.cluster.start(survivor)
     for node in lost:
-        wait_for_log(trial, node, "copy its line `recover` into this list")
+        wait_for_log(trial, node, "was named as the survivor of the cluster")
         node.write_file(trial.cluster.text)
     trial.cluster.settle()
 

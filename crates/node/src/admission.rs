@@ -34,9 +34,10 @@ pub struct Admission {
     removed_by: BTreeSet<NodeId>,
     /// The cluster of which this node is the survivor.
     recovered: Option<ClusterId>,
+    /// True if the last status had a leader.
     has_leader: bool,
     /// True if this node had a leader when a survivor first refused it.
-    has_gone_on: bool,
+    ignores_survivor: bool,
 }
 
 /// The reason why a peer is not admitted, or not yet.
@@ -77,7 +78,8 @@ impl Admission {
         progress: &ProgressFile,
     ) -> Result<Self, StorageError> {
         let within = |error: StorageError| error.within(directory);
-        let predecessor = Predecessor::read(disk.as_ref()).map_err(within)?;
+        // A file that cannot be read only costs the old members a warning, and must not keep the survivor from starting.
+        let predecessor = Predecessor::read(disk.as_ref()).ok().flatten();
         Ok(Self {
             identity,
             start: progress.start(),
@@ -86,7 +88,7 @@ impl Admission {
             removed_by: BTreeSet::new(),
             recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
             has_leader: false,
-            has_gone_on: false,
+            ignores_survivor: false,
         })
     }
 
@@ -177,11 +179,11 @@ impl Admission {
     ///
     /// Beside a leader there are two histories already, and one process must not decide which of them ends.
     pub fn on_recovered(&mut self) -> bool {
-        self.has_gone_on |= self.has_leader;
-        !self.has_gone_on
+        self.ignores_survivor |= self.has_leader;
+        !self.ignores_survivor
     }
 
-    /// Notes whether there is a leader, and the committed entries that followers have acknowledged to this node as theirs.
+    /// Notes whether there is a leader. A leader also records the committed entries that its followers have acknowledged.
     pub fn note_status(&mut self, status: &Status) {
         self.has_leader = status.leader.is_some();
         for (peer, progress) in status.progress.iter().filter(|_| status.role == RoleKind::Leader) {

@@ -29,7 +29,7 @@ pub enum Stopped {
     DirectoryReplaced(Arc<str>),
     /// The member at this address was named as the survivor of the node's cluster, and has begun a new one.
     #[error(
-        "the node stopped: the member at {0} was named as the survivor of its cluster, and has begun a new one. Give this node the same list of members, with the line `recover`"
+        "the node stopped: the member at {0} was named as the survivor of its cluster, and has begun a new one. Each cluster may have acknowledged writes that the other lacks: choose one, and move the directories of the other away"
     )]
     Recovered(Arc<str>),
     /// It has not stopped: the query of a [`Replica::read_local`](crate::Replica::read_local) has panicked.

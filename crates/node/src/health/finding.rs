@@ -138,7 +138,7 @@ causes! {
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
     /// A listed address leads to a member of another cluster.
-    OtherCluster = "other_cluster", "The data of both clusters is kept. Look at the keys of each before you choose: either may have the only copy of the real data. Then stop the members of the cluster that you do not want, and move their directories away.";
+    OtherCluster = "other_cluster", "The data of both clusters is kept. Look at the keys of each before you choose: either may have the only copy of the real data. Then stop the members of the cluster that you do not want, and move their directories away. If one was recovered from the other, a member of the old one that restarts waits until then.";
 }
 
 impl Finding {

@@ -98,6 +98,10 @@ impl Directory {
         Folder::of(&self.disk, path)
     }
 
+    pub(super) fn free(&self) -> io::Result<u64> {
+        self.disk.free()
+    }
+
     /// The size of the data in the directory itself.
     pub(super) fn bytes_in_use(&self) -> u64 {
         let names = self.disk.list(Path::new("")).unwrap_or_default();

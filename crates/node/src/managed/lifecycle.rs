@@ -124,7 +124,7 @@ pub enum Stop {
 }
 
 /// The result of a running member's round.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Care {
     /// The members to ask for, on the condition that they are still those of the status.
     pub change: Option<Target>,
@@ -306,8 +306,9 @@ impl Lifecycle {
         {
             return Some(format!(
                 "{name} waits, because the member at {address} was named as the survivor of the cluster {cluster}, and has \
-                 begun a new one. To join that, copy its line `recover` into this list. To go on with the old cluster \
-                 instead, start that member with an empty directory"
+                 begun a new one. Each cluster may have acknowledged writes that the other lacks, so delete no directory. To \
+                 join the new one, stop {name}, move its directory away, and start it again. To go on with the old one, stop \
+                 the new one, move its directories away, and restart {name}"
             ));
         }
         if let (State::Held(_), Some(line)) = (&self.state, wanted.recovery()) {

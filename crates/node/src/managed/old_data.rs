@@ -8,6 +8,7 @@
 //!
 //! All reading is in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -48,6 +49,8 @@ pub struct Examination {
     saved: Option<Segments>,
     /// The first of these that has not been read yet.
     unread: Position,
+    /// The records in use at the last step.
+    own: Option<Segments>,
     is_in_the_way: bool,
     /// True if the last step has found the first kind of evidence.
     is_replaced: bool,
@@ -65,6 +68,7 @@ impl OldData {
             records: None,
             saved: None,
             unread: Position::START,
+            own: None,
             is_in_the_way: false,
             is_replaced: false,
         };
@@ -85,8 +89,13 @@ impl OldData {
     /// Ends a round: deletes the data if there is evidence, and otherwise hands out the next step of the examination.
     pub(super) fn tend(&mut self, status: &Status, answers: &Answers, care: &mut Care) {
         if let Some(mut examined) = self.examination.take() {
-            let is_elsewhere = self.needs_answers(status) && self.whole_voters(status, answers) >= 2;
-            if examined.is_replaced || is_elsewhere {
+            // Damage may have become known since the step, and room may have been made.
+            let is_elsewhere = self.needs_answers(status)
+                && examined.has_found_all
+                && self.whole_voters(status, answers) >= 2
+                && (is_witness(status) || examined.is_short());
+            let is_whole = examined.own.take().is_none_or(|own| own.damages().is_empty());
+            if examined.is_replaced && is_whole || is_elsewhere {
                 examined.records = None;
                 care.not_deleted = examined.directory.forget(&examined.folders).err();
                 if care.not_deleted.is_none() {
@@ -100,7 +109,7 @@ impl OldData {
         let warning =
             |cause, detail: &str| Finding::new(status.id, cause, Effect::Warning, detail.to_owned());
         if self.rounds_away > Some(HUNG_ROUNDS) {
-            care.findings.push(warning(Cause::DiskHung, HUNG));
+            care.findings.push(warning(Cause::DiskSlow, HUNG));
         } else if self.exists && self.rounds_in_the_way > QUIET_ROUNDS {
             care.findings.push(warning(Cause::SpaceLow, IN_THE_WAY));
         }
@@ -132,6 +141,12 @@ impl OldData {
     }
 }
 
+impl fmt::Debug for Examination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Examination({:?})", self.folders)
+    }
+}
+
 impl Examination {
     /// Does the work of one round.
     pub fn step(&mut self, status: &Status, snapshots: &Snapshots) {
@@ -150,15 +165,21 @@ impl Examination {
             self.is_replaced = has_caught_up(status);
             return;
         }
-        let is_short =
-            |free| free < self.wanted_free && free + self.directory.bytes_in_use() < self.wanted_free;
-        self.is_in_the_way = snapshots.free().is_ok_and(is_short);
+        self.is_in_the_way = self.is_short();
         let own = snapshots.records().map(|records| records.segments());
+        self.own.clone_from(&own);
         let is_repaired = own.as_ref().is_none_or(|own| self.repair(own));
         self.is_replaced = !is_witness(status)
             && has_caught_up(status)
             && is_repaired
             && own.is_none_or(|own| self.read(snapshots, &own));
+    }
+
+    /// True if the disk lacks the room for the rest of a copy of the old data.
+    fn is_short(&self) -> bool {
+        let is_short =
+            |free| free < self.wanted_free && free + self.directory.bytes_in_use() < self.wanted_free;
+        self.directory.free().is_ok_and(is_short)
     }
 
     /// Repairs the known damage. True if there was none.

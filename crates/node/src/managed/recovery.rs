@@ -50,10 +50,7 @@ impl RecoveryWatch {
     ) -> Stage {
         // Its silence proves nothing. Only a process without its data shows that the new cluster was given up.
         self.survivor.take_if(|(of, address)| {
-            answers
-                .0
-                .get(address)
-                .is_some_and(|it| !it.state.has_other_data(*of))
+            answers.0.contains_key(address) && !answers.0.values().any(|it| it.state.has_other_data(*of))
         });
         let is_known = self.survivor_of(cluster).is_some();
         let Some(line) = self.pending(cluster, wanted) else {

@@ -153,7 +153,7 @@ fn an_examination_that_hangs_is_named_and_not_begun_twice() {
     assert!(rounds.iter().all(|(examination, _)| examination.is_none()));
     assert_eq!(
         (&rounds[100].1[..], &rounds[199].1[..]),
-        (&[][..], &[crate::health::Cause::DiskHung][..])
+        (&[][..], &[crate::health::Cause::DiskSlow][..])
     );
     old_data.on_examined(hung.unwrap());
     let (next, causes) = round(&mut old_data);

@@ -160,7 +160,9 @@ impl<M: Machine> Keeping<M> {
             }
         }
         if care.has_deleted {
-            tracing::info!("has deleted its old data in `set-aside`, which is no longer needed");
+            tracing::info!(
+                "has deleted its old data in `set-aside`, which is no longer needed. That of any other cluster stays"
+            );
         }
         if let Some(target) = care.change {
             self.change(status, target);

@@ -61,6 +61,7 @@ impl World {
             self.managed.ending = Ending {
                 since: now,
                 deeds,
+                intact: self.managed.ending.intact,
                 ..Ending::default()
             };
             return ServiceRule::MembersHeal
@@ -219,6 +220,8 @@ impl World {
     fn take_back_line(&mut self, subject: Option<ClusterId>) -> bool {
         let is_held = |host: usize| {
             self.node(host).is_none()
+                && self.host(host).lifecycle.is_some()
+                && self.host(host).list.recovery().is_some()
                 && self
                     .host(host)
                     .volume
@@ -280,10 +283,17 @@ impl World {
         let callers = self
             .hosts()
             .filter(|host| is_expected && !listed.contains(host) && self.node(*host).is_some());
-        for host in Vec::from_iter(callers) {
-            self.empty(host);
-        }
-        is_expected
+        let dials_listed = |host: &usize| {
+            let mut contacts = self
+                .host(*host)
+                .peers
+                .iter()
+                .flat_map(|it| it.roster.contacts().values());
+            contacts.any(|it| self.managed.person.listed.contains(&name_in(&it.address)))
+        };
+        let callers = Vec::from_iter(callers.filter(dials_listed));
+        callers.iter().for_each(|host| self.empty(*host));
+        !callers.is_empty()
     }
 
     fn empty(&mut self, host: usize) {
@@ -309,10 +319,11 @@ impl World {
             .recovery()
             .map(|recovery| recovery.cluster);
         let reports = |host: usize| {
-            self.host(host)
-                .peers
-                .as_ref()
-                .is_some_and(|it| it.reports_other_cluster)
+            let own = self.host(host);
+            // The health of a process without a node is the reason why it is not ready.
+            let reason = own.lifecycle.as_ref().and_then(|it| it.waiting(&own.list));
+            own.peers.as_ref().is_some_and(|it| it.reports_other_cluster)
+                || reason.is_some_and(|it| it.contains("was named as the survivor"))
         };
         let is_other = |host: &usize| {
             let newest = self.host(*host).volume.all().next_back();

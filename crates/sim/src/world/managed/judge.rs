@@ -281,8 +281,12 @@ impl World {
             let mut founding = founders.iter().filter_map(|node| ledger.drawn_by.get(node));
             let has_stand_in = founding.any(|by| *by != at && self.host(*by).name == other.name);
             let is_asked = list.named(letter(other.name)).is_some() && !has_stand_in;
-            is_unlisted |= other.unmounted.is_some()
-                || !is_asked && matches!(other.next, Some(Next::Begin(_) | Next::Restore));
+            let begins_apart = match &other.next {
+                Some(Next::Begin(place)) => place.members.members().is_disjoint(founders),
+                Some(Next::Restore) => self.agreed_with(at).all(|node| !founders.contains(&node)),
+                Some(_) | None => false,
+            };
+            is_unlisted |= other.unmounted.is_some() || !is_asked && begins_apart;
             for data in other.volume.all() {
                 let is_apart = ledger.of(data.cluster).founders.is_disjoint(founders);
                 // After its host has agreed, an old copy may be put back or a disk be mounted, or a leader that no list has
