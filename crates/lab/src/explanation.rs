@@ -1,6 +1,6 @@
 //! Says why a cluster is as it is, whatever the reader did to it: who leads, who could, and what waits for what.
 
-use quorate_raft::{NodeId, RoleKind, Status};
+use quorate_raft::{Node, NodeId, RoleKind, Status};
 
 use crate::cluster::Cluster;
 use crate::narration::{self, names};
@@ -12,13 +12,9 @@ pub(crate) fn of(cluster: &Cluster) -> Vec<String> {
     if cluster.is_without_raft {
         return vec!["Raft is off. Each node keeps its own keys, and tells the others nothing.".to_owned()];
     }
-    let running = cluster
-        .servers
-        .iter()
-        .filter_map(|server| Some(server.node()?.status()));
     let scene = Scene {
         cluster,
-        running: running.collect(),
+        running: cluster.nodes().map(Node::status).collect(),
     };
     let mut lines = scene.stopped_nodes();
     for status in &scene.running {
@@ -66,7 +62,7 @@ impl Scene<'_> {
             .iter()
             .filter(|server| server.process.is_none());
         let (empty, off): (Vec<&Server>, Vec<&Server>) =
-            stopped.partition(|server| matches!(server.at_rest.cause, "refused" | "empty disk"));
+            stopped.partition(|server| matches!(server.at_rest.role, "refused" | "empty disk"));
         let lost = |server: &&Server| {
             format!(
                 "{} has lost its disk. The others will not take it back: it must be replaced.",
@@ -120,11 +116,7 @@ impl Scene<'_> {
 
     /// The reason why the first entry that a leader has not committed waits.
     fn open_entry(&self, leader: &Status) -> Option<String> {
-        let server = self
-            .cluster
-            .servers
-            .iter()
-            .find(|server| server.id == leader.id)?;
+        let server = self.cluster.find(leader.id)?;
         let entry = server.entry(leader.commit_index.next())?;
         let (id, index, content) = (leader.id, entry.id.index, narration::entry(entry));
         let has = |node| tally::has_copy(leader, node, index);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_kv::{
-    Event, HistoryLimits, KeyValue, Keyspace, OpResponse, Proposal, Range, RangeResponse, Response, Revision,
-    Snapshot, StreamId, TxnResponse, WatchConfig, WatchHub, WatchOutput, WatchSpec,
+    Event, HistoryLimits, Keyspace, OpResponse, Proposal, Range, RangeResponse, Response, Revision, Snapshot,
+    StreamId, TxnResponse, WatchConfig, WatchHub, WatchOutput, WatchSpec,
 };
 use quorate_node::Machine;
 use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
@@ -135,15 +135,15 @@ pub(crate) fn pairs(found: &RangeResponse) -> String {
     if found.kvs.is_empty() {
         return "nothing".to_owned();
     }
-    let pairs: Vec<String> = found.kvs.iter().map(pair).collect();
+    let pairs: Vec<String> = found.kvs.iter().map(|kv| pair(&kv.key, &kv.value)).collect();
     pairs.join(" ") + if found.more { " …" } else { "" }
 }
 
-fn pair(kv: &KeyValue) -> String {
+pub(crate) fn pair(key: &[u8], value: &[u8]) -> String {
     format!(
         "{}={}",
-        String::from_utf8_lossy(&kv.key),
-        String::from_utf8_lossy(&kv.value)
+        String::from_utf8_lossy(key),
+        String::from_utf8_lossy(value)
     )
 }
 
@@ -153,7 +153,7 @@ fn at(text: &str, revision: Revision) -> String {
 
 fn change(event: &Event) -> String {
     let text = match event {
-        Event::Put { kv, .. } => format!("PUT {}", pair(kv)),
+        Event::Put { kv, .. } => format!("PUT {}", pair(&kv.key, &kv.value)),
         Event::Delete { key, .. } => format!("DELETE {}", String::from_utf8_lossy(key)),
     };
     at(&text, event.revision())

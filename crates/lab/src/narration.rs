@@ -7,6 +7,7 @@ use quorate_raft::message::AppendEntriesResponse;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Message, NodeId, Payload, RoleKind, StepDown};
 
 use crate::command::Stop;
+use crate::machine::pair;
 use crate::network::{Content, Packet};
 use crate::server::Server;
 use crate::tally::{has_copy, share};
@@ -18,8 +19,8 @@ use crate::tally::{has_copy, share};
 )]
 pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, String)> {
     let (id, status) = (server.id, server.node()?.status());
-    let (leads, ballot) = (status.role == RoleKind::Leader, &server.process.as_ref()?.ballot);
-    let voted = |voter| ballot.as_ref().is_some_and(|ballot| ballot.is_granted_by(voter));
+    let (leads, ballot) = (status.role == RoleKind::Leader, server.ballot());
+    let voted = |voter| ballot.is_some_and(|ballot| ballot.is_granted_by(voter));
     let election = |text| Some(("election", text));
     let log = |text| Some(("log", text));
     match event {
@@ -157,13 +158,7 @@ pub(crate) fn entry(entry: &Entry) -> String {
                 key,
                 value: Assign::Set(value),
                 ..
-            })) => {
-                return format!(
-                    "{}={}",
-                    String::from_utf8_lossy(&key),
-                    String::from_utf8_lossy(&value)
-                );
-            }
+            })) => return pair(&key, &value),
             Ok(Command::DeleteRange(_)) => "del",
             Ok(Command::Txn(_)) => "txn",
             Ok(Command::Compact { .. }) => "compact",

@@ -141,10 +141,7 @@ impl Clause {
 }
 
 fn bring_back(id: NodeId, cluster: &Cluster) -> Vec<String> {
-    let is_off = cluster
-        .servers
-        .iter()
-        .any(|server| server.id == id && server.process.is_none());
+    let is_off = cluster.find(id).is_some_and(|server| server.process.is_none());
     let start = is_off.then(|| format!("start {id}"));
     [format!("heal {id}")].into_iter().chain(start).collect()
 }

@@ -14,8 +14,8 @@ use quorate_node::storage::{Identity, Opened, Options, Storage};
 use quorate_node::transfer::{Received, Receiver, Stream};
 use quorate_node::{Driver, DriverInput};
 use quorate_raft::{
-    Config, Configuration, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, Node, NodeId,
-    Session, Write,
+    Config, Configuration, Entry, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Term,
+    Write,
 };
 use quorate_wal::MemDisk;
 
@@ -34,7 +34,7 @@ pub(crate) struct Server {
     /// A copy of the log for the picture: that of the process, or without one that of the disk.
     pub(crate) log: Vec<Entry>,
     /// The state of the disk while no process runs.
-    pub(crate) at_rest: AtRest,
+    pub(crate) at_rest: Summary,
     pub(crate) sync_time: Millis,
     pub(crate) clock_percent: u64,
     /// The moment at which a removed member leaves the picture.
@@ -44,12 +44,15 @@ pub(crate) struct Server {
     rng: Rng,
 }
 
-#[derive(Default)]
-pub(crate) struct AtRest {
-    pub(crate) cause: &'static str,
-    pub(crate) hard_state: HardState,
+/// The facts about a node, from its process or else from its disk.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Summary {
+    /// Its role, or the reason why it does not run.
+    pub(crate) role: &'static str,
+    pub(crate) term: Term,
+    pub(crate) vote: Option<NodeId>,
     pub(crate) base: Index,
-    pub(crate) committed: Index,
+    pub(crate) commit: Index,
     pub(crate) durable: Index,
 }
 
@@ -82,7 +85,7 @@ impl Server {
             id,
             process: None,
             log: Vec::new(),
-            at_rest: AtRest::default(),
+            at_rest: Summary::default(),
             sync_time: SYNC_TIME,
             clock_percent: 100,
             retires: None,
@@ -141,25 +144,22 @@ impl Server {
         }
         let before = std::mem::take(&mut self.log);
         // This stays if recovery refuses the disk.
-        self.at_rest.cause = "damaged";
+        self.at_rest.role = "damaged";
         // On a copy, because recovery repairs and syncs what it finds.
-        let (
-            _,
-            Opened {
-                stored, committed, ..
-            },
-        ) = self.open(self.disk.fork())?;
-        let (cause, durable) = match how {
+        let (_, opened) = self.open(self.disk.fork())?;
+        let stored = opened.stored;
+        let (role, durable) = match how {
             Stop::Kill => ("killed", durable),
             Stop::Unplug | Stop::Tear => ("no power", stored.last.index),
             Stop::Wipe => ("empty disk", Index::ZERO),
         };
         let base = stored.base.index;
-        self.at_rest = AtRest {
-            cause,
-            hard_state: stored.hard_state,
+        self.at_rest = Summary {
+            role,
+            term: stored.hard_state.term,
+            vote: stored.hard_state.vote,
             base,
-            committed,
+            commit: opened.committed,
             durable,
         };
         let is_lost =
@@ -169,6 +169,10 @@ impl Server {
 
     pub(crate) fn node(&self) -> Option<&Node> {
         self.process.as_ref().map(|process| process.driver.node())
+    }
+
+    pub(crate) fn ballot(&self) -> Option<&Ballot> {
+        self.process.as_ref()?.ballot.as_ref()
     }
 
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {

@@ -97,7 +97,7 @@ pub(crate) fn of(server: &Server) -> Vec<Tally> {
 }
 
 fn votes(server: &Server, status: &Status) -> Option<Tally> {
-    let ballot = server.process.as_ref()?.ballot.as_ref()?;
+    let ballot = server.ballot()?;
     let (id, term) = (status.id, ballot.term);
     let (kind, title) = match status.role {
         RoleKind::Follower => return None,

@@ -5,44 +5,18 @@ use std::fmt;
 use std::num::NonZeroUsize;
 
 use quorate_kv::{KeyRange, Range};
-use quorate_raft::{Entry, Index, Message, NodeId, RoleKind, Term};
+use quorate_raft::{Entry, Index, Message, NodeId, RoleKind};
 use serde_json::{Value, json};
 
 use crate::network::{Content, Packet};
-use crate::server::Server;
+use crate::server::{Server, Summary};
 use crate::tally::{self, Tally};
 use crate::{Millis, Run, machine, narration};
 
-/// The facts about a node, from its process or else from its disk.
-struct Summary<'a> {
-    role: &'static str,
-    term: Term,
-    vote: Option<NodeId>,
-    base: Index,
-    commit: Index,
-    durable: Index,
-    /// The last entries of the log.
-    entries: &'a [Entry],
-}
-
-impl<'a> Summary<'a> {
-    fn of(server: &'a Server, most_entries: usize) -> Self {
-        let after = |base| {
-            let first = server.log.partition_point(|entry| entry.id.index <= base);
-            &server.log[first.max(server.log.len().saturating_sub(most_entries))..]
-        };
+impl Summary {
+    fn of(server: &Server) -> Self {
         let Some(node) = server.node() else {
-            let rest = &server.at_rest;
-            let (term, vote, base) = (rest.hard_state.term, rest.hard_state.vote, rest.base);
-            return Self {
-                role: rest.cause,
-                term,
-                vote,
-                base,
-                commit: rest.committed,
-                durable: rest.durable,
-                entries: after(base),
-            };
+            return server.at_rest;
         };
         let status = node.status();
         Self {
@@ -59,9 +33,14 @@ impl<'a> Summary<'a> {
             base: status.base.index,
             commit: status.commit_index,
             durable: status.durable_index,
-            entries: after(status.base.index),
         }
     }
+}
+
+/// The last entries of a log that begins after `base`.
+fn last_entries(server: &Server, base: Index, most: usize) -> &[Entry] {
+    let first = server.log.partition_point(|entry| entry.id.index <= base);
+    &server.log[first.max(server.log.len().saturating_sub(most))..]
 }
 
 /// The part of the state that moves in every frame.
@@ -106,7 +85,8 @@ pub(crate) fn list<T>(items: impl IntoIterator<Item = T>, show: impl FnMut(T) ->
 }
 
 fn node(server: &Server) -> Value {
-    let summary = Summary::of(server, ENTRIES_ON_PAGE);
+    let summary = Summary::of(server);
+    let entries = last_entries(server, summary.base, ENTRIES_ON_PAGE);
     let status = server.node().map(quorate_raft::Node::status);
     let progress = status.iter().flat_map(|status| &status.progress);
     let process = server.process.as_deref();
@@ -129,7 +109,7 @@ fn node(server: &Server) -> Value {
         "base": summary.base.0,
         "commit": summary.commit.0,
         "durable": summary.durable.0,
-        "log": list(summary.entries, |entry| json!([entry.id.index.0, entry.id.term.0, narration::entry(entry)])),
+        "log": list(entries, |entry| json!([entry.id.index.0, entry.id.term.0, narration::entry(entry)])),
         "syncing": server.sync_ends().is_some(),
         "disk": server.sync_time,
         "clock": server.clock_percent,
@@ -233,15 +213,9 @@ impl Run {
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for server in &self.cluster.servers {
-            let Summary {
-                role,
-                term,
-                base,
-                commit,
-                durable,
-                entries,
-                ..
-            } = Summary::of(server, ENTRIES_IN_TEXT);
+            let summary = Summary::of(server);
+            let Summary { role, term, base, .. } = summary;
+            let entries = last_entries(server, base, ENTRIES_IN_TEXT);
             write!(f, "  {} {role:<13} term {term} ", server.id)?;
             if base > Index::ZERO {
                 write!(f, " snapshot..{base}")?;
@@ -251,8 +225,8 @@ impl fmt::Display for Run {
             }
             for entry in entries {
                 let (open, close) = match entry.id.index {
-                    index if index > durable => ('~', '~'),
-                    index if index > commit => ('(', ')'),
+                    index if index > summary.durable => ('~', '~'),
+                    index if index > summary.commit => ('(', ')'),
                     _ => ('[', ']'),
                 };
                 write!(f, " {open}{} {}{close}", entry.id, narration::entry(entry))?;

@@ -37,7 +37,7 @@ impl Cluster {
                 );
                 self.journal.note("fault", text);
                 self.stop(guest, Stop::Unplug);
-                self.server(guest)?.at_rest.cause = "refused";
+                self.server(guest)?.at_rest.role = "refused";
                 return Ok(false);
             }
         }

@@ -9,7 +9,7 @@ mod observer;
 mod work;
 
 use quorate_node::DriverInput;
-use quorate_raft::{Configuration, Delivery, Limits, NodeId, RoleKind};
+use quorate_raft::{Configuration, Delivery, Limits, Node, NodeId, RoleKind};
 
 use crate::client::Clients;
 use crate::command::Stop;
@@ -117,14 +117,20 @@ impl Cluster {
 
     /// The running leader with the highest term.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        let views = self
-            .servers
-            .iter()
-            .filter_map(|server| Some(server.node()?.view()));
-        views
+        self.nodes()
+            .map(Node::view)
             .filter(|view| view.role == RoleKind::Leader)
             .max_by_key(|view| view.term)
             .map(|view| view.id)
+    }
+
+    /// The cores of the servers that run.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.servers.iter().filter_map(Server::node)
+    }
+
+    pub(crate) fn find(&self, id: NodeId) -> Option<&Server> {
+        self.servers.iter().find(|server| server.id == id)
     }
 
     fn ids(&self) -> Vec<NodeId> {
@@ -132,11 +138,7 @@ impl Cluster {
     }
 
     fn running(&self) -> Vec<NodeId> {
-        self.servers
-            .iter()
-            .filter(|server| server.process.is_some())
-            .map(|server| server.id)
-            .collect()
+        self.nodes().map(|node| node.view().id).collect()
     }
 
     fn server(&mut self, id: NodeId) -> Result<&mut Server, Error> {

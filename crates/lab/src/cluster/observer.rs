@@ -14,10 +14,6 @@ use crate::server::Server;
 use crate::tally::Ballot;
 
 impl Cluster {
-    fn find(&self, id: NodeId) -> Option<&Server> {
-        self.servers.iter().find(|server| server.id == id)
-    }
-
     pub(super) fn watch_event(&mut self, id: NodeId, event: &Event) {
         let Ok(process) = self.process(id) else { return };
         // A node that is cut off asks for pre-votes again and again, which is news only once.
@@ -108,10 +104,7 @@ impl Cluster {
             if others.all(|other| self.network.is_cut(id, other.id)) {
                 _ = writeln!(facts, "now {id} is cut off");
             }
-            if let Some(ballot) = server
-                .process
-                .as_ref()
-                .and_then(|process| process.ballot.as_ref())
+            if let Some(ballot) = server.ballot()
                 && server
                     .node()
                     .is_some_and(|node| node.view().role == RoleKind::Candidate)
