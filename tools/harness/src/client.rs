@@ -167,12 +167,7 @@ impl Client {
     ///
     /// If the node does not answer.
     pub async fn get(&self, key: &str, consistency: Consistency) -> anyhow::Result<Option<String>> {
-        let request = RangeRequest {
-            key: key.to_string().into(),
-            serializable: consistency == Consistency::Serializable,
-            ..RangeRequest::default()
-        };
-        let response = self.range(request).await?;
+        let response = self.read(key, consistency).await?;
         Ok(response
             .kvs
             .first()
@@ -185,12 +180,7 @@ impl Client {
     ///
     /// If the node does not answer.
     pub async fn revision(&self, consistency: Consistency) -> anyhow::Result<i64> {
-        let request = RangeRequest {
-            key: "revision".into(),
-            serializable: consistency == Consistency::Serializable,
-            ..RangeRequest::default()
-        };
-        revision(self.range(request).await?.header.as_ref())
+        revision(self.read("revision", consistency).await?.header.as_ref())
     }
 
     /// All keys that this node has at `revision`, in their order.
@@ -241,6 +231,15 @@ impl Client {
         Ok(answer(self.deadline, client.hash_kv(request)).await?.hash)
     }
 
+    async fn read(&self, key: &str, consistency: Consistency) -> anyhow::Result<RangeResponse> {
+        let request = RangeRequest {
+            key: key.to_string().into(),
+            serializable: consistency == Consistency::Serializable,
+            ..RangeRequest::default()
+        };
+        self.range(request).await
+    }
+
     async fn range(&self, request: RangeRequest) -> anyhow::Result<RangeResponse> {
         answer(self.deadline, self.kv().range(request)).await
     }
@@ -282,6 +281,6 @@ pub(crate) async fn answer<T>(
     Ok(timeout(deadline, call).await??.into_inner())
 }
 
-fn revision(header: Option<&ResponseHeader>) -> anyhow::Result<i64> {
+pub(crate) fn revision(header: Option<&ResponseHeader>) -> anyhow::Result<i64> {
     Ok(header.context("the response has no header")?.revision)
 }

@@ -5,7 +5,7 @@ use super::limits::Group;
 use super::network::plug_in;
 use super::process::Process;
 use crate::{eventually, run};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use std::future::ready;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -171,6 +171,10 @@ impl Cluster {
     /// Clients of all nodes.
     pub fn clients(&self) -> Vec<Client> {
         self.nodes.iter().map(|node| node.client.clone()).collect()
+    }
+
+    pub(crate) fn clients_of(&self, nodes: &[usize]) -> Vec<Client> {
+        nodes.iter().map(|node| self.client(*node)).collect()
     }
 
     /// The address at which `node` serves clients.
@@ -393,7 +397,7 @@ impl Cluster {
     ///
     /// If that does not happen.
     pub async fn leader_among(&mut self, nodes: &[usize]) -> anyhow::Result<usize> {
-        let clients: Vec<Client> = nodes.iter().map(|node| self.client(*node)).collect();
+        let clients = self.clients_of(nodes);
         let leader = eventually("one leader that all follow", || agreed_leader(&clients)).await;
         self.check_running()?;
         leader.map(|place| nodes[place])
@@ -425,9 +429,8 @@ impl Cluster {
     ///
     /// If that does not happen.
     pub async fn caught_up_with(&mut self, node: usize, others: &[usize]) -> anyhow::Result<()> {
-        let clients: Vec<Client> = others.iter().map(|other| self.client(*other)).collect();
         let mut goal = 0;
-        for client in &clients {
+        for client in self.clients_of(others) {
             goal = goal.max(client.revision(Consistency::Serializable).await.unwrap_or(0));
         }
         let client = self.client(node);
@@ -491,6 +494,7 @@ impl Cluster {
             true => (first, "new"),
             false => (self.nodes.len(), "existing"),
         };
+        let data_dir = self.data_dir(node);
         let node = &self.nodes[node];
         let mut words = Vec::new();
         if let Some(limits) = &self.limits {
@@ -503,10 +507,7 @@ impl Cluster {
         let client = format!("http://{}:{CLIENT_PORT}", node.address);
         let settings = [
             ("--name", node.name.clone()),
-            (
-                "--data-dir",
-                self.dir.path().join(&node.name).display().to_string(),
-            ),
+            ("--data-dir", data_dir.display().to_string()),
             ("--listen-peer-urls", node.peer_url()),
             ("--initial-advertise-peer-urls", node.peer_url()),
             ("--listen-client-urls", client.clone()),
@@ -548,19 +549,12 @@ async fn agreed_leader(clients: &[Client]) -> anyhow::Result<usize> {
     let mut members = Vec::new();
     for client in clients {
         let status = client.status().await?;
-        members.push(
-            status
-                .header
-                .as_ref()
-                .context("the status has no header")?
-                .member_id,
-        );
+        members.push(status.header.context("the status has no header")?.member_id);
         leaders.push(status.leader);
     }
     let leader = *leaders.first().context("there are no nodes to ask")?;
-    if leaders.iter().any(|other| *other != leader) {
-        bail!("the nodes name different leaders: {leaders:x?}");
-    }
+    let is_agreed = leaders.iter().all(|other| *other == leader);
+    ensure!(is_agreed, "the nodes name different leaders: {leaders:x?}");
     members
         .iter()
         .position(|member| *member == leader)

@@ -139,11 +139,7 @@ async fn role(cluster: &mut Cluster, node: usize) -> anyhow::Result<Role> {
 
 /// Sends writes to the other nodes, again and again, until one is acknowledged.
 async fn until_write(cluster: &Cluster, struck: usize, started: Instant) -> anyhow::Result<Duration> {
-    let clients: Vec<Client> = cluster
-        .others(struck)
-        .into_iter()
-        .map(|node| cluster.client(node))
-        .collect();
+    let clients = cluster.clients_of(&cluster.others(struck));
     eventually("a write after the fault", || first_acknowledged(&clients)).await?;
     Ok(started.elapsed())
 }

@@ -11,6 +11,7 @@ mod empty_server;
 mod growth;
 mod hot_paths;
 mod library;
+mod memory;
 mod model;
 mod program;
 mod silence;

@@ -8,7 +8,6 @@ use crate::options::Lists;
 use crate::outcome::Answer;
 use quorate_etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use std::cell::Cell;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -65,10 +64,7 @@ impl EtcdSession {
             let sent = Instant::now();
             self.get(fastrand::u64(..self.workload.keys.count())).await?;
             let latencies = &self.workload.small_reads;
-            latencies
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(sent.elapsed());
+            latencies.lock().expect("no holder panics").push(sent.elapsed());
             sleep(PAUSE_BETWEEN_READS).await;
         }
         Ok(())

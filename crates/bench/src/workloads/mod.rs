@@ -18,7 +18,7 @@ use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use watchers::Watchers;
 
@@ -240,10 +240,7 @@ impl Workload for EtcdWorkload {
     }
 
     fn small_reads(&self) -> Vec<Duration> {
-        self.small_reads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.small_reads.lock().expect("no holder panics").clone()
     }
 }
 

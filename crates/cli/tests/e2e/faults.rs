@@ -34,7 +34,7 @@ fn acknowledged_writes_survive_kill_9_of_every_node() {
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn no_call_at_a_living_member_fails_when_the_leader_is_killed() {
     on_cluster(3, TIMING, async |cluster| {
-        let living = SurvivorClients::start(cluster).await?;
+        let living = SurvivorClients::start(cluster);
         for _ in 0..5 {
             living.kill_leader(cluster, Duration::from_millis(500)).await?;
         }

@@ -55,11 +55,7 @@ pub(crate) struct CallGuard<'a> {
 
 impl SurvivorClients {
     /// Starts clients of all kinds at each node.
-    ///
-    /// # Errors
-    ///
-    /// If the clients cannot be set up.
-    pub async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+    pub fn start(cluster: &Cluster) -> Self {
         let clients = cluster.clients();
         let shared = Arc::new(Shared {
             busy: clients.iter().map(|_| AtomicUsize::new(0)).collect(),
@@ -74,7 +70,7 @@ impl SurvivorClients {
         for home in 0..cluster.size() {
             work::spawn(&shared, home, &mut tasks);
         }
-        Ok(Self { shared, tasks })
+        Self { shared, tasks }
     }
 
     /// Kills the leader with `kill -9` once no client calls it, leaves the others alone for `pause`, and
@@ -141,20 +137,35 @@ impl Shared {
         }
     }
 
+    /// Records that a write was acknowledged.
+    pub(crate) fn acknowledged(&self) {
+        lock(&self.outage).acknowledged();
+    }
+
+    pub(crate) fn runs(&self) -> bool {
+        !self.stop.load(Ordering::SeqCst)
+    }
+}
+
+impl CallGuard<'_> {
+    /// The client of the node.
+    pub(crate) fn client(&self) -> &Client {
+        &self.shared.clients[self.node]
+    }
+
     /// Makes a call to the visited node, and records its duration and result.
     pub(crate) async fn call<T>(
         &self,
-        visit: &CallGuard<'_>,
         what: &'static str,
         call: impl Future<Output = anyhow::Result<T>>,
     ) -> Option<T> {
         let begun = Instant::now();
         let outcome = call.await;
         let took = begun.elapsed();
-        let since_kill = lock(&self.killed).map_or(Duration::ZERO, |killed| killed.elapsed());
-        let mut endured = lock(&self.endured);
+        let since_kill = lock(&self.shared.killed).map_or(Duration::ZERO, |killed| killed.elapsed());
+        let mut endured = lock(&self.shared.endured);
         let note = |how: &str| {
-            let node = visit.node;
+            let node = self.node;
             format!("{what} at node {node}, which ended {since_kill:.0?} after the last kill: {how}")
         };
         if took > LONG {
@@ -171,22 +182,6 @@ impl Shared {
                 None
             }
         }
-    }
-
-    /// Records that a write was acknowledged.
-    pub(crate) fn acknowledged(&self) {
-        lock(&self.outage).acknowledged();
-    }
-
-    pub(crate) fn runs(&self) -> bool {
-        !self.stop.load(Ordering::SeqCst)
-    }
-}
-
-impl CallGuard<'_> {
-    /// The client of the node.
-    pub(crate) fn client(&self) -> &Client {
-        &self.shared.clients[self.node]
     }
 
     /// True if clients must leave the node.

@@ -3,7 +3,7 @@
 //! Writers count in keys of their own. Each write returns the value before it: if that is not the number
 //! before, a write was lost or carried out twice.
 
-use super::super::client::{Consistency, answer, put_request, watch_request};
+use super::super::client::{Consistency, answer, put_request, revision, watch_request};
 use super::{CallGuard, Shared};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::authpb::UserAddOptions;
@@ -44,11 +44,7 @@ async fn write(shared: Arc<Shared>, home: usize, key: String) {
     let mut count = 0_u64;
     while shared.runs() {
         let visit = shared.visit(home);
-        if shared
-            .call(&visit, "put", count_up(&visit, &key, count))
-            .await
-            .is_some()
-        {
+        if visit.call("put", count_up(&visit, &key, count)).await.is_some() {
             shared.acknowledged();
         }
         count += 1;
@@ -73,7 +69,7 @@ async fn count_up(visit: &CallGuard<'_>, key: &str, count: u64) -> anyhow::Resul
         found == expected,
         "{key} held {found:?}, and {expected:?} was put last"
     );
-    Ok(response.header.context("the response has no header")?.revision)
+    revision(response.header.as_ref())
 }
 
 async fn read(shared: Arc<Shared>, home: usize) {
@@ -81,9 +77,9 @@ async fn read(shared: Arc<Shared>, home: usize) {
     while shared.runs() {
         let visit = shared.visit(home);
         let get = visit.client().get(&key, Consistency::Linearizable);
-        shared.call(&visit, "linearizable range", get).await;
+        visit.call("linearizable range", get).await;
         let get = visit.client().get(&key, Consistency::Serializable);
-        shared.call(&visit, "serializable range", get).await;
+        visit.call("serializable range", get).await;
         drop(visit);
         tokio::time::sleep(PACE).await;
     }
@@ -93,7 +89,7 @@ async fn compare_and_put(shared: Arc<Shared>, home: usize) {
     let (guard, other) = (format!("txn/{home}/guard"), format!("txn/{home}/other"));
     let visit = shared.visit(home);
     let create = visit.client().put_if_missing(&guard, "");
-    shared.call(&visit, "txn", create).await;
+    visit.call("txn", create).await;
     drop(visit);
     let mut count = 0_u64;
     while shared.runs() {
@@ -105,7 +101,7 @@ async fn compare_and_put(shared: Arc<Shared>, home: usize) {
             ensure!(has_put, "transaction {count} was carried out twice");
             Ok(())
         };
-        shared.call(&visit, "txn", both).await;
+        visit.call("txn", both).await;
         drop(visit);
         tokio::time::sleep(PACE).await;
     }
@@ -118,10 +114,10 @@ async fn lease(shared: Arc<Shared>, home: usize) {
         let mut client = LeaseClient::new(visit.client().channel());
         let request = LeaseGrantRequest { ttl: 60, id: 0 };
         let granted = answer(DEADLINE, client.lease_grant(request));
-        let Some(LeaseGrantResponse { id, .. }) = shared.call(&visit, "lease grant", granted).await else {
+        let Some(LeaseGrantResponse { id, .. }) = visit.call("lease grant", granted).await else {
             continue;
         };
-        let opened = shared.call(&visit, "keep-alive stream", keep_alive(&visit)).await;
+        let opened = visit.call("keep-alive stream", keep_alive(&visit)).await;
         if let Some((requests, mut answers)) = opened {
             for _ in 0..TURNS {
                 if visit.is_over() {
@@ -132,14 +128,14 @@ async fn lease(shared: Arc<Shared>, home: usize) {
                     ensure!(next(&mut answers).await?.ttl > 0, "the lease is gone");
                     Ok(())
                 };
-                if shared.call(&visit, "keep-alive", renewed).await.is_none() {
+                if visit.call("keep-alive", renewed).await.is_none() {
                     break;
                 }
                 tokio::time::sleep(PACE).await;
             }
         }
         let revoked = answer(DEADLINE, client.lease_revoke(LeaseRevokeRequest { id }));
-        shared.call(&visit, "lease revoke", revoked).await;
+        visit.call("lease revoke", revoked).await;
     }
 }
 
@@ -152,8 +148,8 @@ async fn keep_alive(
     let (requests, receiver) = mpsc::channel(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut client = LeaseClient::new(visit.client().channel());
-    let answers = timeout(DEADLINE, client.lease_keep_alive(led(stream))).await??;
-    Ok((requests, answers.into_inner()))
+    let answers = answer(DEADLINE, client.lease_keep_alive(led(stream))).await?;
+    Ok((requests, answers))
 }
 
 /// Watches a key on one stream that requires a leader, while it writes to it: no event may be missing.
@@ -162,9 +158,7 @@ async fn watch(shared: Arc<Shared>, home: usize) {
     let mut count = 0_u64;
     while shared.runs() {
         let visit = shared.visit(home);
-        let opened = shared
-            .call(&visit, "watch stream", open_watch(&visit, &key))
-            .await;
+        let opened = visit.call("watch stream", open_watch(&visit, &key)).await;
         let Some((_requests, mut events)) = opened else {
             continue;
         };
@@ -178,7 +172,7 @@ async fn watch(shared: Arc<Shared>, home: usize) {
                 while next_event(&mut events).await? < revision {}
                 Ok(())
             };
-            let is_seen = shared.call(&visit, "put and its event", seen).await.is_some();
+            let is_seen = visit.call("put and its event", seen).await.is_some();
             count += 1;
             if !is_seen {
                 break;
@@ -241,7 +235,7 @@ async fn administer(shared: Arc<Shared>, home: usize) {
             ensure!(members.len() > 1, "members are missing: {members:?}");
             Ok(())
         };
-        shared.call(&visit, "member list", list).await;
+        visit.call("member list", list).await;
         let mut auth = AuthClient::new(visit.client().channel());
         let add = AuthUserAddRequest {
             name: name.clone(),
@@ -250,12 +244,12 @@ async fn administer(shared: Arc<Shared>, home: usize) {
             ..AuthUserAddRequest::default()
         };
         let added = answer(DEADLINE, auth.user_add(add));
-        shared.call(&visit, "user add", added).await;
+        visit.call("user add", added).await;
         let delete = AuthUserDeleteRequest { name: name.clone() };
         let deleted = answer(DEADLINE, auth.user_delete(delete));
-        shared.call(&visit, "user delete", deleted).await;
+        visit.call("user delete", deleted).await;
         if home == 0 {
-            shared.call(&visit, "compaction", compact(&visit)).await;
+            visit.call("compaction", compact(&visit)).await;
         }
         drop(visit);
         tokio::time::sleep(10 * PACE).await;
@@ -268,8 +262,7 @@ async fn compact(visit: &CallGuard<'_>) -> anyhow::Result<()> {
         physical: false,
     };
     let mut client = KvClient::new(visit.client().channel());
-    timeout(DEADLINE, client.compact(request)).await??;
-    Ok(())
+    answer(DEADLINE, client.compact(request)).await.map(drop)
 }
 
 async fn ask_for_health(shared: Arc<Shared>, home: usize) {
@@ -284,7 +277,7 @@ async fn ask_for_health(shared: Arc<Shared>, home: usize) {
             ensure!(answer.starts_with("HTTP/1.1 200"), "unhealthy: {answer}");
             Ok(())
         };
-        shared.call(&visit, "/health", asked).await;
+        visit.call("/health", asked).await;
         drop(visit);
         tokio::time::sleep(PACE).await;
     }

@@ -13,6 +13,7 @@ use hdrhistogram::Histogram;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::memory::Memory;
 use crate::program::Program;
 use crate::row;
 use quorate_harness::client::put_request;
@@ -89,9 +90,9 @@ async fn compare(cluster: &Cluster, options: &Options) -> anyhow::Result<()> {
             format!("{quiet} µs alone, {crowded} µs in the crowd"),
         );
     }
-    let peak = cluster.proc_number(0, "status", "VmHWM:")?;
-    row("peak of the member's memory", format!("{} MiB", peak >> 10));
-    ensure!(peak << 10 <= MEMORY, "the member has exceeded its memory");
+    let peak = Memory::peak_of(cluster)?.largest();
+    row("peak of the member's memory", format!("{} MiB", peak >> 20));
+    ensure!(peak <= MEMORY, "the member has exceeded its memory");
     Ok(())
 }
 

@@ -25,14 +25,14 @@ pub(crate) async fn measure(members: &mut Members, data: &Data, rounds: u32) -> 
         measured: (&members.cluster, &leader),
         control: (&control, &control_leader),
         file: tempfile::tempfile()?,
-        syncs: Timing::new()?,
+        syncs: Timing::default(),
     };
     // A new cluster is slower until it has trained its dictionaries, and its log reuses files.
-    let mut warm_up = Timing::new()?;
+    let mut warm_up = Timing::default();
     while warm_up.count() < WARM_UP_PUTS.min(data.count / 4) {
         warm_up.add(&turns.puts(&control_leader, TURN).await?)?;
     }
-    let (mut before, mut during) = (Phase::new()?, Phase::new()?);
+    let (mut before, mut during) = (Phase::default(), Phase::default());
     for _ in 0..rounds {
         turns.round(&mut before).await?;
     }
@@ -120,6 +120,7 @@ impl Turns<'_> {
 }
 
 /// The rounds before a compaction, or those during it.
+#[derive(Default)]
 struct Phase {
     measured: Timing,
     control: Timing,
@@ -128,14 +129,6 @@ struct Phase {
 }
 
 impl Phase {
-    fn new() -> anyhow::Result<Phase> {
-        Ok(Phase {
-            measured: Timing::new()?,
-            control: Timing::new()?,
-            ratios: Vec::new(),
-        })
-    }
-
     /// The ratio of the two rates, and its relative standard error.
     fn ratio(&self) -> (f64, f64) {
         let (ratio, count) = (

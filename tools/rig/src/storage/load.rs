@@ -6,8 +6,8 @@ use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::request_op::Request;
-use quorate_etcd_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use quorate_harness::client::Client;
+use quorate_etcd_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use quorate_harness::client::{Client, put_request};
 use quorate_harness::eventually;
 use quorate_harness::noise::Noise;
 use std::cell::{Cell, RefCell};
@@ -27,14 +27,16 @@ pub(crate) struct Timing {
     micros: Histogram<u64>,
 }
 
-impl Timing {
-    pub(crate) fn new() -> anyhow::Result<Timing> {
-        Ok(Timing {
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
             length: Duration::ZERO,
-            micros: Histogram::new_with_max(LONGEST_MICROS, 3)?,
-        })
+            micros: Histogram::new_with_max(LONGEST_MICROS, 3).expect("the bounds are valid constants"),
+        }
     }
+}
 
+impl Timing {
     pub(crate) fn count(&self) -> u64 {
         self.micros.len()
     }
@@ -84,7 +86,7 @@ impl Data {
         version: u64,
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Timing> {
-        let (micros, begun) = (RefCell::new(Timing::new()?.micros), Instant::now());
+        let (micros, begun) = (RefCell::new(Timing::default().micros), Instant::now());
         let is_done = Cell::new(false);
         let write = async |mut noise: Noise| -> anyhow::Result<()> {
             while !is_done.get() {
@@ -123,11 +125,11 @@ impl Data {
             "{count} of {} objects are there",
             self.count
         );
-        let (mut timing, mut noise) = (Timing::new()?, Noise(!version));
+        let (mut timing, mut noise) = (Timing::default(), Noise(!version));
         for _ in 0..SAMPLE {
             let (number, sent) = (noise.number() % self.count, Instant::now());
             let one = RangeRequest {
-                key: self.objects.key(number),
+                key: self.objects.key(number).into(),
                 ..RangeRequest::default()
             };
             let found = eventually("a read", || read(one.clone())).await?.kvs.pop();
@@ -142,11 +144,7 @@ impl Data {
     }
 
     async fn put(&self, client: &Client, numbers: std::ops::Range<u64>, version: u64) -> anyhow::Result<()> {
-        let put = |number| PutRequest {
-            key: self.objects.key(number),
-            value: self.objects.value(number, version),
-            ..PutRequest::default()
-        };
+        let put = |number| put_request(&self.objects.key(number), self.objects.value(number, version));
         let mut kv = KvClient::new(client.channel());
         if numbers.end == numbers.start + 1 {
             kv.put(put(numbers.start)).await?;

@@ -90,13 +90,6 @@ impl Members {
         tokio::task::spawn_blocking(move || run(&mut command)).await?
     }
 
-    /// The highest number that a line of a file in `/proc/PID` has among the members.
-    pub(crate) fn most(&self, file: &str, line: &str) -> anyhow::Result<u64> {
-        (0..self.cluster.size()).try_fold(0, |most: u64, node| {
-            Ok(most.max(self.cluster.proc_number(node, file, line)?))
-        })
-    }
-
     /// The bytes that the first member has sent to its disk, and those of the log's thread among them.
     pub(crate) fn written(&self) -> anyhow::Result<(u64, u64)> {
         let is_log = |thread: &fs::DirEntry| {

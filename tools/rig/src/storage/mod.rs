@@ -13,6 +13,7 @@ mod load;
 mod members;
 mod objects;
 
+use crate::memory::Memory;
 use crate::program::Program;
 use crate::row;
 use clap::ValueEnum;
@@ -158,13 +159,11 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
 }
 
 fn memory(members: &Members) -> anyhow::Result<()> {
-    let (now, peak) = (
-        members.most("status", "VmRSS:")?,
-        members.most("status", "VmHWM:")?,
-    );
+    let now = Memory::of(&members.cluster)?.largest();
+    let peak = Memory::peak_of(&members.cluster)?.largest();
     row(
         "resident in the largest member",
-        format!("{}, at most {}", megabytes(now << 10), megabytes(peak << 10)),
+        format!("{}, at most {}", megabytes(now), megabytes(peak)),
     );
     Ok(())
 }

@@ -45,22 +45,14 @@ impl Objects {
 
     /// The mean size of a value in bytes.
     pub(crate) fn mean_bytes(&self) -> u64 {
-        (self
-            .templates
-            .iter()
-            .map(|template| template.text.len())
-            .sum::<usize>()
-            / self.templates.len()) as u64
+        let sizes = self.templates.iter().map(|template| template.text.len());
+        (sizes.sum::<usize>() / self.templates.len()) as u64
     }
 
     /// The key of an object. Objects that follow each other have keys that are far apart.
-    pub(crate) fn key(&self, number: u64) -> Bytes {
-        format!(
-            "{}{:08x}",
-            self.template(number).prefix,
-            number.wrapping_mul(0x9e37_79b1) & 0xffff_ffff
-        )
-        .into()
+    pub(crate) fn key(&self, number: u64) -> String {
+        let scattered = number.wrapping_mul(0x9e37_79b1) & 0xffff_ffff;
+        format!("{}{scattered:08x}", self.template(number).prefix)
     }
 
     pub(crate) fn value(&self, number: u64, version: u64) -> Bytes {
@@ -139,22 +131,18 @@ fn container(noise: &mut Noise) -> Value {
 
 /// The shape of a value, as Kubernetes notes it in `managedFields`.
 fn fields(value: &Value) -> Value {
-    let named = value
-        .as_object()
+    let parts = match value {
+        Value::Object(named) => Vec::from_iter(named.iter().map(|(name, part)| (format!("f:{name}"), part))),
+        Value::Array(listed) => {
+            let name = |part: &Value| format!("k:{{\"name\":{}}}", part["name"]);
+            Vec::from_iter(listed.iter().map(|part| (name(part), part)))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
+    };
+    parts
         .into_iter()
-        .flatten()
-        .map(|(name, part)| (format!("f:{name}"), part));
-    let listed = value
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|part| (format!("k:{{\"name\":{}}}", part["name"]), part));
-    Value::Object(
-        named
-            .chain(listed)
-            .map(|(name, part)| (name, fields(part)))
-            .collect(),
-    )
+        .map(|(name, part)| (name, fields(part)))
+        .collect()
 }
 
 fn words(noise: &mut Noise, count: usize) -> String {

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// If a call at a surviving member failed, or the cluster did not recover.
 pub(crate) async fn run(mut cluster: Cluster, kills: usize) -> anyhow::Result<()> {
     cluster.leader().await?;
-    let clients = SurvivorClients::start(&cluster).await?;
+    let clients = SurvivorClients::start(&cluster);
     let mut outages = Vec::new();
     for kill in 1..=kills {
         let outage = clients.kill_leader(&mut cluster, PAUSE).await?;

@@ -157,12 +157,8 @@ async fn rolls(cluster: &mut Cluster, count: usize, load: &Workload) -> anyhow::
 
 async fn cuts(cluster: &mut Cluster, count: usize) -> anyhow::Result<Vec<Outage>> {
     let mut outages = Vec::new();
-    for (turn, cut) in [Cut::Peers, Cut::Link, Cut::FromPeers]
-        .into_iter()
-        .cycle()
-        .take(count)
-        .enumerate()
-    {
+    let kinds = [Cut::Peers, Cut::Link, Cut::FromPeers];
+    for (turn, cut) in (0..count).zip(kinds.into_iter().cycle()) {
         let pause = Duration::from_millis(1500);
         let outage = cut_leader(cluster, cut, pause)
             .await
@@ -192,29 +188,18 @@ fn report(options: &Options, outages: [&[Outage]; 3], record: &Record, state: &S
         state.all.len(),
         state.hash()
     );
-    let (leader, follower): (Vec<Outage>, Vec<Outage>) =
-        kills.iter().partition(|outage| outage.role == Role::Leader);
-    print_outages("kill -9 of the leader", &leader);
-    print_outages("kill -9 of a follower", &follower);
-    let (leader, follower): (Vec<Outage>, Vec<Outage>) =
-        rolls.iter().partition(|outage| outage.role == Role::Leader);
-    print_outages(
-        "the leader restarted in good order, longest time without a write",
-        &leader,
-    );
-    print_outages(
-        "a follower restarted in good order, longest time without a write",
-        &follower,
-    );
-    print_outages("the leader's network cut", cuts);
+    let restarted = "restarted in good order, longest time without a write";
+    print_outages("kill -9 of the leader", kills, Role::Leader);
+    print_outages("kill -9 of a follower", kills, Role::Follower);
+    print_outages(&format!("the leader {restarted}"), rolls, Role::Leader);
+    print_outages(&format!("a follower {restarted}"), rolls, Role::Follower);
+    print_outages("the leader's network cut", cuts, Role::Leader);
 }
 
-/// Quantiles and a histogram of the times until writes resumed.
-fn print_outages(what: &str, outages: &[Outage]) {
-    let mut millis: Vec<u128> = outages
-        .iter()
-        .map(|outage| outage.until_write.as_millis())
-        .collect();
+/// Quantiles and a histogram of the times until writes resumed, after the faults of nodes with `role`.
+fn print_outages(what: &str, outages: &[Outage], role: Role) {
+    let of_role = outages.iter().filter(|outage| outage.role == role);
+    let mut millis: Vec<u128> = of_role.map(|outage| outage.until_write.as_millis()).collect();
     millis.sort_unstable();
     let (Some(least), Some(most)) = (millis.first(), millis.last()) else {
         return;

@@ -7,18 +7,17 @@
 //!   named between them has happened.
 
 mod load;
-mod memory;
 mod stream;
 
+use crate::memory::Memory;
 use crate::program::Program;
 use anyhow::{Context, ensure};
 use hdrhistogram::Histogram;
 use load::{Load, Written, key};
-use memory::Memory;
 use quorate_harness::client::Consistency;
 use quorate_harness::cluster::{Cluster, Place};
 use quorate_harness::eventually;
-use quorate_harness::faults::{Outage, kill};
+use quorate_harness::faults::kill;
 use std::time::{Duration, Instant};
 use stream::{Stream, Watcher};
 
@@ -70,7 +69,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 
     let started = Instant::now();
     let writing = load.start(options.rate);
-    let outages = kills(options, &mut cluster, started).await?;
+    kills(options, &mut cluster, started).await?;
     tokio::time::sleep_until((started + Duration::from_secs(options.seconds.into())).into()).await;
     let mut written = writing.stop().await?;
     let took = started.elapsed();
@@ -79,7 +78,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     written.acknowledged += options.keys as u64;
     judge(options, &cluster, &streams).await?;
     cluster.check_running()?;
-    report(took, &written, &outages, &streams);
+    report(took, &written, options.kills, &streams);
     println!("most resident at any moment: {}", Memory::peak_of(&cluster)?);
     println!("every watcher saw each event of its key once and in order");
     Ok(())
@@ -116,17 +115,15 @@ async fn created(streams: &[Stream], count: usize) -> anyhow::Result<()> {
 }
 
 /// Kills leaders, in equal distances.
-async fn kills(options: &Options, cluster: &mut Cluster, started: Instant) -> anyhow::Result<Vec<Outage>> {
-    let mut outages = Vec::new();
+async fn kills(options: &Options, cluster: &mut Cluster, started: Instant) -> anyhow::Result<()> {
     for turn in 1..=options.kills {
         let due = f64::from(options.seconds * turn) / f64::from(options.kills + 1);
         tokio::time::sleep_until((started + Duration::from_secs_f64(due)).into()).await;
         let leader = cluster.leader().await?;
         let outage = kill(cluster, leader, Duration::from_secs(1)).await?;
         println!("kill {turn} of {}: {outage}", options.kills);
-        outages.push(outage);
     }
-    Ok(outages)
+    Ok(())
 }
 
 /// Waits until every watcher has seen the last event of its key. That it has seen all the others is checked event by
@@ -173,7 +170,7 @@ fn report_memory(options: &Options, [before, with_streams, with_watchers]: [&Mem
     );
 }
 
-fn report(took: Duration, written: &Written, outages: &[Outage], streams: &[Stream]) {
+fn report(took: Duration, written: &Written, kills: u32, streams: &[Stream]) {
     let (mut events, mut resumed, mut cuts) = (0, 0, 0);
     let mut delays = Histogram::<u64>::new(3).expect("3 significant digits are within the allowed 0 to 5");
     for stream in streams {
@@ -186,21 +183,15 @@ fn report(took: Duration, written: &Written, outages: &[Outage], streams: &[Stre
             .expect("a histogram that resizes takes any value");
     }
     println!(
-        "{} writes acknowledged in {:.1} s, {} of unknown outcome, {} leaders killed",
+        "{} writes acknowledged in {:.1} s, {} of unknown outcome, {kills} leaders killed",
         written.acknowledged,
         took.as_secs_f64(),
         written.unknown,
-        outages.len()
     );
     println!(
         "{events} events delivered; {cuts} streams cut, {resumed} watchers resumed from their last revision + 1"
     );
     let millis = |quantile| Duration::from_micros(delays.value_at_quantile(quantile)).as_secs_f64() * 1000.0;
-    println!(
-        "ms from sending a write to its event: p50 {:.1}, p90 {:.1}, p99 {:.1}, max {:.1}",
-        millis(0.5),
-        millis(0.9),
-        millis(0.99),
-        millis(1.0)
-    );
+    let [p50, p90, p99, max] = [0.5, 0.9, 0.99, 1.0].map(millis);
+    println!("ms from sending a write to its event: p50 {p50:.1}, p90 {p90:.1}, p99 {p99:.1}, max {max:.1}");
 }

@@ -1,7 +1,7 @@
 //! One stream of watchers: kept up over any node, and checked event by event.
 
 use super::load::{key, micros_since};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use hdrhistogram::Histogram;
@@ -256,14 +256,9 @@ fn ask(
     asked: &mut usize,
     wanted: usize,
 ) -> anyhow::Result<()> {
-    for (id, watcher) in (1..)
-        .zip(&lock(state).watchers)
-        .skip(*asked)
-        .take(wanted.saturating_sub(*asked))
-    {
-        if requests.unbounded_send(watcher.request(id)).is_err() {
-            bail!("the stream takes no requests");
-        }
+    for (id, watcher) in (1..).zip(&lock(state).watchers).take(wanted).skip(*asked) {
+        let sent = requests.unbounded_send(watcher.request(id));
+        ensure!(sent.is_ok(), "the stream takes no requests");
     }
     *asked = wanted.max(*asked);
     Ok(())

@@ -36,6 +36,11 @@ impl Memory {
         grown * 1024 / count as u64
     }
 
+    /// The bytes of the node that has the most.
+    pub(crate) fn largest(&self) -> u64 {
+        self.0.iter().max().map_or(0, |kib| kib << 10)
+    }
+
     fn total(&self) -> u64 {
         self.0.iter().sum()
     }
