@@ -14,11 +14,11 @@
 use std::collections::BTreeMap;
 
 use quorate::managed::Place;
-use quorate::storage::StorageError;
 use quorate::{InquiryError, Introduced, MemberContext, MemberKind, PeerTls, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
+use crate::server::StartError;
 use crate::url::{Scheme, Url};
 
 /// The ids of a member, and the way in which its replica starts.
@@ -29,25 +29,14 @@ pub(crate) struct StartIdentity {
     pub(crate) witnesses: Vec<u64>,
 }
 
-/// The reason why a member's ids cannot be determined.
-pub(crate) enum StartIdentityError {
-    Directory(StorageError),
-    /// The directory is empty, but the member at this address remembers this one.
-    DataLost {
-        member: String,
-        way_back: Box<RepairSteps>,
-    },
-    Inquiry(InquiryError),
-}
-
 /// Determines the ids of the member. `told` has those computed from the flags. Blocks while peers do not
 /// answer.
 pub(crate) fn start_identity(
     config: &ServerConfig,
     told: Identity,
     peer_tls: Option<&PeerTls>,
-) -> Result<StartIdentity, StartIdentityError> {
-    let owner = quorate::storage::owner(&config.data_dir).map_err(StartIdentityError::Directory)?;
+) -> Result<StartIdentity, StartError> {
+    let owner = quorate::storage::owner(&config.data_dir).map_err(quorate::StartError::from)?;
     match (owner, config.initial_cluster_state) {
         // The directory decides, because the flags may have changed since the first start.
         (Some(owner), ClusterState::New | ClusterState::Existing) => Ok(StartIdentity {
@@ -82,7 +71,7 @@ pub(crate) fn start_identity(
             // Asked first, because only this question reveals that the member has lost its data.
             let introduced = match expected_by_cluster(config, peer_tls)? {
                 Some(introduced) => introduced,
-                None => introduce(config, peer_tls).map_err(StartIdentityError::Inquiry)?,
+                None => inquire(&others(config), &own_address(config), peer_tls).map_err(StartError::Join)?,
             };
             Ok(joining(introduced, config))
         }
@@ -96,12 +85,13 @@ pub(crate) fn start_identity(
 fn expected_by_cluster(
     config: &ServerConfig,
     peer_tls: Option<&PeerTls>,
-) -> Result<Option<Introduced>, StartIdentityError> {
+) -> Result<Option<Introduced>, StartError> {
     let (asked, own) = (others(config), own_address(config));
-    match quorate::recognize(&asked, &own, peer_tls).map_err(StartIdentityError::Inquiry)? {
+    match quorate::recognize(&asked, &own, peer_tls).map_err(StartError::Join)? {
         Recognition::Unknown => Ok(None),
         Recognition::Expected(introduced) => Ok(Some(*introduced)),
-        Recognition::Remembered(member) => Err(StartIdentityError::DataLost {
+        Recognition::Remembered(member) => Err(StartError::DataLost {
+            directory: config.data_dir.display().to_string(),
             member,
             way_back: Box::new(RepairSteps::of(config)),
         }),
@@ -124,12 +114,16 @@ fn own_address(config: &ServerConfig) -> String {
     config.initial_advertise_peer_urls[0].authority()
 }
 
-/// Asks the other members for the identity of this one.
-fn introduce(config: &ServerConfig, peer_tls: Option<&PeerTls>) -> Result<Introduced, InquiryError> {
-    let (asked, own) = (others(config), own_address(config));
+/// Asks the members at the addresses `asked` for the identity of the one at `address`. Blocks while they do not
+/// answer.
+pub(crate) fn inquire(
+    asked: &[String],
+    address: &str,
+    peer_tls: Option<&PeerTls>,
+) -> Result<Introduced, InquiryError> {
     match peer_tls {
-        None => quorate::inquire(&asked, &own),
-        Some(tls) => quorate::inquire_securely(&asked, &own, tls),
+        None => quorate::inquire(asked, address),
+        Some(tls) => quorate::inquire_securely(asked, address, tls),
     }
 }
 

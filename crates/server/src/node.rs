@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate::{MemberContext, MemberKind, NodeId, PeerTls, Replica, RoleKind, Status as RaftStatus};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
-use quorate_kv::{Caller, Command, DeferredReads, Proposal, Reader, Response, Revision};
+use quorate_kv::{Alarm, Caller, Command, DeferredReads, Member, Proposal, Reader, Response, Revision};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -23,7 +23,7 @@ use crate::config::{Identity, ServerConfig};
 use crate::connection::security;
 use crate::corruption::Announcements;
 use crate::keyspace::deletions::deleted_ranges;
-use crate::keyspace::machine::{Answer, KvMachine, Outcome, Query, Shared};
+use crate::keyspace::machine::{Answer, KeyspaceStats, KvMachine, Outcome, Query, Shared};
 use crate::metrics::Metrics;
 use crate::threads::{Turn, Turns, Work};
 use crate::translate;
@@ -222,6 +222,24 @@ impl Node {
     pub(crate) async fn reader(&self) -> Result<Reader, Status> {
         let answer = self.replica.read_local(Query::Reader).await;
         Ok(answer!(answer.map_err(|_stopped| EtcdError::Stopped)?, Reader))
+    }
+
+    /// The active alarms in this member's own state.
+    pub(crate) async fn alarms(&self) -> Result<Vec<Alarm>, Status> {
+        Ok(answer!(self.read_local(Query::Alarms).await?, Alarms))
+    }
+
+    /// The members that have published their entries, in this member's own state.
+    pub(crate) async fn published_members(&self) -> Result<Vec<Member>, Status> {
+        Ok(answer!(self.read_local(Query::Members).await?, Members))
+    }
+
+    /// The figures of this member's own keyspace.
+    pub(crate) async fn keyspace_stats(&self) -> Result<KeyspaceStats, Status> {
+        Ok(answer!(
+            self.read_local(Query::KeyspaceStats).await?,
+            KeyspaceStats
+        ))
     }
 
     /// The header of an answer at this revision.

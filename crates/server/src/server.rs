@@ -31,7 +31,7 @@ use crate::connection::listener::{ListenerSettings, RequestHandler};
 use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
 use crate::dashboard::{Dashboard, DashboardMode, Recorder};
-use crate::identity::{StartIdentity, StartIdentityError, start_identity};
+use crate::identity::{StartIdentity, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
@@ -269,7 +269,7 @@ impl Server {
             security.clients,
         );
         server.start_background_tasks(ready, leaderless);
-        server.tasks.spawn(recorder.run(Arc::clone(&server.node)));
+        server.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
     }
 
@@ -419,7 +419,7 @@ impl Server {
         if let Some(every) = self.node.config().corruption_checks.every {
             self.spawn(corruption::ask(node(), own.clone(), every));
         }
-        self.tasks.spawn(readiness::prepare(node(), own, ready));
+        self.spawn(readiness::prepare(node(), own, ready));
         self.spawn(tasks::follow_leader(node(), leaderless));
         self.spawn(tasks::remove_compacted(node()));
         self.spawn(catch_up::catch_up_watchers(node()));
@@ -429,7 +429,7 @@ impl Server {
         self.spawn(tasks::tick_watches(node()));
         self.spawn(leases::expire(node()));
         self.spawn(crate::background::lost_keys::name_in_log(node()));
-        self.tasks.spawn(space::watch(node()));
+        self.spawn(space::watch(node()));
         self.spawn(alarms::follow(node()));
         self.spawn(health::follow_alarms(node()));
         self.health_task
@@ -483,20 +483,10 @@ async fn enter(
     told: Identity,
     peer_tls: Option<&PeerTls>,
 ) -> Result<StartIdentity, StartError> {
-    let directory = config.data_dir.display().to_string();
     let (config, peer_tls) = (config.clone(), peer_tls.cloned());
     let entering =
         tokio::task::spawn_blocking(move || start_identity(&config, told, peer_tls.as_ref())).await;
-    let entered = entering.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    entered.map_err(|error| match error {
-        StartIdentityError::Directory(error) => quorate::StartError::from(error).into(),
-        StartIdentityError::Inquiry(error) => StartError::Join(error),
-        StartIdentityError::DataLost { member, way_back } => StartError::DataLost {
-            directory,
-            member,
-            way_back,
-        },
-    })
+    entering.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 async fn start_replica(

@@ -52,9 +52,7 @@ struct Alarms<'a> {
 
 impl Alarms<'_> {
     async fn look(&mut self) -> Result<(), Status> {
-        let active: BTreeSet<Alarm> = answer!(self.node.read_local(Query::Alarms).await?, Alarms)
-            .into_iter()
-            .collect();
+        let active: BTreeSet<Alarm> = self.node.alarms().await?.into_iter().collect();
         for alarm in active.difference(&self.logged) {
             let (name, source) = (alarm_name(alarm.kind), source(self.node, alarm).await?);
             tracing::warn!("alarm {name} of {source}. {}", consequence(alarm.kind));
@@ -73,7 +71,7 @@ impl Alarms<'_> {
             self.gone.clear();
             return Ok(());
         }
-        let members = answer!(self.node.read_local(Query::Members).await?, Members);
+        let members = self.node.published_members().await?;
         let was_member = |alarm: &&Alarm| members.iter().any(|member| member.id == alarm.member);
         for alarm in active.iter().filter(was_member) {
             if self.is_obsolete(alarm) {

@@ -18,19 +18,15 @@ use std::time::Duration;
 use quorate::{Configuration, Index, MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
-use tonic::Status;
 
 use crate::background::features;
-use crate::bool_channel::raised;
 use crate::config::InitialCluster;
 use crate::corruption;
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::url::Url;
 
-/// Makes the member ready and then sets `ready`. Returns early if the server stops.
+/// Makes the member ready and then sets `ready`. The server ends it early if it stops.
 pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<bool>) {
-    let mut stop = node.stop();
     let published = async {
         let mut publishing = pin!(publish(&node, &own));
         tokio::select! {
@@ -50,7 +46,6 @@ pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<b
     tokio::select! {
         () = published => {}
         never = report(&node) => match never {},
-        () = raised(&mut stop) => {}
     }
 }
 
@@ -79,8 +74,8 @@ async fn left_alone(node: &Node) {
 async fn publish(node: &Node, own: &Member) {
     // A witness that joins learns from the log what it is, so this is asked before each attempt.
     while !node.is_witness() {
-        match publish_once(node, own).await {
-            Ok(()) => return,
+        match features::publish(node, own).await {
+            Ok(()) => return corruption::check_start(node, own).await,
             Err(status) => tracing::debug!(%status, "this member is not published yet"),
         }
         tokio::time::sleep(PAUSE).await;
@@ -88,12 +83,6 @@ async fn publish(node: &Node, own: &Member) {
     // A witness proposes nothing and has no state that could be outdated, and its name was set when it was added.
     let _ = node.watch_raft().wait_for(|status| status.leader.is_some()).await;
     node.announced().set_current();
-}
-
-async fn publish_once(node: &Node, own: &Member) -> Result<(), Status> {
-    features::publish(node, own).await?;
-    corruption::check_start(node, own).await;
-    Ok(())
 }
 
 /// The member's entry as it publishes it.
@@ -162,10 +151,7 @@ async fn awaited(node: &Node) -> String {
 /// The client URLs of the other members, as published.
 async fn endpoints(node: &Node, members: &Configuration) -> Vec<String> {
     let own = node.identity().member_id;
-    let Ok(answer) = node.read_local(Query::Members).await else {
-        return Vec::new();
-    };
-    let published = answer!(answer, Members).into_iter();
+    let published = node.published_members().await.unwrap_or_default().into_iter();
     // The keyspace still has the entries of members that were removed.
     let others = published.filter(|member| member.id.0 != own && members.is_member(NodeId(member.id.0)));
     others

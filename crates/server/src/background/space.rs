@@ -27,11 +27,10 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use crate::background::beat::next_beat;
-use crate::bool_channel::raised;
 use crate::config::Limits;
-use crate::keyspace::machine::{Query, Shared};
+use crate::keyspace::machine::Shared;
 use crate::keyspace::memory::Memory;
-use crate::node::{Node, answer};
+use crate::node::Node;
 
 /// The limits on the size of the keyspace on this member.
 pub(crate) struct Space {
@@ -137,7 +136,6 @@ impl Quota {
 
 /// Checks the free space regularly, and raises and lifts the alarm, until the server stops.
 pub(crate) async fn watch(node: Arc<Node>) {
-    let mut stop = node.stop();
     tracing::info!(
         "the index of keys and the leases may take up to {} of memory; values and history are on disk",
         size(node.space().index.bytes())
@@ -155,17 +153,12 @@ pub(crate) async fn watch(node: Arc<Node>) {
         tokio::select! {
             () = next_beat(LOOK_EVERY) => {}
             () = node.space().refused.notified() => {}
-            () = raised(&mut stop) => return,
         }
         if node.is_witness() {
             // A witness keeps no keyspace and proposes nothing.
             continue;
         }
-        let looked = tokio::select! {
-            looked = watch.look() => looked,
-            () = raised(&mut stop) => return,
-        };
-        if let Err(status) = looked {
+        if let Err(status) = watch.look().await {
             let error = status.message();
             tracing::warn!(%error, "the alarm NOSPACE could not be raised or lifted");
             // Refused requests wake the loop too, so without a pause it would spin while proposals fail.
@@ -191,7 +184,7 @@ impl Watch {
         self.remove_last_deletions().await;
         // Asked first: the alarms must be at least as new.
         let is_current = self.node.is_current();
-        let alarms = answer!(self.node.read_local(Query::Alarms).await?, Alarms);
+        let alarms = self.node.alarms().await?;
         let is_raised = alarms.contains(&self.own);
         let is_voter = self
             .node

@@ -38,7 +38,7 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
     let mut raft = node.watch_raft();
     // As in etcd, so that an ordinary election ends no stream.
     let patience = 3 * node.config().election_timeout;
-    let mut known = None;
+    let (shared, mut known) = (node.shared(), None);
     loop {
         let leader = raft.borrow_and_update().leader;
         // A leader that was out of reach for a moment and returns is no change.
@@ -48,10 +48,11 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
         }
         match leader {
             Some(_) => {
-                resume_leases(&node);
+                shared.leases.lock().resume(shared.now());
                 leaderless.send_replace(false);
             }
-            None => suspend_leases(&node),
+            // Without a leader no client can renew a lease, so none may expire.
+            None => shared.leases.lock().suspend(shared.now()),
         }
         let changed = raft.wait_for(|status| status.leader != leader);
         let overdue = async {
@@ -65,17 +66,6 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
             () = overdue => { leaderless.send_replace(true); }
         }
     }
-}
-
-/// Suspends lease time. Without a leader no client can renew a lease, so none may expire.
-fn suspend_leases(node: &Node) {
-    let shared = node.shared();
-    shared.leases.lock().suspend(shared.now());
-}
-
-fn resume_leases(node: &Node) {
-    let shared = node.shared();
-    shared.leases.lock().resume(shared.now());
 }
 
 /// Removes compacted history whenever there is some, until the replica stops.

@@ -307,6 +307,12 @@ impl Charge {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
+    /// Adds bytes to the charge if its share has room for them. See [`Account::reserve_or_refuse`].
+    pub(crate) fn grow_or_refuse(&mut self, bytes: usize) -> Result<(), Status> {
+        self.absorb(self.account.reserve_or_refuse(self.share, bytes)?);
+        Ok(())
+    }
+
     /// Sets the bytes that the client has to read or send before this memory can be let go.
     pub(crate) fn set_owed(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.owed, bytes);

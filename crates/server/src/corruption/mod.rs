@@ -30,8 +30,7 @@ use tonic::Status;
 
 use self::comparison::{Comparison, Verdict};
 use crate::background::features::{announce, appliers};
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::remedy::START_EMPTY;
 
 /// The schedule on which members compare their states.
@@ -115,13 +114,10 @@ pub(crate) async fn check_start(node: &Node, own: &Member) {
 /// they are right.
 pub(crate) async fn unfit(node: &Node) -> String {
     let mut unfit = node.announced().unfit.subscribe();
-    loop {
-        if let Some(reason) = unfit.borrow_and_update().clone() {
-            return reason;
-        }
-        if unfit.changed().await.is_err() {
-            std::future::pending().await
-        }
+    let reason = unfit.wait_for(Option::is_some).await.map(|reason| reason.clone());
+    match reason {
+        Ok(Some(reason)) => reason,
+        Ok(None) | Err(_) => std::future::pending().await,
     }
 }
 
@@ -265,9 +261,10 @@ impl ComparisonHandler {
         if self.done.contains(&accusation) {
             return true;
         }
-        let Ok(is_raised) = self.is_raised(member).await else {
+        let Ok(alarms) = self.node.alarms().await else {
             return false;
         };
+        let is_raised = alarms.contains(&corrupt(member));
         // Logged once, and again if somebody ended the alarm without repairing the member.
         if self.accused.insert(member) || !is_raised {
             self.report(comparison, member);
@@ -296,11 +293,6 @@ impl ComparisonHandler {
             "the data of {name} ({member}) differ from those of the majority: {}",
             remedy(&self.node, &name)
         );
-    }
-
-    async fn is_raised(&self, member: MemberId) -> Result<bool, Status> {
-        let alarms = answer!(self.node.read_local(Query::Alarms).await?, Alarms);
-        Ok(alarms.contains(&corrupt(member)))
     }
 
     async fn raise(&self, member: MemberId) -> bool {

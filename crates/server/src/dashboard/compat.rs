@@ -77,7 +77,7 @@ pub(super) async fn changes(range: Keys<'_>, target: i64) -> Result<Value, Statu
         if now == then {
             continue;
         }
-        let mut entry = json!({"key": keys::base64(&key)});
+        let mut entry = json!({"key": usage::base64(&key)});
         for (name, written, revision) in [("now", now, current), ("then", then, target)] {
             if written.is_some()
                 && let Some(kv) = range.get(&key, revision).await?

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -16,6 +15,7 @@ use tonic::Status;
 
 use super::api::Fields;
 use super::local::{Local, LocalScan};
+use crate::usage::base64;
 
 /// A range of keys, read on behalf of a caller.
 pub(super) struct Keys<'a> {
@@ -157,10 +157,6 @@ pub(super) fn key_value(kv: &KeyValue) -> Value {
         "version": kv.version,
         "lease": kv.lease.to_string(),
     })
-}
-
-pub(super) fn base64(bytes: &[u8]) -> String {
-    BASE64_STANDARD.encode(bytes)
 }
 
 const MAX_ENTRIES: usize = 100;

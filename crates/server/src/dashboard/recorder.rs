@@ -11,7 +11,6 @@ use tokio::time::MissedTickBehavior;
 
 use super::compat::Leaders;
 use super::revision_times::RevisionTimes;
-use crate::bool_channel::raised;
 use crate::keyspace::query::Query;
 use crate::node::Node;
 use crate::usage::unix_time;
@@ -50,7 +49,6 @@ impl Recorder {
     pub(crate) async fn run(self: Arc<Self>, node: Arc<Node>) {
         let mut ticks = tokio::time::interval_at(self.started.into(), Duration::from_secs(1));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut stop = node.stop();
         let mut raft = node.watch_raft();
         loop {
             // The first look is taken as soon as there is a leader, to find a new cluster before its first write.
@@ -58,7 +56,6 @@ impl Recorder {
             tokio::select! {
                 _ = ticks.tick() => self.sample(&node),
                 Ok(()) = raft.changed(), if has_not_looked => {}
-                () = raised(&mut stop) => return,
             }
             // A member that was away knows of a leader long before it knows the cluster's revision.
             let is_unconfirmed =

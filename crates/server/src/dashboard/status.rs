@@ -7,18 +7,14 @@ use tonic::Status;
 
 use super::{Dashboard, compat};
 use crate::background::alarms::source;
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::pages::verdict::{self, unless_stuck};
 use crate::translate::alarm_name;
 
 /// The report. A request that is `brief` gets it without the fields for earlier pages.
 pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Value, Status> {
     let node = &dashboard.node;
-    let stats = answer!(
-        unless_stuck(node, node.read_local(Query::KeyspaceStats)).await?,
-        KeyspaceStats
-    );
+    let stats = unless_stuck(node, node.keyspace_stats()).await?;
     let published = published(node).await?;
     let mut alarms = Vec::new();
     for alarm in &stats.alarms {
@@ -61,7 +57,7 @@ pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Val
 
 /// The present members that have published their addresses.
 pub(super) async fn published(node: &Node) -> Result<Vec<Member>, Status> {
-    let mut members = answer!(node.read_local(Query::Members).await?, Members);
+    let mut members = node.published_members().await?;
     let raft = node.raft();
     members.retain(|member| raft.configuration.is_member(NodeId(member.id.0)));
     Ok(members)

@@ -165,11 +165,7 @@ impl Memory {
             return Err(too_large());
         }
         if let Some(missing @ 1..) = self.bytes.checked_sub(self.charge.bytes()) {
-            let more = self
-                .charge
-                .account()
-                .reserve_or_refuse(Share::Streams, missing.max(STEP_BYTES))?;
-            self.charge.absorb(more);
+            self.charge.grow_or_refuse(missing.max(STEP_BYTES))?;
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(crate) enum BodyError {
     Stalled(Duration),
     /// The member has no memory for it.
     Refused(Status),
-    /// The connection broke.
+    /// The connection broke: the body is malformed or was cut off.
     Broken(axum::Error),
 }
 

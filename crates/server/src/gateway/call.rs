@@ -40,7 +40,7 @@ impl Call {
             Streams::Neither | Streams::Responses => match self.read_one(body, &account).await {
                 Ok(message) => (futures::stream::iter([message]).boxed(), None),
                 Err(Refusal::Failed(status)) => return error::unary(&status),
-                Err(Refusal::Unread(error)) => return self.unread(&error),
+                Err(Refusal::Unread(error)) => return self.unread(error),
             },
             Streams::Both => {
                 let (refuse, refused) = oneshot::channel();
@@ -71,12 +71,11 @@ impl Call {
         }
     }
 
-    fn unread(&self, error: &BodyError) -> Response<Body> {
+    fn unread(&self, error: BodyError) -> Response<Body> {
         match error {
             BodyError::TooLong => error::too_long(self.limits.max_bytes),
-            BodyError::Stalled(patience) => error::stalled(*patience),
-            BodyError::Refused(status) => error::unary(status),
-            BodyError::Broken(source) => error::broken(source),
+            BodyError::Stalled(patience) => error::stalled(patience),
+            BodyError::Refused(_) | BodyError::Broken(_) => error::unary(&error.into()),
         }
     }
 
@@ -234,11 +233,7 @@ impl Reading {
             match piece {
                 Some(piece) => {
                     let piece = piece?;
-                    let more = self
-                        .unfinished
-                        .account()
-                        .reserve_or_refuse(Share::Streams, piece.len())?;
-                    self.unfinished.absorb(more);
+                    self.unfinished.grow_or_refuse(piece.len())?;
                     self.documents.push(&piece);
                 }
                 None => {

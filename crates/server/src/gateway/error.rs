@@ -100,12 +100,6 @@ pub(super) fn stalled(patience: Duration) -> Response<Body> {
     response
 }
 
-/// The response for a body that is malformed or was cut off.
-pub(super) fn broken(error: &axum::Error) -> Response<Body> {
-    let message = format!("quorate: the request broke off: {error}");
-    with_status(StatusCode::BAD_REQUEST, Code::InvalidArgument, &message)
-}
-
 fn with_status(http: StatusCode, code: Code, message: &str) -> Response<Body> {
     let body = axum::Json(UnaryError {
         error: message,

@@ -20,9 +20,8 @@ use tonic::codegen::Service;
 
 use crate::ETCD_VERSION;
 use crate::connection::listener::RequestHandler;
-use crate::keyspace::machine::{KeyspaceStats, Query};
 use crate::metrics::{Format, Metrics};
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::pages::probes;
 use crate::routing::request_router::{CountedResponse, ResponseFuture};
 
@@ -118,17 +117,12 @@ async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Res
         .filter_map(|value| value.to_str().ok());
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     // A busy member, for example one that installs a snapshot, still returns its other metrics.
-    let figures = tokio::time::timeout(FIGURES_PATIENCE, figures(&state.node)).await;
+    let figures = tokio::time::timeout(FIGURES_PATIENCE, state.node.keyspace_stats()).await;
     state.metrics.health.show(&state.node);
     let page = state
         .metrics
-        .page(&state.node, figures.ok().flatten().as_ref(), format);
+        .page(&state.node, figures.ok().and_then(Result::ok).as_ref(), format);
     ([(CONTENT_TYPE, format.content_type())], page).into_response()
-}
-
-async fn figures(node: &Node) -> Option<KeyspaceStats> {
-    let answer = node.read_local(Query::KeyspaceStats).await.ok()?;
-    Some(answer!(answer, KeyspaceStats))
 }
 
 const PLAIN: &str = "text/plain; charset=utf-8";

@@ -16,12 +16,13 @@ use axum::routing::any;
 use http::StatusCode;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Alarm, AlarmKind};
+use serde::Deserialize;
 use serde_json::json;
 use tonic::Status;
 
 use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::pages::http::{PageState, error, plain};
 use crate::pages::verdict::{self, unless_disk_hangs, unless_failing, unless_stuck};
 use crate::translate::alarm_name;
@@ -31,7 +32,7 @@ pub(crate) fn routes() -> Router<PageState> {
     let mut router = Router::new().route("/health", any(health));
     for page in [LIVEZ, READYZ] {
         let whole = any(
-            move |state: State<PageState>, asked: UrlQuery<Vec<Parameter>>| async move {
+            move |state: State<PageState>, asked: UrlQuery<Asked>| async move {
                 let excluded = |check: &&Check| asked.values("exclude").any(|name| name == check.name());
                 let checks = page.checks.iter().filter(|check| !excluded(check)).copied();
                 page.answer(&state, &asked, checks.collect()).await
@@ -40,7 +41,7 @@ pub(crate) fn routes() -> Router<PageState> {
         router = router.route(&format!("/{}", page.name), whole);
         for &check in page.checks {
             let one = any(
-                move |state: State<PageState>, asked: UrlQuery<Vec<Parameter>>| async move {
+                move |state: State<PageState>, asked: UrlQuery<Asked>| async move {
                     page.answer(&state, &asked, vec![check]).await
                 },
             );
@@ -50,32 +51,29 @@ pub(crate) fn routes() -> Router<PageState> {
     router
 }
 
-/// The name and the value of a URL query parameter.
-type Parameter = (String, String);
+/// The name and the value of each parameter of a URL query. Names may repeat.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Asked(Vec<(String, String)>);
 
-/// Access to the parameters of a URL query, whose names may repeat.
-trait Asked {
+impl Asked {
     /// The non-empty values of all parameters with this name.
-    fn values(&self, name: &str) -> impl Iterator<Item = &str>;
-    /// The value of the first parameter with this name.
-    fn first(&self, name: &str) -> Option<&str>;
-}
-
-impl Asked for Vec<Parameter> {
     fn values(&self, name: &str) -> impl Iterator<Item = &str> {
         let values = self
+            .0
             .iter()
             .filter(move |(n, value)| n == name && !value.is_empty());
         values.map(|(_, value)| value.as_str())
     }
 
+    /// The value of the first parameter with this name.
     fn first(&self, name: &str) -> Option<&str> {
-        let first = self.iter().find(|(n, _)| n == name);
+        let first = self.0.iter().find(|(n, _)| n == name);
         first.map(|(_, value)| value.as_str())
     }
 }
 
-async fn health(State(state): State<PageState>, UrlQuery(asked): UrlQuery<Vec<Parameter>>) -> Response {
+async fn health(State(state): State<PageState>, UrlQuery(asked): UrlQuery<Asked>) -> Response {
     let (problem, counts) = (
         unhealthy_because(&state.node, &asked).await,
         &state.metrics.health,
@@ -111,7 +109,7 @@ impl From<String> for Problem {
     }
 }
 
-async fn unhealthy_because(node: &Node, asked: &Vec<Parameter>) -> Option<Problem> {
+async fn unhealthy_because(node: &Node, asked: &Asked) -> Option<Problem> {
     let failed = |status: Status| Some(Problem::from(format!("RANGE ERROR:{}", status.message())));
     if asked.first("serializable") == Some("true") {
         return unless_disk_hangs(node, alarm(node, asked))
@@ -144,9 +142,9 @@ async fn unhealthy_because(node: &Node, asked: &Vec<Parameter>) -> Option<Proble
 }
 
 /// The first alarm that the probe does not exclude.
-async fn alarm(node: &Node, asked: &Vec<Parameter>) -> Result<Option<Problem>, Status> {
+async fn alarm(node: &Node, asked: &Asked) -> Result<Option<Problem>, Status> {
     let is_excluded = |name: &str| asked.values("exclude").any(|excluded| excluded == name);
-    let alarms = alarms(node).await?;
+    let alarms = node.alarms().await?;
     let Some(alarm) = alarms.iter().find(|alarm| !is_excluded(alarm_name(alarm.kind))) else {
         return Ok(None);
     };
@@ -176,17 +174,13 @@ async fn check_progress(node: &Node) -> Result<(), Status> {
     })
 }
 
-async fn alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
-    Ok(answer!(node.read_local(Query::Alarms).await?, Alarms))
-}
-
 /// The alarms as of the start of this member or later. If there is no leader to confirm them, the last known
 /// ones.
 async fn current_alarms(node: &Node) -> Result<Vec<Alarm>, Status> {
     if node.is_catching_up() {
         check_progress(node).await?;
     }
-    unless_stuck(node, alarms(node)).await
+    unless_stuck(node, node.alarms()).await
 }
 
 /// A page with the outcome of some checks.
@@ -220,7 +214,7 @@ const READYZ: Page = Page {
 impl Page {
     /// Runs the checks. The response lists every check if one failed or if `verbose` was requested, and else
     /// is just `ok`.
-    async fn answer(self, state: &PageState, asked: &Vec<Parameter>, checks: Vec<Check>) -> Response {
+    async fn answer(self, state: &PageState, asked: &Asked, checks: Vec<Check>) -> Response {
         let (mut all, mut is_good) = (String::new(), true);
         for check in checks {
             let (name, outcome) = (check.name(), check.run(&state.node).await);

@@ -33,17 +33,22 @@ pub(crate) async fn unless_failing<T>(node: &Node, check: impl Future<Output = T
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    let failing = async {
+    unless_found(check, || obstacle(node)).await
+}
+
+/// Runs a check, and looks for a trouble at intervals while it waits. The first that is found is the error.
+async fn unless_found<T, E>(check: impl Future<Output = T>, look: impl Fn() -> Option<E>) -> Result<T, E> {
+    let found = async {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            if let Some(troubles) = obstacle(node) {
-                return troubles;
+            if let Some(trouble) = look() {
+                return trouble;
             }
         }
     };
     tokio::select! {
         outcome = check => Ok(outcome),
-        troubles = failing => Err(troubles),
+        trouble = found => Err(trouble),
     }
 }
 
@@ -66,43 +71,25 @@ pub(crate) async fn unless_stuck<T>(
     node: &Node,
     check: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let stuck = async {
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let verdict = node.replica().health();
-            if verdict
-                .obstacles()
-                .any(|finding| finding.cause == Cause::ApplyStuck)
-            {
-                return Status::unavailable(format!("quorate: {}", troubles(node, &verdict).join("; ")));
-            }
-        }
+    let stuck = || {
+        let verdict = node.replica().health();
+        let is_stuck = verdict
+            .obstacles()
+            .any(|finding| finding.cause == Cause::ApplyStuck);
+        is_stuck.then(|| Status::unavailable(format!("quorate: {}", troubles(node, &verdict).join("; "))))
     };
-    tokio::select! {
-        outcome = check => outcome,
-        status = stuck => Err(status),
-    }
+    unless_found(check, stuck).await?
 }
 
 /// Runs a check of liveness. Returns `None` if it waits for this member's hung disk, which a restart would not mend.
 pub(crate) async fn unless_disk_hangs<T>(node: &Node, check: impl Future<Output = T>) -> Option<T> {
-    let hangs = async {
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let verdict = node.replica().health();
-            let mut own = verdict
-                .findings
-                .iter()
-                .filter(|finding| finding.member == Some(verdict.node));
-            if own.any(|finding| finding.cause == Cause::DiskHung) {
-                return;
-            }
-        }
+    let hangs = || {
+        let verdict = node.replica().health();
+        let is_hung =
+            |finding: &Finding| finding.member == Some(verdict.node) && finding.cause == Cause::DiskHung;
+        verdict.findings.iter().any(is_hung).then_some(())
     };
-    tokio::select! {
-        outcome = check => Some(outcome),
-        () = hangs => None,
-    }
+    unless_found(check, hangs).await.ok()
 }
 
 /// True for the read by which `etcdctl endpoint health` judges a member.

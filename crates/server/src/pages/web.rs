@@ -48,22 +48,18 @@ impl Web {
                 "quorate: this member does not accept the host name {:?}: use another one, or add it to --host-whitelist\n",
                 host(request).unwrap_or_default()
             );
-            let body = Body::new(axum::body::Body::from(text));
-            return Some(with_status(StatusCode::MISDIRECTED_REQUEST, body));
+            return Some(with_status(StatusCode::MISDIRECTED_REQUEST, text));
         }
         if request.method() == Method::POST
             && request.extensions().get::<ByTls>().is_none()
             && !self.may_post(request.headers())
         {
             let text = "quorate: this member takes no request from a page of this origin: add it to --cors\n";
-            return Some(with_status(
-                StatusCode::FORBIDDEN,
-                Body::new(axum::body::Body::from(text)),
-            ));
+            return Some(with_status(StatusCode::FORBIDDEN, text));
         }
         // Browsers read the answer to a preflight request from the CORS headers, or from their absence.
         let asks = request.method() == Method::OPTIONS;
-        asks.then(|| with_status(StatusCode::OK, Body::empty()))
+        asks.then(|| Response::new(Body::empty()))
     }
 
     /// The value for the CORS header of a response, by the headers of its request; `None` if the origin may
@@ -122,8 +118,8 @@ fn host_of(named: &str) -> Option<&str> {
     }
 }
 
-fn with_status(status: StatusCode, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
+fn with_status(status: StatusCode, text: impl Into<axum::body::Body>) -> Response<Body> {
+    let mut response = Response::new(Body::new(text.into()));
     *response.status_mut() = status;
     response
 }

@@ -1,7 +1,7 @@
 //! Gives the replica's verdict the troubles that only the server knows, and gives the verdict to gRPC's health service.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
@@ -11,10 +11,10 @@ use tonic_health::server::HealthReporter;
 
 use crate::background::beat::next_beat;
 use crate::connection::security::ClientTlsAcceptor;
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::pages::verdict;
-use crate::translate::alarm_name;
+use crate::translate::{alarm_name, int64};
+use crate::usage::unix_time;
 
 /// Keeps gRPC's health service at the verdict. Never returns.
 pub(super) async fn serve_status(node: Arc<Node>, reporter: HealthReporter) {
@@ -35,8 +35,7 @@ pub(super) async fn serve_status(node: Arc<Node>, reporter: HealthReporter) {
 pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTlsAcceptor>) {
     let own = node.replica().node();
     while let Some(validity) = acceptor.validity() {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let now = i64::try_from(now).unwrap_or(i64::MAX);
+        let now = int64(unix_time());
         let check = |what, dates, effect| Finding::of_certificate(own, what, dates, now, effect);
         // Clients may trust another authority than the one that this member knows.
         let authority = validity
@@ -55,8 +54,7 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
 
 /// Reports the alarms, and a keyspace that is about to raise one. Ends with the replica.
 pub(super) async fn follow_alarms(node: Arc<Node>) {
-    while let Ok(answer) = node.read_local(Query::Alarms).await {
-        let alarms = answer!(answer, Alarms);
+    while let Ok(alarms) = node.alarms().await {
         let findings = match alarms.is_empty() {
             true => low_space(&node).into_iter().collect(),
             false => alarms.iter().map(of_alarm).collect(),

@@ -29,8 +29,7 @@ use tonic::{Extensions, Request, Response, Status};
 use crate::auth::{About, session};
 use crate::config::LearnerPromotion;
 use crate::identity::peer_urls;
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::node::Node;
 use crate::services::member_metadata::{NewMemberMetadata, name_unstarted};
 use crate::services::quorum_check::QuorumCheck;
 use crate::translate;
@@ -50,7 +49,7 @@ impl Cluster {
 
     /// The members as known to this member.
     async fn listed(&self) -> Result<Vec<Member>, Status> {
-        let published = answer!(self.node.read_local(Query::Members).await?, Members).into_iter();
+        let published = self.node.published_members().await?.into_iter();
         let published: BTreeMap<u64, quorate_kv::Member> =
             published.map(|member| (member.id.0, member)).collect();
         let members = self.members().await?;

@@ -55,13 +55,12 @@ impl ElectionRpc for Election {
             QueueError::Lost => not_leader(),
             QueueError::Failed(status) => status,
         })?;
-        let place = turn.place.key();
         Ok(Response::new(CampaignResponse {
             header: Some(turn.header),
             leader: Some(LeaderKey {
                 name: request.name,
-                key: place.key,
-                rev: place.rank.0,
+                key: turn.place.key,
+                rev: turn.place.rank.0,
                 lease: lease.0,
             }),
         }))
@@ -145,11 +144,8 @@ enum Happened {
 
 impl Observing {
     fn stream(self) -> impl Stream<Item = Result<LeaderResponse, Status>> {
-        futures::stream::unfold(Some(self), async |observing| {
-            let mut observing = observing?;
-            let next = observing.next().await;
-            let observing = next.is_ok().then_some(observing);
-            Some((next, observing))
+        futures::stream::try_unfold(self, async |mut observing| {
+            Ok(Some((observing.next().await?, observing)))
         })
     }
 
@@ -168,26 +164,22 @@ impl Observing {
 
     /// Waits for a leader, and follows its key from then on.
     async fn find(&mut self) -> Result<LeaderResponse, Status> {
-        let response = loop {
+        let (header, kv) = loop {
             let (header, first) = self.queues.first(&self.caller, &self.name).await?;
             if let Some(kv) = first {
-                break leader_response(header, kv);
+                break (header, kv);
             }
             // From the revision after the lookup, so that no candidate is missed in between.
             let from = Revision(header.revision).next();
-            if let Some(response) = first_put(self.queues.follow(&self.name, from)).await {
-                break response;
+            if let Some(first) = first_put(self.queues.follow(&self.name, from)).await {
+                break first;
             }
-        };
-        // Cannot happen: `leader_response` sets both.
-        let (Some(header), Some(kv)) = (&response.header, &response.kv) else {
-            return Err(super::unexpected());
         };
         self.known = Known::Leader {
             following: self.queues.follow_key(&kv.key, Revision(header.revision).next()),
             happened: VecDeque::new(),
         };
-        Ok(response)
+        Ok(leader_response(header, kv))
     }
 }
 
@@ -214,7 +206,7 @@ async fn next_proclaimed(
 }
 
 /// The first key that is put, with a header of the same revision.
-async fn first_put(mut following: KeyWatcher) -> Option<LeaderResponse> {
+async fn first_put(mut following: KeyWatcher) -> Option<(ResponseHeader, KeyValue)> {
     loop {
         let response = following.next().await?;
         let mut puts = response
@@ -223,7 +215,7 @@ async fn first_put(mut following: KeyWatcher) -> Option<LeaderResponse> {
             .filter(|event| event.r#type() == EventType::Put);
         if let (Some(header), Some(kv)) = (response.header, puts.find_map(|event| event.kv)) {
             let revision = kv.mod_revision;
-            return Some(leader_response(ResponseHeader { revision, ..header }, kv));
+            return Some((ResponseHeader { revision, ..header }, kv));
         }
     }
 }

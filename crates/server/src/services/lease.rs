@@ -88,7 +88,7 @@ impl LeaseRpc for Lease {
             let granted = self.grant(&session, self.ids.next(), ttl_secs).await;
             // A client has already chosen this id for its own lease, so try the next one.
             match granted {
-                Err(status) if is(&status, EtcdError::LeaseExist) => {}
+                Err(status) if status.message() == EtcdError::LeaseExist.message() => {}
                 granted => return granted.map(Response::new),
             }
         }
@@ -180,8 +180,4 @@ impl LeaseRpc for Lease {
             leases: leases.collect(),
         }))
     }
-}
-
-fn is(status: &Status, error: EtcdError) -> bool {
-    status.message() == error.message()
 }

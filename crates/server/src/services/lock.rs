@@ -36,7 +36,7 @@ impl LockRpc for Lock {
         })?;
         Ok(Response::new(LockResponse {
             header: Some(turn.header),
-            key: turn.place.key().key,
+            key: turn.place.key,
         }))
     }
 

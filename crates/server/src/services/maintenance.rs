@@ -133,13 +133,13 @@ impl MaintenanceRpc for Maintenance {
     type SnapshotStream = BoxStream<SnapshotResponse>;
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let figures = answer!(self.node.read_local(Query::KeyspaceStats).await?, KeyspaceStats);
+        let figures = self.node.keyspace_stats().await?;
         let raft = self.node.raft_now().await?;
         let mut errors = Vec::new();
         if raft.leader.is_none() {
             errors.push(EtcdError::NoLeader.message().to_owned());
         }
-        let alarms = answer!(self.node.read_local(Query::Alarms).await?, Alarms);
+        let alarms = self.node.alarms().await?;
         errors.extend(translate::alarms(alarms).iter().map(alarm_text));
         Ok(Response::new(StatusResponse {
             header: Some(self.node.header(figures.revision)),

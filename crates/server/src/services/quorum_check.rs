@@ -16,14 +16,12 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use quorate::{
-    Configuration, MemberContext, MemberKind, NodeId, PeerTls, RoleKind, Status as RaftStatus, Target,
-};
+use quorate::{Configuration, MemberContext, MemberKind, NodeId, RoleKind, Status as RaftStatus, Target};
 use quorate_etcd_api::EtcdError;
 use tonic::Status;
 
-use crate::keyspace::machine::Query;
-use crate::node::{Node, answer};
+use crate::identity::inquire;
+use crate::node::Node;
 
 /// The state of all current and future voters at one moment.
 pub(super) struct QuorumCheck {
@@ -40,7 +38,7 @@ impl QuorumCheck {
     /// If this member has stopped.
     pub(super) async fn take(node: &Node) -> Result<QuorumCheck, Status> {
         let status = node.raft_now().await?;
-        let published = answer!(node.read_local(Query::Members).await?, Members);
+        let published = node.published_members().await?;
         let published: BTreeSet<u64> = published.into_iter().map(|member| member.id.0).collect();
         let mut voters = to_vote(&status.configuration);
         // A pending change needs majorities of the old and of the new voters.
@@ -151,15 +149,10 @@ async fn present(node: &Node, status: &RaftStatus, voters: &BTreeSet<NodeId>) ->
 /// one delays nothing.
 async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> {
     let context = MemberContext::of(&status.configuration.info(voter));
-    let questions = context.addresses.into_iter().map(|address| {
-        let question = Question {
-            voter,
-            address,
-            cluster: node.identity().cluster_id,
-            tls: node.peer_tls().cloned(),
-        };
-        question.ask()
-    });
+    let questions = context
+        .addresses
+        .into_iter()
+        .map(|address| is_at(node, voter, address));
     let mut questions: FuturesUnordered<_> = questions.collect();
     while let Some(is_answered) = questions.next().await {
         if is_answered {
@@ -169,30 +162,13 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
     None
 }
 
-/// A question to one address of a voter: is this voter there, and in the same cluster?
-struct Question {
-    voter: NodeId,
-    address: String,
-    cluster: u64,
-    tls: Option<PeerTls>,
-}
-
-impl Question {
-    /// True if the right member answers in time.
-    async fn ask(self) -> bool {
-        let asking = tokio::task::spawn_blocking(move || self.is_answered());
-        let answered = tokio::time::timeout(PATIENCE, asking).await;
-        matches!(answered, Ok(Ok(true)))
-    }
-
-    fn is_answered(&self) -> bool {
-        let asked = std::slice::from_ref(&self.address);
-        let introduced = match &self.tls {
-            None => quorate::inquire(asked, &self.address),
-            Some(tls) => quorate::inquire_securely(asked, &self.address, tls),
-        };
-        introduced.is_ok_and(|found| found.node == self.voter && found.cluster.0 == self.cluster)
-    }
+/// A question to one address of a voter: is this voter there, and in the same cluster? True if the right member
+/// answers in time.
+async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
+    let (cluster, tls) = (node.identity().cluster_id, node.peer_tls().cloned());
+    let ask = move || inquire(std::slice::from_ref(&address), &address, tls.as_ref());
+    let answered = tokio::time::timeout(PATIENCE, tokio::task::spawn_blocking(ask)).await;
+    matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)
 }
 
 /// The time that a member has to answer. It is shorter than etcdctl's timeout for the whole request.

@@ -130,7 +130,7 @@ impl Reading {
             let left = self.count(rest, pinned).await?;
             response.header = Some(self.node.header(pinned.current));
             response.more = left > 0;
-            response.count = i64::try_from(self.sent + left).unwrap_or(i64::MAX);
+            response.count = translate::int64(self.sent + left);
         }
         charge.resize(prost::Message::encoded_len(&response) + size_of_val(response.kvs.as_slice()));
         Ok(RangePart {

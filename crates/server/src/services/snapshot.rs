@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use quorate_backup::export::{Contents, ExportError, measure, write};
 use quorate_backup::members;
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
@@ -135,15 +135,16 @@ impl Pieces<'_> {
         let blob = self.waiting.split_to(bytes).freeze();
         self.digest.update(&blob);
         self.remaining = self.remaining.saturating_sub(bytes as u64);
-        self.pass(SnapshotResponse {
-            header: None,
-            remaining_bytes: self.remaining,
-            blob,
-            version: self.making.node.cluster_version().to_owned(),
-        })
+        self.pass(blob, self.remaining)
     }
 
-    fn pass(&self, response: SnapshotResponse) -> io::Result<()> {
+    fn pass(&self, blob: Bytes, remaining_bytes: u64) -> io::Result<()> {
+        let response = SnapshotResponse {
+            header: None,
+            remaining_bytes,
+            blob,
+            version: self.making.node.cluster_version().to_owned(),
+        };
         let sending = tokio::time::timeout(PATIENCE, self.making.outlet.send(Ok(response)));
         match self.making.runtime.block_on(sending) {
             Ok(Ok(())) => Ok(()),
@@ -160,12 +161,7 @@ impl Pieces<'_> {
             self.send(self.waiting.len())?;
         }
         let digest = self.digest.finalize_reset().to_vec();
-        self.pass(SnapshotResponse {
-            header: None,
-            remaining_bytes: 0,
-            blob: digest.into(),
-            version: self.making.node.cluster_version().to_owned(),
-        })
+        self.pass(digest.into(), 0)
     }
 }
 

@@ -212,21 +212,13 @@ impl Watching {
             Fetched::Output(output) => output,
             Fetched::Translated(response) => return (*response).into(),
         };
-        let long = match &mut output {
-            WatchOutput::Events { events, prev_kv, .. } if count > FEW_EVENTS => {
-                Some((std::mem::take(events), *prev_kv))
-            }
-            WatchOutput::Events { .. }
-            | WatchOutput::Created { .. }
-            | WatchOutput::Refused { .. }
-            | WatchOutput::Progress { .. }
-            | WatchOutput::Canceled { .. } => None,
-        };
-        let response = translate::watch_response(&self.node, output);
-        match long {
-            Some((events, prev_kv)) => Reply::events(&response, events, prev_kv),
-            None => response.into(),
+        if let WatchOutput::Events { events, prev_kv, .. } = &mut output
+            && count > FEW_EVENTS
+        {
+            let (events, prev_kv) = (std::mem::take(events), *prev_kv);
+            return Reply::events(&translate::watch_response(&self.node, output), events, prev_kv);
         }
+        translate::watch_response(&self.node, output).into()
     }
 
     fn time_last_response(&mut self) {
@@ -313,12 +305,7 @@ impl Watching {
                 limits.max_watchers
             )));
         }
-        let more = self
-            .charge
-            .account()
-            .reserve_or_refuse(Share::Streams, watcher_bytes(keys))?;
-        self.charge.absorb(more);
-        Ok(())
+        self.charge.grow_or_refuse(watcher_bytes(keys))
     }
 
     /// Cancels the watchers of keys that the client may no longer read.

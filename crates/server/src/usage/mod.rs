@@ -32,6 +32,7 @@ use tonic::Status;
 
 pub(crate) use latencies::Latencies;
 pub(crate) use sampler::run;
+pub(crate) use text::base64;
 pub(crate) use traffic::{Client, CountedCall, KeyStart, Operation, Traffic};
 pub(crate) use troubles::Trouble;
 pub(crate) use watchers::WatchPosition;

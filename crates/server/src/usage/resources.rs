@@ -4,20 +4,18 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::keyspace::machine::{Answer, Query};
 use crate::metrics::resident_bytes;
 use crate::node::Node;
 
 /// The uses of the memory and of the disk. The disk's are null if it does not answer.
 pub(super) async fn report(node: &Node) -> (Value, Value) {
-    let stats = tokio::time::timeout(PATIENCE, node.read_local(Query::KeyspaceStats));
     let (stats, reader, folders) = tokio::join!(
-        stats,
+        tokio::time::timeout(PATIENCE, node.keyspace_stats()),
         tokio::time::timeout(PATIENCE, node.reader()),
         node.usage().files.measure()
     );
     let files = match stats {
-        Ok(Ok(Answer::KeyspaceStats(stats))) => stats.files,
+        Ok(Ok(stats)) => stats.files,
         _ => Default::default(),
     };
     let cache = reader

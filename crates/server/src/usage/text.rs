@@ -27,7 +27,7 @@ pub(super) fn shown(bytes: &[u8]) -> String {
     text
 }
 
-pub(super) fn base64(bytes: &[u8]) -> String {
+pub(crate) fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 

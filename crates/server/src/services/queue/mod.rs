@@ -72,14 +72,10 @@ pub(crate) struct Entry {
 }
 
 /// A place in a queue.
-#[derive(Clone)]
-pub(crate) struct Place {
+struct Place {
     /// The header of the response that created or found the place.
-    pub(crate) header: ResponseHeader,
-    /// The key of the place.
-    pub(crate) key: Bytes,
-    /// The revision that created the key. A lower rank comes first.
-    pub(crate) rank: Revision,
+    header: ResponseHeader,
+    id: PlaceKey,
     origin: Origin,
     /// The rank of the first place at that time.
     first: Revision,
@@ -99,7 +95,7 @@ pub(crate) struct Turn {
     /// The header of the response that showed it.
     pub(crate) header: ResponseHeader,
     /// The place itself.
-    pub(crate) place: Place,
+    pub(crate) place: PlaceKey,
 }
 
 /// The reason why a place did not become the first.
@@ -242,10 +238,10 @@ impl Queues {
             Some(kv) => (Origin::Found { value: kv.value }, kv.create_revision),
             None => (Origin::Made, header.revision),
         };
+        let rank = Revision(rank);
         Ok(Place {
             header,
-            key,
-            rank: Revision(rank),
+            id: PlaceKey { key, rank },
             origin,
             first: Revision(first.create_revision),
         })
@@ -253,22 +249,22 @@ impl Queues {
 
     /// Waits until there is no older place.
     async fn turn(&self, caller: &Caller, name: &[u8], place: &Place) -> Result<ResponseHeader, QueueError> {
-        if place.first == place.rank {
+        if place.first == place.id.rank {
             return Ok(place.header);
         }
         // Only the place just before this one is watched. If all clients watched the first, each release
         // would wake all of them.
-        while let (header, Some(before)) = self.one(caller, last_before(name, place.rank)).await? {
+        while let (header, Some(before)) = self.one(caller, last_before(name, place.id.rank)).await? {
             let from = Revision(header.revision).next();
             self.deletion(&before.key, from).await;
         }
         // The place may have been lost while it waited, for example with its lease.
         let own = RangeRequest {
-            key: place.key.clone(),
+            key: place.id.key.clone(),
             ..Default::default()
         };
         match self.one(caller, own).await? {
-            (header, Some(kv)) if kv.create_revision == place.rank.0 => Ok(header),
+            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(header),
             _ => Err(QueueError::Lost),
         }
     }
@@ -325,18 +321,8 @@ impl Queues {
 pub(crate) struct PlaceKey {
     /// The key.
     pub(crate) key: Bytes,
-    /// The revision that created the key.
+    /// The revision that created the key. A lower rank comes first.
     pub(crate) rank: Revision,
-}
-
-impl Place {
-    /// The identity of the place.
-    pub(crate) fn key(&self) -> PlaceKey {
-        PlaceKey {
-            key: self.key.clone(),
-            rank: self.rank,
-        }
-    }
 }
 
 /// The outcome of an operation that requires a place to exist still.
@@ -368,16 +354,16 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
     };
     // After `Lost` there is no place left to release.
     if matches!(turn, Err(QueueError::Failed(_))) {
-        give_up(&queues, &caller, place.key()).await;
+        give_up(&queues, &caller, place.id.clone()).await;
     }
-    let (key, is_new) = (place.key(), place.origin == Origin::Made);
+    let (place, is_new) = (place.id, place.origin == Origin::Made);
     let unheard = answer.send(turn.map(|header| Turn { header, place }));
     // The caller left just as its turn came and does not know of it. Nobody would release the place before
     // its lease ends.
-    if let Err(Ok(_)) = unheard
+    if let Err(Ok(turn)) = unheard
         && is_new
     {
-        give_up(&queues, &caller, key).await;
+        give_up(&queues, &caller, turn.place).await;
     }
 }
 
@@ -391,7 +377,7 @@ async fn wait(
         && *value != entry.value
     {
         let value = entry.value.clone();
-        let set = queues.set_value(caller, place.key(), Some(entry.lease), value);
+        let set = queues.set_value(caller, place.id.clone(), Some(entry.lease), value);
         if let (_, Held::No) = set.await? {
             return Err(QueueError::Lost);
         }
