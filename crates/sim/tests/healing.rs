@@ -48,12 +48,13 @@ fn the_seeds_that_have_found_bugs_end_well() {
             6643,
             "a temporary file was left behind, and the directory was refused",
         ),
+        (9510, "old data was deleted before all of its folders were found"),
+        (24_812, "old data was deleted for room that had just been made"),
         (
-            21_118,
+            25_405,
             "the remains of an earlier cluster passed for the survivor's",
         ),
         (46_464, "a node that joined recorded the start of a copy"),
-        (54_883, "a witness deleted a full copy on its own evidence"),
     ] {
         let is_healed = run(seed, 0).marks.of_healing().any(|mark| mark == ("healed", 1));
         assert!(is_healed, "{seed}: {bug}");

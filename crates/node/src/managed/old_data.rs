@@ -91,7 +91,6 @@ impl OldData {
         if let Some(mut examined) = self.examination.take() {
             // Damage may have become known since the step, and room may have been made.
             let is_elsewhere = self.needs_answers(status)
-                && examined.has_found_all
                 && self.whole_voters(status, answers) >= 2
                 && (is_witness(status) || examined.is_short());
             let is_whole = examined.own.take().is_none_or(|own| own.damages().is_empty());
@@ -100,7 +99,10 @@ impl OldData {
                 care.not_deleted = examined.directory.forget(&examined.folders).err();
                 if care.not_deleted.is_none() {
                     care.has_deleted = std::mem::take(&mut self.exists);
-                    return;
+                    // The members may only come with the snapshot for which this has made room.
+                    if examined.has_found_all {
+                        return;
+                    }
                 }
             }
             (care.examination, self.rounds_away) = (Some(examined), Some(0));
@@ -162,7 +164,7 @@ impl Examination {
             self.records = None;
         }
         if self.folders.is_empty() {
-            self.is_replaced = has_caught_up(status);
+            (self.is_replaced, self.is_in_the_way) = (has_caught_up(status), false);
             return;
         }
         self.is_in_the_way = self.is_short();

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use quorate_raft::{
-    Config, Configuration, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
-    Stored, Term,
+    Config, Configuration, EntryId, GroupId, Index, Limits, MemberInfo, MemberKind, Node, NodeId, Session,
+    Status, Stored, Term,
 };
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
 use super::*;
+use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
-use crate::storage::StorageError;
+use crate::storage::{Identity, Snapshots, StorageError, identity};
 
 #[test]
 fn a_list_is_read_as_people_save_it() {
@@ -158,6 +159,39 @@ fn an_examination_that_hangs_is_named_and_not_begun_twice() {
     old_data.on_examined(hung.unwrap());
     let (next, causes) = round(&mut old_data);
     assert!(next.is_some() && causes.is_empty());
+}
+
+#[test]
+fn a_witness_that_has_caught_up_keeps_its_old_data_without_the_word_of_others() {
+    for (kind, is_deleted) in [(MemberKind::Full, true), (MemberKind::Witness, false)] {
+        let (mut status, disk) = (status(), MemDisk::new());
+        let info = MemberInfo {
+            kind,
+            ..MemberInfo::default()
+        };
+        let members = Configuration::clone(&status.configuration).with_info([(status.id, info)]);
+        (status.configuration, status.leader) = (Arc::new(members.unwrap()), Some(NodeId(2)));
+        let directory = Arc::new(directory(&disk));
+        fill(&disk, "set-aside/1", "old");
+        let (cluster, node, incarnation) = (ClusterId(8), NodeId(9), Incarnation(9));
+        let old = directory.folder(Path::new("set-aside/1"));
+        identity::write(
+            old.as_ref(),
+            Identity {
+                cluster,
+                node,
+                incarnation,
+            },
+        )
+        .unwrap();
+        let (mut old_data, mut care) = (old_data::OldData::new(directory, cluster, 0), Care::default());
+        old_data.tend(&status, &Answers::default(), &mut care);
+        let mut examination = care.examination.take().unwrap();
+        examination.step(&status, &Snapshots::of(Arc::new(disk)));
+        old_data.on_examined(examination);
+        old_data.tend(&status, &Answers::default(), &mut care);
+        assert_eq!(care.has_deleted, is_deleted, "{kind:?}");
+    }
 }
 
 /// Runs a process through a restore, during which this data appears. Returns whether the result is used.

@@ -149,7 +149,7 @@ pub(super) fn refuse_used(disk: &dyn Disk, directory: &str) -> Result<(), Storag
 }
 
 /// Writes the identity durably, as a whole.
-pub(super) fn write(disk: &dyn Disk, identity: Identity) -> Result<(), StorageError> {
+pub(crate) fn write(disk: &dyn Disk, identity: Identity) -> Result<(), StorageError> {
     whole_file::replace(disk, FILE, &format(identity))
 }
 
