@@ -92,7 +92,7 @@ func transactions(ctx context.Context, _ *cluster, cli *clientv3.Client, p strin
 	)
 }
 
-func historyAndCompaction(ctx context.Context, _ *cluster, cli *clientv3.Client, p string) error {
+func historyAndCompaction(ctx context.Context, c *cluster, cli *clientv3.Client, p string) error {
 	one, err := cli.Put(ctx, p+"a", "1")
 	if err != nil {
 		return err
@@ -109,8 +109,14 @@ func historyAndCompaction(ctx context.Context, _ *cluster, cli *clientv3.Client,
 	if _, err = cli.Compact(ctx, two.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
 		return err
 	}
-	_, compacted := cli.Get(ctx, p+"a", clientv3.WithRev(one.Header.Revision))
-	watched := <-cli.Watch(ctx, p+"a", clientv3.WithRev(one.Header.Revision))
+	// A watch is served from one member's state. The read makes that member catch up with the compaction.
+	member, err := connect(c.endpoints[:1])
+	if err != nil {
+		return err
+	}
+	defer member.Close()
+	_, compacted := member.Get(ctx, p+"a", clientv3.WithRev(one.Header.Revision))
+	watched := <-member.Watch(ctx, p+"a", clientv3.WithRev(one.Header.Revision))
 	return first(
 		equal("then", "1", string(then.Kvs[0].Value)),
 		equal("future", rpctypes.ErrFutureRev, future),
