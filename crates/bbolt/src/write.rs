@@ -59,9 +59,8 @@ pub enum WriteError {
 /// Writes a file of buckets, one after the other, each with its keys in order.
 #[derive(Debug)]
 pub struct Writer<W> {
-    out: W,
+    pages: Pages<W>,
     plan: Option<Plan>,
-    pages: u64,
     /// The completed buckets by name, each encoded as the value that it will have among all buckets.
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
     open: Option<(Vec<u8>, Tree)>,
@@ -84,11 +83,11 @@ impl<W: Write> Writer<W> {
         let mut writer = Self::with(out, Some(plan));
         // Both pages describe the same state. The next transaction of a program that opens the file overwrites the
         // older one.
-        writer.out.write_all(&meta_page(0, 2, plan))?;
-        writer.out.write_all(&meta_page(1, 1, plan))?;
+        writer.pages.out.write_all(&meta_page(0, 2, plan))?;
+        writer.pages.out.write_all(&meta_page(1, 1, plan))?;
         let mut free_list = page_header(FREE_LIST, PageKind::FreeList, 0, 0).to_vec();
         free_list.resize(PAGE_BYTES, 0);
-        writer.out.write_all(&free_list)?;
+        writer.pages.out.write_all(&free_list)?;
         Ok(writer)
     }
 
@@ -118,11 +117,7 @@ impl<W: Write> Writer<W> {
             return Err(WriteError::Value(value.len()));
         }
         let (_, tree) = self.open.as_mut().ok_or(WriteError::NoBucket)?;
-        let mut pages = Pages {
-            out: &mut self.out,
-            pages: &mut self.pages,
-        };
-        tree.put(&mut pages, 0, key, value)
+        tree.put(&mut self.pages, 0, key, value)
     }
 
     /// Writes the remaining pages, and returns the plan of the file.
@@ -131,24 +126,20 @@ impl<W: Write> Writer<W> {
     /// If they cannot be written, or if the file differs from what was measured.
     pub fn finish(mut self) -> Result<Plan, WriteError> {
         self.close()?;
-        let mut pages = Pages {
-            out: &mut self.out,
-            pages: &mut self.pages,
-        };
         let mut tree = Tree::default();
         for (name, bucket) in &self.buckets {
-            tree.put(&mut pages, BUCKET, name, bucket)?;
+            tree.put(&mut self.pages, BUCKET, name, bucket)?;
         }
-        let root = tree.finish(&mut pages)?;
+        let root = tree.finish(&mut self.pages)?;
         let root = match root {
             Root::Page(id) => id,
-            Root::Leaf(leaf) => pages.write(&leaf)?,
+            Root::Leaf(leaf) => self.pages.write(&leaf)?,
         };
         let plan = Plan {
             root,
-            pages: self.pages,
+            pages: self.pages.count,
         };
-        self.out.flush()?;
+        self.pages.out.flush()?;
         match self.plan {
             Some(expected) if expected != plan => Err(WriteError::Differs),
             Some(_) | None => Ok(plan),
@@ -157,9 +148,11 @@ impl<W: Write> Writer<W> {
 
     fn with(out: W, plan: Option<Plan>) -> Self {
         Self {
-            out,
+            pages: Pages {
+                out,
+                count: FREE_LIST + 1,
+            },
             plan,
-            pages: FREE_LIST + 1,
             buckets: BTreeMap::new(),
             open: None,
         }
@@ -169,17 +162,13 @@ impl<W: Write> Writer<W> {
         let Some((name, tree)) = self.open.take() else {
             return Ok(());
         };
-        let mut pages = Pages {
-            out: &mut self.out,
-            pages: &mut self.pages,
-        };
-        let bucket = match tree.finish(&mut pages)? {
+        let bucket = match tree.finish(&mut self.pages)? {
             Root::Leaf(leaf) if leaf.bytes() <= MAX_INLINE => {
                 let mut bucket = vec![0; BUCKET_HEADER];
                 leaf.encode(0, &mut bucket);
                 bucket
             }
-            Root::Leaf(leaf) => bucket_at(pages.write(&leaf)?),
+            Root::Leaf(leaf) => bucket_at(self.pages.write(&leaf)?),
             Root::Page(id) => bucket_at(id),
         };
         self.buckets.insert(name, bucket);
@@ -201,21 +190,22 @@ fn bucket_at(root: u64) -> Vec<u8> {
 }
 
 /// The output, with the number of pages written so far.
-struct Pages<'a, W> {
-    out: &'a mut W,
-    pages: &'a mut u64,
+#[derive(Debug)]
+struct Pages<W> {
+    out: W,
+    count: u64,
 }
 
-impl<W: Write> Pages<'_, W> {
+impl<W: Write> Pages<W> {
     /// Writes a page and returns its id.
     fn write(&mut self, node: &Node) -> Result<u64, WriteError> {
-        let id = *self.pages;
+        let id = self.count;
         let count = node.bytes().div_ceil(PAGE_BYTES);
         let mut bytes = Vec::with_capacity(count * PAGE_BYTES);
         node.encode(id, &mut bytes);
         bytes.resize(count * PAGE_BYTES, 0);
         self.out.write_all(&bytes)?;
-        *self.pages += count as u64;
+        self.count += count as u64;
         Ok(id)
     }
 }
@@ -237,7 +227,7 @@ enum Root {
 impl Tree {
     fn put<W: Write>(
         &mut self,
-        pages: &mut Pages<'_, W>,
+        pages: &mut Pages<W>,
         flags: u32,
         key: &[u8],
         value: &[u8],
@@ -259,7 +249,7 @@ impl Tree {
     }
 
     /// Writes the full page of a level, adds it to the level above, and begins the next page.
-    fn write_level<W: Write>(&mut self, pages: &mut Pages<'_, W>, level: usize) -> Result<(), WriteError> {
+    fn write_level<W: Write>(&mut self, pages: &mut Pages<W>, level: usize) -> Result<(), WriteError> {
         let full = std::mem::replace(&mut self.levels[level], Node::new(PageKind::Leaf));
         self.levels[level] = Node::new(full.kind);
         let child = pages.write(&full)?;
@@ -273,7 +263,7 @@ impl Tree {
         Ok(())
     }
 
-    fn finish<W: Write>(mut self, pages: &mut Pages<'_, W>) -> Result<Root, WriteError> {
+    fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> Result<Root, WriteError> {
         let mut level = 0;
         while level + 1 < self.levels.len() {
             self.write_level(pages, level)?;

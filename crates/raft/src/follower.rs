@@ -40,10 +40,7 @@ pub(crate) struct Follower {
 
 impl Follower {
     pub(crate) fn new(core: &mut Core, leader: Option<NodeId>) -> Self {
-        core.event(Event::BecameFollower {
-            term: core.term(),
-            leader,
-        });
+        note_following(core, leader);
         if let Some(leader) = leader {
             core.requests.on_leader(leader);
         }
@@ -73,10 +70,7 @@ impl Follower {
     /// The same follower in a newer term without a leader. Its election timeout keeps running: a candidate
     /// that cannot win must not hold up one that can.
     pub(crate) fn in_newer_term(&self, core: &mut Core) -> Self {
-        core.event(Event::BecameFollower {
-            term: core.term(),
-            leader: None,
-        });
+        note_following(core, None);
         Self {
             leader: None,
             verified: core.log.commit_index(),
@@ -114,10 +108,7 @@ impl Follower {
             // This node leaves the election to the others. Meanwhile it refuses requests, since the old
             // leader may be gone.
             self.leader = None;
-            core.event(Event::BecameFollower {
-                term: core.term(),
-                leader: None,
-            });
+            note_following(core, None);
         }
         if self.leader.is_none() && core.is_removed() {
             core.requests.on_removed_without_leader();
@@ -420,10 +411,7 @@ impl Follower {
         }
         if self.leader.is_none() {
             self.leader = Some(leader);
-            core.event(Event::BecameFollower {
-                term: core.term(),
-                leader: self.leader,
-            });
+            note_following(core, self.leader);
             core.requests.on_leader(leader);
         }
         core.promise.make(leader);
@@ -438,10 +426,7 @@ impl Follower {
         let to = core.log.commit_index();
         core.refuse(IncompleteLeader { leader, from, to });
         self.leader = None;
-        core.event(Event::BecameFollower {
-            term: core.term(),
-            leader: None,
-        });
+        note_following(core, None);
         Next::Stay
     }
 
@@ -528,6 +513,12 @@ impl Batch {
             }),
         );
     }
+}
+
+/// Reports that the node is a follower in its current term, of `leader` if it knows one.
+fn note_following(core: &mut Core, leader: Option<NodeId>) {
+    let term = core.term();
+    core.event(Event::BecameFollower { term, leader });
 }
 
 fn accepted(match_index: Index) -> Message {

@@ -20,7 +20,10 @@ fn one_election() -> Bounds {
 }
 
 fn check_whole(bounds: &Bounds) -> Findings {
-    let findings = explore(bounds, Flaw::None);
+    check_sound(bounds, explore(bounds, Flaw::None))
+}
+
+fn check_sound(bounds: &Bounds, findings: Findings) -> Findings {
     if let Some(counterexample) = &findings.counterexample {
         panic!("{bounds}\n{counterexample}");
     }
@@ -72,21 +75,14 @@ fn an_election_of_two_in_any_order() {
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_fetched_log_breaks_no_promise_to_a_leader_that_comes_back() {
     for bounds in Bounds::of_fetched_logs() {
-        let findings = explore_from(Start::LogToFetch, &bounds, Flaw::None);
-        if let Some(counterexample) = &findings.counterexample {
-            panic!("{bounds}\n{counterexample}");
-        }
-        assert_eq!(findings.coverage, Coverage::Whole, "{findings}");
+        check_sound(&bounds, explore_from(Start::LogToFetch, &bounds, Flaw::None));
     }
 }
 
 #[test]
 fn no_answer_about_a_log_is_sent_after_a_fetched_one_has_replaced_it() {
-    let findings = explore_from(Start::AnswerWaits, &Bounds::of_fetched_logs()[0], Flaw::None);
-    if let Some(counterexample) = &findings.counterexample {
-        panic!("{counterexample}");
-    }
-    assert_eq!(findings.coverage, Coverage::Whole, "{findings}");
+    let bounds = &Bounds::of_fetched_logs()[0];
+    check_sound(bounds, explore_from(Start::AnswerWaits, bounds, Flaw::None));
 }
 
 fn check_found(bounds: &Bounds, flaw: Flaw, wanted: Invariant) {

@@ -146,28 +146,26 @@ fn what_is_left_out_of_a_run_does_not_happen() {
     assert!(nothing.faults.is_empty(), "{nothing}");
 }
 
+fn check_kind(kind: Kind, seeds: &[u64]) {
+    let options = Options {
+        kind,
+        ..Options::default()
+    };
+    for seed in seeds {
+        check(*seed, &options);
+    }
+}
+
 /// Sessions are named by indexes, and a loss lets an index be used twice.
 #[test]
 fn clients_that_share_a_session_after_a_loss_are_excused() {
-    let options = Options {
-        kind: Kind::Forgetting,
-        ..Options::default()
-    };
-    for seed in [5_500_541, 5_500_729, 5_500_892] {
-        check(seed, &options);
-    }
+    check_kind(Kind::Forgetting, &[5_500_541, 5_500_729, 5_500_892]);
 }
 
 /// The last node that knew of an acknowledged write ended before it had stored that the entry was committed.
 #[test]
 fn who_answers_a_client_remembers_what_is_committed() {
-    let options = Options {
-        kind: Kind::Forgetting,
-        ..Options::default()
-    };
-    for seed in [5_500_086, 5_500_226, 5_500_569] {
-        check(seed, &options);
-    }
+    check_kind(Kind::Forgetting, &[5_500_086, 5_500_226, 5_500_569]);
 }
 
 /// A leader answered a write and went back to an old copy before any other node knew of the commit (ADR 0022).
@@ -184,11 +182,7 @@ fn a_commit_that_only_the_forgetting_node_knew_of_is_excused() {
 /// A segment that a recovery had shortened was taken for a reserve.
 #[test]
 fn a_full_disk_after_a_crash_stops_no_log() {
-    let options = Options {
-        kind: Kind::Disk,
-        ..Options::default()
-    };
-    check(8_800_004, &options);
+    check_kind(Kind::Disk, &[8_800_004]);
 }
 
 fn check_scenario(scenario: Scenario, seeds: &[u64]) {

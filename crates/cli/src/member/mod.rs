@@ -9,13 +9,15 @@ mod cluster;
 mod replace;
 mod show;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use cluster::{Cluster, NewMember};
 pub(crate) use cluster::{certificate_flags, guessed_client_url};
 use quorate_ctl::endpoint::TlsFlags;
 use quorate_ctl::{ClusterFlags, output};
 use quorate_server::Url;
 use std::path::PathBuf;
+
+use crate::snapshot::Output;
 
 /// The arguments of `quorate member`.
 #[derive(Args)]
@@ -116,15 +118,6 @@ impl New {
         member.asks_for_certificates = tls.has_certificate();
         member
     }
-}
-
-/// The format of the result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
-    /// For people
-    Text,
-    /// One JSON object
-    Json,
 }
 
 /// Shows or changes the members.

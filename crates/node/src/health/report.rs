@@ -12,6 +12,7 @@ use prost::Message as _;
 use quorate_raft::{Index, NodeId};
 
 use super::finding::{Cause, Effect, Finding};
+use crate::clock::micros;
 use crate::codec::DecodeError;
 use crate::supervisor::Program;
 
@@ -229,10 +230,6 @@ impl From<WireFinding> for Finding {
 fn printable(text: &str) -> String {
     let characters = text.chars().filter(|character| !character.is_control());
     characters.take(MAX_DETAIL_CHARACTERS).collect()
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 const VERSION: u8 = 1;

@@ -48,6 +48,7 @@ pub use record::EncodedState;
 pub use stamp::without_stamp;
 pub use time::ClusterClock;
 
+use crate::clock::micros;
 use crate::machine::ApplyError;
 
 /// The supervisor of a machine, as the [`Applier`](crate::apply::Applier) sees it.
@@ -133,10 +134,6 @@ impl fmt::Debug for ReadBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ReadBack")
     }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// The members as "n1, n2".

@@ -11,7 +11,7 @@ use quorate_kv::{Command, DeferredReads, ReadTxn, Response as Applied, Revision}
 use tonic::{Request, Response, Status};
 
 use crate::auth::{Session, session};
-use crate::budget::{Account, Charge, Share, account};
+use crate::budget::{Charge, Share, account};
 use crate::keyspace::machine::{Answer, Query};
 use crate::node::{Node, answer};
 use crate::pages::verdict;
@@ -78,13 +78,7 @@ impl Kv {
         let session = session(&request);
         let is_serializable = IsSerializable::from(request.get_ref().serializable);
         let charge = match has_many_keys(request.get_ref()) {
-            true => Some(
-                Box::pin(reserve_keys(
-                    account(request.extensions()),
-                    request.get_ref().encoded_len(),
-                ))
-                .await,
-            ),
+            true => Some(Box::pin(reserve_keys(&request)).await),
             false => None,
         };
         let range = &Arc::new(translate::range(request.into_inner())?);
@@ -143,13 +137,7 @@ impl Kv {
     pub(crate) async fn txn(&self, request: Request<pb::TxnRequest>) -> Answered<pb::TxnResponse> {
         let session = session(&request);
         let charge = match ranges(request.get_ref()).flatten().any(has_many_keys) {
-            true => Some(
-                Box::pin(reserve_keys(
-                    account(request.extensions()),
-                    request.get_ref().encoded_len(),
-                ))
-                .await,
-            ),
+            true => Some(Box::pin(reserve_keys(&request)).await),
             false => None,
         };
         let request = request.into_inner();
@@ -222,8 +210,9 @@ fn has_many_keys(range: &pb::RangeRequest) -> bool {
 }
 
 /// Waits for the memory of the keys that the keyspace may return at once.
-async fn reserve_keys(account: &Arc<Account>, request_bytes: usize) -> Charge {
-    match request_bytes < SMALL_REQUEST {
+async fn reserve_keys(request: &Request<impl Message>) -> Charge {
+    let account = account(request.extensions());
+    match request.get_ref().encoded_len() < SMALL_REQUEST {
         true => account.reserve(Share::Requests, KEYS_BYTES).await,
         // A large request holds a part of this share already, so it must not wait for it again.
         false => account.charge(Share::Requests, KEYS_BYTES),

@@ -30,12 +30,7 @@ async fn it_is_turned_on_and_off_as_in_etcd() {
 
     check_error(nobody.try_put("k").await, EtcdError::UserEmpty);
     check_error(nobody.count("k", "").await, EtcdError::UserEmpty);
-    let status = nobody
-        .auth
-        .auth_status(AuthStatusRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let status = nobody.auth_status().await;
     assert!(status.enabled && status.auth_revision > 1, "{status:?}");
 
     let mut root = cluster.user(0, "root").await;

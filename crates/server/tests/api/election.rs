@@ -80,9 +80,7 @@ fn check_text<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
 
 #[tokio::test]
 async fn a_candidate_leads_proclaims_and_resigns() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 0xa1).await;
+    let (cluster, mut client) = Cluster::start_with_leases(3, &[0xa1]).await;
     let leader = win(&cluster, 0xa1, "one").await;
     assert_eq!(
         (leader.name.as_ref(), leader.key.as_ref(), leader.lease),
@@ -114,11 +112,7 @@ async fn a_candidate_leads_proclaims_and_resigns() {
 
 #[tokio::test]
 async fn candidates_lead_in_turn() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
-    for lease in 1..=3 {
-        client.grant(100, lease).await;
-    }
+    let (cluster, mut client) = Cluster::start_with_leases(3, &[1, 2, 3]).await;
     let first = win(&cluster, 1, "one").await;
     let second = campaign(&cluster, 1, 2, "two");
     candidates(&mut client, &["e/1", "e/2"]).await;
@@ -149,10 +143,7 @@ async fn an_old_leader_cannot_speak_for_its_successor_under_the_same_key() {
 
 #[tokio::test]
 async fn observers_see_every_leader_and_what_it_proclaims() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 1).await;
-    client.grant(100, 2).await;
+    let (cluster, mut client) = Cluster::start_with_leases(3, &[1, 2]).await;
     let early = elections(&cluster, 2).observe(name()).await.unwrap();
     let mut early = early.into_inner();
     let first = win(&cluster, 1, "one").await;
@@ -199,10 +190,7 @@ async fn observers_miss_nothing_that_happens_at_once() {
 
 #[tokio::test]
 async fn a_candidate_that_goes_away_leaves_the_election() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 1).await;
-    client.grant(100, 2).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1, 2]).await;
     win(&cluster, 1, "one").await;
     let gone = campaign(&cluster, 0, 2, "two");
     candidates(&mut client, &["e/1", "e/2"]).await;
@@ -212,10 +200,7 @@ async fn a_candidate_that_goes_away_leaves_the_election() {
 
 #[tokio::test]
 async fn a_candidate_whose_lease_has_ended_is_told() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 1).await;
-    client.grant(100, 2).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1, 2]).await;
     let first = win(&cluster, 1, "one").await;
     let lost = campaign(&cluster, 0, 2, "two");
     candidates(&mut client, &["e/1", "e/2"]).await;

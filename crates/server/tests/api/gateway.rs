@@ -474,10 +474,7 @@ async fn headers_become_metadata() {
 
 #[tokio::test]
 async fn a_waiter_that_goes_away_leaves_the_queue() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 7).await;
-    client.grant(100, 8).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[7, 8]).await;
     ok(&cluster, "/v3/lock/lock", json!({"name": "bA==", "lease": 7})).await;
     let mut waiting = Connection::open(&cluster).await;
     let lock = json!({"name": "bA==", "lease": 8}).to_string();

@@ -37,6 +37,16 @@ impl Cluster {
         Cluster::start_with(size, |_| {}).await
     }
 
+    /// Starts a cluster, and grants leases of 100 seconds through a client of its first member.
+    pub(crate) async fn start_with_leases(size: usize, ids: &[i64]) -> (Cluster, Client) {
+        let cluster = Cluster::start(size).await;
+        let mut client = cluster.client(0);
+        for id in ids {
+            client.grant(100, *id).await;
+        }
+        (cluster, client)
+    }
+
     /// Starts members with configurations changed by `change`.
     pub(crate) async fn start_with(size: usize, change: impl Fn(&mut ServerConfig)) -> Cluster {
         let dir = Scratch::new();
@@ -431,6 +441,11 @@ impl Client {
 
     pub(crate) async fn status(&mut self) -> StatusResponse {
         let response = self.maintenance.status(StatusRequest {});
+        response.await.unwrap().into_inner()
+    }
+
+    pub(crate) async fn auth_status(&mut self) -> AuthStatusResponse {
+        let response = self.auth.auth_status(AuthStatusRequest {});
         response.await.unwrap().into_inner()
     }
 

@@ -44,9 +44,7 @@ async fn queue(client: &mut Client, expected: &[&str]) {
 
 #[tokio::test]
 async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 0xabc).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[0xabc]).await;
     let mut service = locks(&cluster, 0);
     let mut lock = async || service.lock(request("l", 0xabc)).await.unwrap().into_inner();
     let locked = lock().await;
@@ -154,11 +152,7 @@ async fn a_lock_without_a_lease_gets_one() {
 
 #[tokio::test]
 async fn a_waiter_that_goes_away_leaves_the_queue() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
-    for lease in 1..=3 {
-        client.grant(100, lease).await;
-    }
+    let (cluster, mut client) = Cluster::start_with_leases(3, &[1, 2, 3]).await;
     let first = wait(&cluster, 0, 1).await.unwrap().unwrap();
     let gone = wait(&cluster, 1, 2);
     queue(&mut client, &["l/1", "l/2"]).await;
@@ -172,9 +166,7 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
 
 #[tokio::test]
 async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 1).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1]).await;
     wait(&cluster, 0, 1).await.unwrap().unwrap();
     // The calls are cancelled at various points of their progress.
     for (lease, micros) in (2..32).zip((0..).step_by(300)) {
@@ -191,10 +183,7 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
 
 #[tokio::test]
 async fn a_waiter_whose_lease_has_ended_is_told() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    client.grant(100, 1).await;
-    client.grant(100, 2).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1, 2]).await;
     let first = wait(&cluster, 0, 1).await.unwrap().unwrap();
     let waiter = wait(&cluster, 0, 2);
     queue(&mut client, &["l/1", "l/2"]).await;

@@ -242,12 +242,7 @@ async fn there_is_no_version_to_go_back_to() {
 async fn what_is_not_served_says_so() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.client(0);
-    let status = client
-        .auth
-        .auth_status(AuthStatusRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let status = client.auth_status().await;
     assert!(!status.enabled);
     check_error(client.log_in("root", "x").await, EtcdError::AuthNotEnabled);
 }

@@ -105,6 +105,14 @@ impl Stream {
     }
 }
 
+/// A cluster of one member, a client of it, and a stream of that client.
+async fn start_with_stream() -> (Cluster, Client, Stream) {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(0);
+    let stream = Stream::open(&mut client).await;
+    (cluster, client, stream)
+}
+
 #[tokio::test]
 async fn a_watcher_sees_what_comes_after_it() {
     let cluster = Cluster::start(1).await;
@@ -120,9 +128,7 @@ async fn a_watcher_sees_what_comes_after_it() {
 
 #[tokio::test]
 async fn a_watcher_outlives_the_requests_of_its_stream() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (cluster, mut client, mut stream) = start_with_stream().await;
     stream.create(watch("a", "")).await;
     stream.requests.close_channel();
     // By the time of the first event, the server has long seen the end of the requests.
@@ -162,9 +168,7 @@ async fn a_watcher_from_the_past_misses_nothing() {
 
 #[tokio::test]
 async fn a_watcher_of_the_future_waits_for_it() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     stream.create(watch_from("a", "", 4)).await;
     for value in ["2", "3", "4"] {
         client.put("a", value).await;
@@ -174,9 +178,7 @@ async fn a_watcher_of_the_future_waits_for_it() {
 
 #[tokio::test]
 async fn events_carry_the_value_before_if_asked() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     let request = WatchCreateRequest {
         prev_kv: true,
         ..watch("a", "")
@@ -195,9 +197,7 @@ async fn events_carry_the_value_before_if_asked() {
 
 #[tokio::test]
 async fn filters_leave_kinds_of_events_out() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     let request = WatchCreateRequest {
         filters: vec![FilterType::Noput.into()],
         ..watch("a", "")
@@ -210,9 +210,7 @@ async fn filters_leave_kinds_of_events_out() {
 
 #[tokio::test]
 async fn a_transaction_arrives_whole() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     stream.create(watch("", "\0")).await;
 
     let txn = txn_of(vec![put_op("b", "1"), put_op("a", "1")]);
@@ -246,9 +244,7 @@ async fn a_watcher_of_compacted_history_is_canceled_with_the_revision() {
 
 #[tokio::test]
 async fn what_cannot_be_watched_is_created_and_canceled_with_a_reason() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, _client, mut stream) = start_with_stream().await;
     let same_id = WatchCreateRequest {
         watch_id: 5,
         ..watch("a", "")
@@ -270,9 +266,7 @@ async fn what_cannot_be_watched_is_created_and_canceled_with_a_reason() {
 
 #[tokio::test]
 async fn a_canceled_watcher_says_so_and_is_silent() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     let gone = stream.create(watch("a", "")).await;
     let kept = stream.create(watch("b", "")).await;
     for watch_id in [99, gone] {
@@ -289,9 +283,7 @@ async fn a_canceled_watcher_says_so_and_is_silent() {
 
 #[tokio::test]
 async fn progress_is_told_when_asked() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut stream = Stream::open(&mut client).await;
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
     stream.create(watch("a", "")).await;
     let revision = client.put("b", "1").await;
     stream.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));

@@ -80,6 +80,13 @@ impl Transfers {
     pub(super) fn sender_of(&self, id: TransferId) -> Option<NodeId> {
         Some(self.senders.get(&id)?.from.0)
     }
+
+    /// A stream that has not broken, and the transfer that it carries.
+    fn stream(&mut self, id: PipeId) -> (&mut Pipe, &mut Transfer) {
+        let pipe = self.pipes.get_mut(&id).expect("a frame is sent on a stream");
+        let transfer = self.senders.get_mut(&pipe.transfer);
+        (pipe, transfer.expect("a stream has a sender"))
+    }
 }
 
 impl World {
@@ -303,16 +310,7 @@ impl World {
     }
 
     fn mark_frame(&mut self, id: PipeId, frame: &Frame) {
-        let pipe = self
-            .transfers
-            .pipes
-            .get_mut(&id)
-            .expect("a frame is sent on a stream");
-        let transfer = self
-            .transfers
-            .senders
-            .get_mut(&pipe.transfer)
-            .expect("a stream has a sender");
+        let (pipe, transfer) = self.transfers.stream(id);
         if let Frame::ListOffer(_) = frame {
             pipe.mark = Some(if transfer.has_answered {
                 Mark::ListResumed
@@ -326,17 +324,7 @@ impl World {
     }
 
     fn send_frame(&mut self, id: PipeId, end: End, frame: &Frame) {
-        let pipe = self
-            .transfers
-            .pipes
-            .get_mut(&id)
-            .expect("a frame is sent on a stream");
-        let rng = &mut self
-            .transfers
-            .senders
-            .get_mut(&pipe.transfer)
-            .expect("a stream has a sender")
-            .rng;
+        let (pipe, Transfer { rng, .. }) = self.transfers.stream(id);
         let (from, to) = match end {
             End::Receiver => (pipe.from, pipe.to.0),
             End::Sender => (pipe.to.0, pipe.from),
