@@ -3,8 +3,8 @@
 //! - The bugs are in a copy of the workspace only: `cargo run -p xtask -- mutants` makes it and runs this crate there.
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
 //! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
-//!   so that no bug is easier to find than another. Bugs of the keyspace are looked for in the one kind that runs it,
-//!   and those of limping, of space and of managed members in their scenarios.
+//!   so that no bug is easier to find than another. Bugs of the keyspace, of limping, of space and of managed members
+//!   are looked for in the profiles for these.
 
 #![forbid(unsafe_code)]
 
@@ -12,8 +12,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_mutants::{Area, Mutant, Switch};
+use quorate_node::StateMachine;
 use quorate_sim::model::{Bounds, Counterexample, Flaw, Start, explore_from};
-use quorate_sim::{Failure, Kind, Options, Report, Scenario, Time};
+use quorate_sim::{Failure, Kind, Options, Report, Scenario, Simulation, Time};
+use serde::{Deserialize, Serialize};
 
 /// The result of the search for a bug.
 #[derive(Debug)]
@@ -81,6 +83,29 @@ pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
         .find_map(|bounds| explore_from(start, bounds, Flaw::None).counterexample)
 }
 
+/// Looks for the bug in the cluster's time with the seeds of a [`Simulation`], because only users' machines have that
+/// time. Returns `None` for all other bugs.
+#[must_use]
+pub fn hunt_in_machine(mutant: Mutant) -> Option<quorate_sim::Counterexample> {
+    let _switch = (mutant == Mutant::M146).then(|| Switch::on(mutant))?;
+    Simulation::<Idle>::new(|_, _| ()).try_run().err()
+}
+
+/// A machine that can have no bug of its own.
+#[derive(Default, Serialize, Deserialize)]
+struct Idle;
+
+impl StateMachine for Idle {
+    type Command = ();
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
+}
+
 /// Runs `seed` with `mutant` switched on; if that fails, also without.
 #[must_use]
 pub fn try_seed(mutant: Mutant, seed: u64, options: &Options) -> Verdict {
@@ -112,12 +137,13 @@ fn scenario(area: Area) -> Scenario {
 
 /// The options with which `quorate sim run` runs `seed`.
 fn options(mutant: Mutant, seed: u64) -> Options {
+    let kind = match mutant.area() {
+        Area::Keyspace => Kind::Keyspace,
+        Area::Limping | Area::Space | Area::Healing => Kind::default(),
+        Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client => Kind::of_seed(seed),
+    };
     Options {
-        kind: if mutant.area() == Area::Keyspace {
-            Kind::Keyspace
-        } else {
-            Kind::of_seed(seed)
-        },
+        kind,
         ..Options::default()
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn to_text(ended: &[SearchResult]) -> String {
 fn row(ended: &SearchResult) -> [String; 7] {
     let hunt = &ended.hunt;
     let caught = hunt.caught.as_deref();
-    let no_seed = if ended.finding().is_some() { "model" } else { "-" };
+    let no_seed = if ended.finding().is_some() { "other" } else { "-" };
     [
         hunt.mutant.to_string(),
         caught.map_or(no_seed.to_owned(), |failure| failure.seed.to_string()),

@@ -3,9 +3,8 @@
 use crate::{Options, Output, report};
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_hunt::{Hunt, hunt, hunt_in_model};
+use quorate_hunt::{Hunt, hunt, hunt_in_machine, hunt_in_model};
 use quorate_mutants::Mutant;
-use quorate_sim::model::Counterexample;
 use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -17,8 +16,8 @@ use std::time::{Duration, Instant};
 /// A search that has ended, and how long it took.
 pub(super) struct SearchResult {
     pub(super) hunt: Hunt,
-    /// The finding of the exhaustive model. No seed is tried if there is one.
-    in_model: Option<Counterexample>,
+    /// The invariant and the details that the exhaustive model or a `Simulation` has found. No profile is tried then.
+    elsewhere: Option<(String, String)>,
     pub(super) took: Duration,
 }
 
@@ -30,10 +29,8 @@ impl SearchResult {
             .caught
             .as_ref()
             .map(|failure| (failure.broken(), &*failure.detail));
-        by_seed.or(self
-            .in_model
-            .as_ref()
-            .map(|found| (found.invariant.to_string(), &*found.detail)))
+        let elsewhere = self.elsewhere.as_ref();
+        by_seed.or(elsewhere.map(|(invariant, detail)| (invariant.clone(), &**detail)))
     }
 }
 
@@ -74,11 +71,17 @@ fn hunt_all(mutants: &[Mutant], seeds: &Range<u64>) -> Vec<SearchResult> {
             scope.spawn(move || {
                 while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::SeqCst)) {
                     let started = Instant::now();
-                    let in_model = hunt_in_model(*mutant);
-                    let hunt = hunt(*mutant, if in_model.is_some() { 0..0 } else { seeds.clone() });
+                    let in_model = hunt_in_model(*mutant).map(|it| (it.invariant.to_string(), it.detail));
+                    let in_machine = hunt_in_machine(*mutant).map(|it| ("one time".to_owned(), it.problem));
+                    let elsewhere = in_model.or(in_machine);
+                    let hunt = hunt(*mutant, if elsewhere.is_some() { 0..0 } else { seeds.clone() });
                     let took = started.elapsed();
                     // This fails only if the receiver has gone, when the program ends.
-                    let _ = sender.send(SearchResult { hunt, in_model, took });
+                    let _ = sender.send(SearchResult {
+                        hunt,
+                        elsewhere,
+                        took,
+                    });
                 }
             });
         }

@@ -3,7 +3,7 @@
 //!
 //! A panic of the code under test is a finding here, so its output is expected.
 
-use quorate_hunt::{hunt, hunt_in_model};
+use quorate_hunt::{hunt, hunt_in_machine, hunt_in_model};
 use quorate_mutants::{Area, Mutant};
 
 fn check_caught(mutant: Mutant) {
@@ -88,6 +88,12 @@ fn leaders_that_count_on_replaced_entries_are_found() {
 #[test]
 fn answers_about_a_replaced_log_are_found() {
     check_found_in_model(Mutant::M83);
+}
+
+#[test]
+fn a_time_that_follows_one_clock_is_found() {
+    let found = hunt_in_machine(Mutant::M146).expect("a seed finds it");
+    assert!(found.problem.contains("follows one wrong clock"), "{found}");
 }
 
 const MOST_SEEDS: u64 = 40;

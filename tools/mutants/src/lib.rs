@@ -193,6 +193,9 @@ mutants! {
     M141 Keyspace "A start removes segments before the name of the newest snapshot is durable.";
     M142 Healing "A member moves to whichever listed address a copy of its directory answers at.";
     M143 Healing "A member without a leader goes on although the survivor of its cluster has refused it.";
+    M144 Healing "A directory is retired although its log has the last entry that it has acknowledged.";
+    M145 Healing "A survivor begins a new cluster although its log does not end where the line says.";
+    M146 Client "The clock that is furthest ahead is the cluster's time.";
 }
 
 impl fmt::Display for Mutant {

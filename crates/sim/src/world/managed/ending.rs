@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Next, Recovery, Wait};
+use quorate_node::managed::{Backup, Next, Recovery};
 use quorate_node::storage::KnownPeers;
 use quorate_raft::{EntryId, Index, MemberKind, RoleKind, Stage, Status};
 use quorate_wal::Folder;
@@ -218,16 +218,7 @@ impl World {
 
     /// Deletes a line whose survivor has lost its data, and for which the others wait. True if there was one.
     fn take_back_line(&mut self, subject: Option<ClusterId>) -> bool {
-        let is_held = |host: usize| {
-            self.node(host).is_none()
-                && self.host(host).lifecycle.is_some()
-                && self.host(host).list.recovery().is_some()
-                && self
-                    .host(host)
-                    .volume
-                    .data()
-                    .is_some_and(|data| data.condition < Condition::Refused)
-        };
+        let is_held = |host: usize| self.is_told(host, "delete the line");
         let line = self
             .managed
             .person
@@ -277,9 +268,7 @@ impl World {
     /// Gives up the unlisted remains of a lost cluster, if their calls keep the listed ones waiting. True if they do.
     fn stop_callers(&mut self) -> bool {
         let listed = Vec::from_iter(self.listed_hosts());
-        let is_expected = listed
-            .iter()
-            .any(|host| matches!(self.wait_of(*host), Some(Wait::Expected(_))));
+        let is_expected = listed.iter().any(|host| self.is_told(*host, "or stop them"));
         let callers = self
             .hosts()
             .filter(|host| is_expected && !listed.contains(host) && self.node(*host).is_some());
@@ -294,6 +283,13 @@ impl World {
         let callers = Vec::from_iter(callers.filter(dials_listed));
         callers.iter().for_each(|host| self.empty(*host));
         !callers.is_empty()
+    }
+
+    /// True if a process waits, and gives this advice in its log and as the reason why it is not ready.
+    fn is_told(&self, host: usize, advice: &str) -> bool {
+        let own = self.host(host);
+        let reason = own.lifecycle.as_ref().and_then(|it| it.waiting(&own.list));
+        reason.is_some_and(|it| it.contains(advice))
     }
 
     fn empty(&mut self, host: usize) {
@@ -319,11 +315,8 @@ impl World {
             .recovery()
             .map(|recovery| recovery.cluster);
         let reports = |host: usize| {
-            let own = self.host(host);
-            // The health of a process without a node is the reason why it is not ready.
-            let reason = own.lifecycle.as_ref().and_then(|it| it.waiting(&own.list));
-            own.peers.as_ref().is_some_and(|it| it.reports_other_cluster)
-                || reason.is_some_and(|it| it.contains("was named as the survivor"))
+            let peers = self.host(host).peers.as_ref();
+            peers.is_some_and(|it| it.reports_other_cluster) || self.is_told(host, "To join the new one")
         };
         let is_other = |host: &usize| {
             let newest = self.host(*host).volume.all().next_back();

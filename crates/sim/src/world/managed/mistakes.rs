@@ -192,5 +192,9 @@ impl World {
                 self.crash(other, off);
             }
         }
+        // Only the line stops the others if the survivor is silent when they return.
+        if !is_late && rng.coin() {
+            self.later(off, Event::Silence(host, lasts));
+        }
     }
 }

@@ -109,6 +109,8 @@ pub(super) enum Event {
     List(usize, u64, Arc<Wanted>),
     /// A strike aims at a host that has just taken a step.
     Ambush(usize),
+    /// A host is switched off for this time.
+    Silence(usize, Duration),
     /// The real disk of a host is mounted, or its copy is stopped.
     Undo(usize),
     /// The state after the faults is examined.
@@ -161,7 +163,8 @@ impl World {
             Event::At(host, _, Local::Question(address)) => self.on_question(host, address),
             Event::At(host, _, Local::Decide) => return self.decide(host),
             Event::List(host, edition, list) => self.on_list(host, edition, list),
-            Event::Ambush(_) if self.are_faults_over() => {}
+            Event::Ambush(_) | Event::Silence(..) if self.are_faults_over() => {}
+            Event::Silence(host, lasts) => self.crash(host, lasts),
             Event::Ambush(host) => return self.strike_near(Some(machine(host))),
             Event::Undo(host) => return self.undo(host),
             Event::Review => return self.review(),
