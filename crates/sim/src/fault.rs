@@ -241,11 +241,7 @@ impl FromStr for Fault {
     type Err = UnknownName;
 
     fn from_str(text: &str) -> Result<Self, UnknownName> {
-        let all: Vec<Self> = Self::ALL
-            .into_iter()
-            .chain(Self::FORGETTING)
-            .chain(Self::SEGMENTS)
-            .collect();
+        let all = [&Self::ALL[..], &Self::FORGETTING, &Self::SEGMENTS].concat();
         name::find("fault", text, &all)
     }
 }
@@ -256,11 +252,7 @@ mod tests {
 
     #[test]
     fn every_fault_is_known_by_its_name() {
-        for fault in Fault::ALL
-            .into_iter()
-            .chain(Fault::FORGETTING)
-            .chain(Fault::SEGMENTS)
-        {
+        for fault in [&Fault::ALL[..], &Fault::FORGETTING, &Fault::SEGMENTS].concat() {
             assert_eq!(fault.to_string().parse(), Ok(fault));
         }
         let error = "dropp".parse::<Fault>().unwrap_err().to_string();

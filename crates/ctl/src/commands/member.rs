@@ -84,12 +84,8 @@ impl Members {
                 let id = member_id(words)?;
                 let remove = async |service| cluster(service).member_remove(MemberRemoveRequest { id }).await;
                 let response = client.ask(Idempotency::NotIdempotent, remove).await?;
-                let done = Done::new(
-                    &response,
-                    response.header,
-                    changed(id, "removed from", response.header),
-                );
-                printer.print(&done.with_members(&response.members))
+                let line = changed(id, "removed from", response.header);
+                printer.print(&Done::new(&response, response.header, line).with_members(&response.members))
             }
             Self::Update { words, peer_urls } => {
                 let id = member_id(words)?;
@@ -99,24 +95,16 @@ impl Members {
                 };
                 let update = async |service| cluster(service).member_update(request.clone()).await;
                 let response = client.ask(Idempotency::NotIdempotent, update).await?;
-                let done = Done::new(
-                    &response,
-                    response.header,
-                    changed(id, "updated in", response.header),
-                );
-                printer.print(&done.with_members(&response.members))
+                let line = changed(id, "updated in", response.header);
+                printer.print(&Done::new(&response, response.header, line).with_members(&response.members))
             }
             Self::Promote { words } => {
                 let id = member_id(words)?;
                 let promote =
                     async |service| cluster(service).member_promote(MemberPromoteRequest { id }).await;
                 let response = client.ask(Idempotency::NotIdempotent, promote).await?;
-                let done = Done::new(
-                    &response,
-                    response.header,
-                    changed(id, "promoted in", response.header),
-                );
-                printer.print(&done.with_members(&response.members))
+                let line = changed(id, "promoted in", response.header);
+                printer.print(&Done::new(&response, response.header, line).with_members(&response.members))
             }
         }
     }
