@@ -115,18 +115,14 @@ impl World {
             present.filter(|data| data.cluster == cluster && data.condition == Condition::Sound),
         );
         let full = || sound.iter().filter(|data| data.kind == MemberKind::Full);
-        // A candidate can fetch the log of any full member that it knows, and then needs the votes of those that have no more.
+        // A candidate can fetch the log of any full member, and then needs the votes of those that have no more.
         full().any(|best| {
             let agrees = |node| {
                 sound
                     .iter()
                     .any(|data| data.node == node && data.last <= best.last)
             };
-            best.members.has_quorum(agrees)
-                && full().any(|data| {
-                    best.members.is_voter(data.node)
-                        && (data.node == best.node || data.members.is_member(best.node))
-                })
+            best.members.has_quorum(agrees) && full().any(|data| best.members.is_voter(data.node))
         })
     }
 
