@@ -6,7 +6,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from processes import CLIENT_PORT, PEER_PORT, Failure, Node, Skipped, encode
+from processes import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Node, Skipped, encode
 from steps import WATCH_SECONDS, Trial, recover_from, return_volume, take_volume
 
 FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
@@ -176,7 +176,7 @@ def on_anothers_copy(trial: Trial) -> None:
         trial.cluster.start(victim)
         # A member logs one cause only once a minute.
         if victim is nodes[0]:
-            wait_for_log(trial, source, f"lists {victim.name}, which runs on a copy of the data of {source.name}")
+            wait_for_log(trial, source, f"lists {victim.name}, which runs on the directory of {source.name}")
         trial.cluster.pause(3)
         trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/beside {victim.name}", b"copy"))
         victim.kill()
@@ -196,6 +196,71 @@ def unmanaged_put_back(trial: Trial) -> None:
     """As two-put-back, without a file of members."""
     trial.cluster.is_managed = False
     two_put_back(trial)
+
+
+def mistyped_update(trial: Trial) -> None:
+    """Without a file, `member update` gives every member a wrong port. Writes go on, and so it can be corrected."""
+    trial.cluster.is_managed = False
+    nodes, ids = trial.begin()
+
+    def update(node: Node, port: int) -> None:
+        body = {"ID": ids[node.name], "peerURLs": [f"http://{node.host}:{port}"]}
+        trial.cluster.call(nodes[0], "cluster/member/update", body)
+
+    for node in nodes:
+        update(node, CLIENT_PORT)
+    for node in nodes:
+        wait_for_log(trial, node, "cause=address_differs")
+    trial.writer.progress()
+    update(nodes[0], PEER_PORT)
+    # The connections end. Only the flags then tell the first member where the others are.
+    restart_all(trial, nodes[1:])
+    trial.writer.progress()
+    for node in nodes[1:]:
+        update(node, PEER_PORT)
+    trial.healed(ids, [])
+    # A member that also answers at its new address is dialed there without a restart.
+    trial.relays.serve(nodes[2])
+    update(nodes[2], RELAY_PORT)
+    wait_for_log(trial, nodes[0], "answers at its new address")
+    # A true move is announced in the same way, while the member still answers at its old address.
+    mover = nodes[1]
+    mover.host = f"{trial.cluster.network}.100"
+    update(mover, PEER_PORT)
+    trial.cluster.pause(WATCH_SECONDS)
+    trial.cluster.write_file(nodes)
+    restart_all(trial, [mover])
+    trial.healed(ids, [])
+
+
+def deleted_files(trial: Trial) -> None:
+    """One running member loses its log, and another all but a file that it writes again. Health names both."""
+    nodes, ids = trial.begin()
+    for victim, pattern in zip(nodes, ("wal/0*.wal", "**/*"), strict=False):
+        victim.send(signal.SIGSTOP)
+        for path in sorted(victim.data.glob(pattern), reverse=True):
+            if path.is_dir():
+                path.rmdir()
+            elif path.name != "PROGRESS":
+                path.unlink()
+        victim.send(signal.SIGCONT)
+        wait_for_log(trial, victim, "cause=files_deleted")
+        restart_all(trial, [victim])
+        ids = trial.healed(ids, [victim])
+
+
+def wrong_name_or_kind(trial: Trial) -> None:
+    """One member is started under another's name, and a second one is listed as a witness by accident."""
+    (first, second, third), ids = trial.begin()
+    name, first.name = first.name, third.name
+    restart_all(trial, [first])
+    second.write_file(trial.cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
+    wait_for_log(trial, first, "started under another name")
+    wait_for_log(trial, second, "is listed as a witness")
+    first.name = name
+    second.write_file(trial.cluster.text)
+    restart_all(trial, [first])
+    trial.healed(ids, [])
 
 
 def half_full(trial: Trial) -> None:
@@ -301,7 +366,10 @@ def old_majority_without_line(trial: Trial) -> None:
     trial.cluster.start(survivor)
     for node in lost:
         wait_for_log(trial, node, "was named as the survivor of the cluster")
-        node.write_file(trial.cluster.text)
+    # One gets the line, and the other follows the advice in its log.
+    lost[0].write_file(trial.cluster.text)
+    take_volume(lost[1])
+    trial.cluster.start(lost[1])
     trial.cluster.settle()
 
 

@@ -286,6 +286,7 @@ SCENARIOS: dict[str, Callable[[Trial], None]] = {
         *(careless.wrong_port, careless.cut_off_file, careless.empty_and_alone, careless.copies_elsewhere),
         *(careless.all_move, careless.two_put_back, careless.renamed, careless.half_full, careless.last_good_value),
         *(careless.old_majority, careless.survivor_put_back, careless.unmanaged_copies, careless.unmanaged_put_back),
-        *(careless.on_anothers_copy, careless.old_majority_without_line),
+        *(careless.on_anothers_copy, careless.old_majority_without_line, careless.mistyped_update),
+        *(careless.deleted_files, careless.wrong_name_or_kind),
     )
 }

@@ -5,6 +5,7 @@
 //! - A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
 //!   entries that name it. So a node that may be behind also admits the *later members* that its peers know.
 //! - A managed member that has [moved](crate::managed::Keeper::moved) is dialed at its new address.
+//! - A node without a majority also tries the addresses in its settings, because no leader could correct the log's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,6 +133,13 @@ impl Roster {
         &self.contacts
     }
 
+    /// The contact of `node` in the settings, if that is worth a try. The handshake shows whether it is that member.
+    pub fn fallback(&self, node: NodeId, is_connected: impl Fn(NodeId) -> bool) -> Option<&Contact> {
+        self.settings
+            .get(&node)
+            .filter(|_| !self.has_quorum(is_connected))
+    }
+
     /// The same members, each with its kind.
     pub fn kinds(&self) -> Vec<(NodeId, MemberKind)> {
         Vec::from_iter(
@@ -210,14 +218,15 @@ fn contact(node: NodeId, configuration: &Configuration, settings: Option<&Contac
 /// True if another member has the address of `node`: one of them is about to take the other's place.
 #[must_use]
 pub fn shares_address(members: &Configuration, node: NodeId) -> bool {
-    let address = |node| {
-        MemberContext::of(&members.info(node))
-            .addresses
-            .into_iter()
-            .next()
-    };
+    let address = |node| address_of(members, node);
     let is_there = |other: NodeId| other != node && address(other) == address(node);
     address(node).is_some() && members.members().into_iter().any(is_there)
+}
+
+/// The address of a member according to the configuration.
+pub(crate) fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
+    let MemberContext { addresses, .. } = MemberContext::of(&members.info(node));
+    addresses.into_iter().next()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Repair instructions for a member whose data cannot be used, as commands that can be copied.
 //!
-//! - If there are other members, they have all the data, and the damaged member is replaced by a new one at
-//!   the same address.
+//! - If there are other members, the damaged member is replaced by a new one at the same address. Its directory is
+//!   kept, because it may have the last good copy of a record.
 //! - A single member has the only copy, so whatever is still readable is saved and restored. This makes a new
 //!   cluster. Beside healthy members it would take part of their clients, so it is advised only if it is certain
 //!   that there are none.
@@ -222,8 +222,8 @@ impl fmt::Display for RepairSteps {
         match &self.source {
             DataSource::Others(endpoints) => write!(
                 f,
-                "If the other members have a leader, they have all its data, and {name} comes back with an empty directory: \
-                 {}, which says how to start it. If they have none, {otherwise}",
+                "If the other members have a leader, {name} comes back with an empty directory: {}, which says how to \
+                 start it. Keep the old directory until all are well. If they have no leader, {otherwise}",
                 self.replace(&endpoints.join(","))
             ),
             DataSource::OthersSomewhere => write!(

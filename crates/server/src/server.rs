@@ -571,8 +571,8 @@ pub(crate) fn group_config(config: &ServerConfig, identity: &Identity) -> quorat
     replica
 }
 
-const REMOVED: &str = "it was removed from the cluster, for good: remove its data directory; it can come back only as a new member, \
-                       which is added first";
+const REMOVED: &str = "it was removed from the cluster, for good: it can come back only as a new member, which is added first \
+                       and has an empty directory";
 /// Election timeouts are drawn in whole ticks. Two ticks to a heartbeat spread the candidates well enough.
 const HEARTBEAT_TICKS: u32 = 2;
 const CALLER_BYTES: u64 = 64 << 10;

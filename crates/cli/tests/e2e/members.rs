@@ -179,7 +179,7 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
         cluster.restart(leader)?;
         assert_says(
             last_words_of_removed(cluster, leader).await?,
-            &["remove its data directory"],
+            &["only as a new member", "an empty directory"],
         );
         // Without a majority, the error names each endpoint that was asked.
         cluster.kill(others[0])?;

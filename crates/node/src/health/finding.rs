@@ -95,6 +95,8 @@ causes! {
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
     /// The path of the data directory no longer leads to the directory in use.
     DirectoryMoved = "directory_moved", "Mount its volume again, or move the directory back. Do not restart it before that.";
+    /// The identity or the log is no longer in the data directory.
+    FilesDeleted = "files_deleted", "Its open files may be the last copy. Restart it only while a majority of the members is well, and otherwise take a backup first.";
     /// The thread of the state machine does not get on.
     ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
     /// The loop that runs consensus does not get on.
@@ -105,6 +107,8 @@ causes! {
     Down = "down", "If it does not run, start it, and read its log. A member whose data is lost comes back by itself if a list manages the members, and must otherwise be replaced.";
     /// One member does not hear another, which runs.
     LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
+    /// A member runs at another address than the one that the cluster has recorded.
+    AddressDiffers = "address_differs", "If that member is to move, stop it and start it at the new address. Otherwise correct the address before any member restarts.";
     /// Committed entries reach the member too slowly.
     Behind = "behind", "It catches up by itself. If this lasts, check its network and its CPU.";
     /// Records on the disk are damaged, and have not been repaired.
@@ -132,7 +136,7 @@ causes! {
     /// Committed entries do not reach the continuous backup.
     BackupBehind = "backup_behind", "Writes go on, and the member keeps trying. Other settings for the backup need a restart.";
     /// The member's list of members is not that of the cluster.
-    ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. No restart is needed.";
+    ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. A member reads its list again without a restart.";
     /// The member has committed entries that a leader has lacked.
     HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member (with a list of members: restart it with an empty directory); to keep this member's, restore the cluster from its data.";
     /// A cause that only the application or a newer release knows.

@@ -337,7 +337,8 @@ impl fmt::Display for Wait {
             Self::Declared(declared) => write!(
                 f,
                 "no member has data, and no empty cluster begins, because of `--initial-cluster-state existing`, \
-                 `Config::join` or the backup at {}: restore a backup, or remove that setting to begin without data",
+                 `Config::join` or the backup at {}: check the directory's path and mount, restore a backup, or remove \
+                 that setting to begin without data",
                 declared.join(", ")
             ),
             Self::ForBackup(reason) => write!(

@@ -11,10 +11,11 @@ use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, T
 
 use super::leading::Round;
 use super::recovery::has_survivor_begun;
-use super::{Answers, Former, Membership, Recovery, State, Wanted, WantedMember};
+use super::{Answers, Former, Membership, Recovery, State, Wanted};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
+use crate::roster::address_of;
 
 /// The care of one running member for the members of its cluster.
 #[derive(Debug)]
@@ -160,7 +161,7 @@ impl Keeper {
         let foreign = self
             .foreigner(wanted, answers)
             .map(|name| format!("lists {name}, which has the data of another cluster"));
-        let of_list = self.differences(status, wanted, now).or(of_copy).or(needless);
+        let of_list = of_copy.or(self.differences(status, wanted, now)).or(needless);
         let of_list = of_list.map(|detail| warning(Cause::ListDiffers, detail));
         Vec::from_iter(
             of_list
@@ -216,7 +217,7 @@ impl Keeper {
             let owner = MemberContext::of(&members.info(node));
             let is_other = !owner.addresses.contains(&listed.address) && owner.name != listed.name && is_heard(status, node);
             let (name, owner) = (&listed.name, owner.name);
-            is_other.then(|| format!("lists {name}, which runs on a copy of the data of {owner}: start {name} with its own directory, or an empty one"))
+            is_other.then(|| format!("lists {name}, which runs on the directory of {owner} or a copy of it: give each its own directory, and delete none"))
         })
     }
 
@@ -229,24 +230,30 @@ impl Keeper {
         {
             return None;
         }
-        let line = |node: &NodeId| {
-            Some((
-                address_of(members, *node)?,
-                MemberContext::of(&members.info(*node)).name,
-            ))
-        };
+        let name_of = |node: &NodeId| MemberContext::of(&members.info(*node)).name;
+        let line = |node: &NodeId| Some((address_of(members, *node)?, *node));
         let voters = BTreeMap::from_iter(Target::of(members).voters().iter().filter_map(line));
         let is_listed = |address: &String| wanted.members().iter().any(|member| member.address == *address);
         // Members that were added without a list may have no name in the log.
-        let is_voter = |it: &WantedMember| {
-            voters
-                .get(&it.address)
-                .is_some_and(|name| name.is_empty() || *name == it.name)
-        };
-        let extra = wanted.members().iter().filter(|member| !is_voter(member));
-        let extra = extra.map(|member| format!("{}={} is no voter", member.name, member.address));
+        let has_name = |node: &NodeId, name: &str| ["", name].contains(&&*name_of(node));
+        let extra = wanted.members().iter().filter_map(|it| {
+            let problem = match voters.get(&it.address).filter(|node| has_name(node, &it.name)) {
+                None => "is no voter",
+                Some(node) if *node == status.id && it.name != self.name => {
+                    "is the owner of this directory, and the process was started under another name"
+                }
+                Some(node) if members.kind(*node) != it.kind => match it.kind {
+                    MemberKind::Witness => {
+                        "is listed as a witness, and keeps data until its directory is empty"
+                    }
+                    MemberKind::Full => "is a witness until its directory is empty",
+                },
+                Some(_) => return None,
+            };
+            Some(format!("{}={} {problem}", it.name, it.address))
+        });
         let missing = voters.iter().filter(|(address, _)| !is_listed(address));
-        let missing = missing.map(|(address, name)| format!("{name}={address} is not listed"));
+        let missing = missing.map(|(address, node)| format!("{}={address} is not listed", name_of(node)));
         let differences = Vec::from_iter(extra.chain(missing)).join(", ");
         let detail = format!("has a list of members that differs from the cluster: {differences}");
         (!differences.is_empty()).then_some(detail)
@@ -377,13 +384,6 @@ fn is_majority_lost(members: &Configuration, answers: &Answers, is_there: impl F
 /// True for the leader, and for each member that it has heard within an election timeout.
 pub(super) fn is_heard(status: &Status, node: NodeId) -> bool {
     node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
-}
-
-pub(super) fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
-    MemberContext::of(&members.info(node))
-        .addresses
-        .into_iter()
-        .next()
 }
 
 /// Longer than an election, and than the start of a node in an empty directory.

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::{MemberInfo, NodeId, Status, Target};
 
-use super::keeper::{address_of, is_heard};
+use super::keeper::is_heard;
 use super::{Answers, Membership, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
+use crate::roster::address_of;
 
 /// The knowledge of a leader in one round.
 pub(super) struct Round<'a> {

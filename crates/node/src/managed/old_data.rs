@@ -6,7 +6,8 @@
 //!    own. A repair is only in memory until a snapshot has it.
 //! 2. The disk has no room for both, or the new id is a witness. Two other voters keep the data and know of no damage in it.
 //!
-//! All reading is in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
+//! Records are read in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
+//! The deletion itself, and the last look at the free space before it, are a part of a round.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -4,9 +4,9 @@
 //! takes part only while the survivor answers with the data of the old cluster, until its log has grown beyond the line.
 //! A member whose list lacks the line learns of the recovery from the survivor's refusal, and waits for a person.
 
-use super::keeper::address_of;
 use super::{Answers, Former, Membership, Recovery, State, Wanted};
 use crate::codec::frame::ClusterId;
+use crate::roster::address_of;
 
 /// Follows the line in a process's list.
 #[derive(Debug, Default)]

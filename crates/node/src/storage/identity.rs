@@ -81,6 +81,16 @@ pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     parse_corrected(read(disk).ok()??).ok()
 }
 
+/// True if the identity or the whole log of a running node was deleted. An error of the disk proves nothing.
+pub fn has_lost_files(disk: &dyn Disk) -> bool {
+    let lacks = |folder, is_it: fn(&String) -> bool| match disk.list(Path::new(folder)) {
+        Ok(names) => !names.iter().any(is_it),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    let is_log = |name: &String| name.ends_with(".wal") && !name.starts_with("spare");
+    lacks("", |name| name == FILE) || lacks(super::WAL_DIR, is_log)
+}
+
 fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
     whole_file::read(disk, FILE, MAX_BYTES)
 }
@@ -100,7 +110,9 @@ fn refuse_unless_empty(disk: &dyn Disk, directory: &str) -> Result<(), StorageEr
 #[must_use]
 pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
     let directory = directory.to_owned();
-    if names.iter().any(|name| OWN.contains(&name.as_str())) {
+    // A node whose directory was emptied while it ran has written some small files again.
+    let is_own = |name: &String| OWN.contains(&name.as_str()) || is_proof_of_node(name);
+    if names.iter().any(is_own) {
         let problem = "it is missing, though there is the data of a node beside it".to_owned();
         return Some(StorageError::Identity { directory, problem });
     }

@@ -215,6 +215,12 @@ impl<W> Watcher<W> {
         let (node, mut findings) = (status.id, self.board.given());
         findings.extend(self.sources.archiving.iter().filter_map(|it| it.finding(status)));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
+        if let Peers::Sockets(links) = &self.sources.peers {
+            for (old, new) in links.outdated() {
+                let detail = format!("reaches a member at {old}, whose recorded address is {new}");
+                findings.push(Finding::new(node, Cause::AddressDiffers, Effect::Warning, detail));
+            }
+        }
         let records = self.sources.snapshots.records();
         let damaged = records.map_or(0, |records| records.segments().usage().damaged_records);
         if damaged > 0 {

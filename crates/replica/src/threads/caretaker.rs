@@ -54,5 +54,5 @@ impl<M: Machine> Caretaker<M> {
 }
 
 const EVERY: Duration = Duration::from_millis(250);
-const REMOVED: &str = "it was removed from the cluster: remove its data directory; it can come back only as a new \
-                       member, with a new id";
+const REMOVED: &str =
+    "it was removed from the cluster: it can come back only as a new member, with an empty directory";

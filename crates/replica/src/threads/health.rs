@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use quorate_node::storage::identity;
 use quorate_raft::NodeId;
 use quorate_wal::{DirId, Disk, OsDisk};
 
@@ -104,8 +105,8 @@ impl HealthThreads {
     }
 }
 
-/// Stops the node if its path leads to other data. If the path leads to no data, the node goes on with a warning,
-/// because a start there could begin an empty cluster.
+/// Stops the node if its path leads to other data. If the path leads to no data, the node goes on with a warning:
+/// its open files may be the last copy, and a start there could begin an empty cluster.
 fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Board, signal: &StopSignal<M>) {
     let Some(directory) = directory else { return };
     let (path, mut findings) = (directory.root().display(), Vec::new());
@@ -121,6 +122,9 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
         }
         let detail = format!("goes on with a data directory that is no longer at {path}");
         findings.push(Finding::new(node, Cause::DirectoryMoved, Effect::Warning, detail));
+    } else if identity::has_lost_files(directory) {
+        let detail = format!("goes on although its identity or its log in {path} was deleted");
+        findings.push(Finding::new(node, Cause::FilesDeleted, Effect::Warning, detail));
     }
     board.set("directory", findings);
 }

@@ -61,7 +61,7 @@ impl SettingsCheck {
             tracing::warn!(
                 %settings,
                 %log,
-                "the members are those of the log, and settings that say something else have no effect; a member that \
+                "the members are those of the log, and the settings say something else; a member that \
                  has moved is to be updated there ({})",
                 self.host.update_member()
             );

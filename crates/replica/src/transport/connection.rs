@@ -59,6 +59,8 @@ pub(super) enum ConnectionError {
     NoLongerTrusted(HandshakeError),
     #[error("the peer is no longer a member")]
     Left,
+    #[error("the peer answers at its new address")]
+    Moved,
     #[error("unexpected {0} frame")]
     Unexpected(&'static str),
     #[error("the peer sent a message from {from} to {to}, which does not belong on its connection")]

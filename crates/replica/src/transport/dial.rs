@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_node::roster::shares_address;
+use quorate_node::storage::AtAddress;
 use quorate_raft::NodeId;
 use tokio::sync::Notify;
 
-use super::connection::Connection;
+use super::connection::{Connection, ConnectionError};
 use super::links::Step;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
@@ -22,14 +23,19 @@ use crate::error::Stopped;
 pub(super) async fn keep_sending(
     shared: Arc<TransportContext>,
     to: NodeId,
-    contact: Contact,
+    mut contact: Contact,
     lane: Arc<SendQueue>,
 ) {
     // `patience` is two election timeouts, so the pauses grow to one.
     let mut backoff = Backoff::new(shared.patience / 2);
     let arrival = shared.arrival_of(to);
     let mut down_since = Instant::now();
-    loop {
+    // A managed member's keeper looks at the listed addresses itself.
+    for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
+        let roster = shared.roster();
+        let fallback = roster.fallback(to, |peer| shared.links.is_connected(peer));
+        let chosen = fallback.filter(|_| may_fall_back).or(roster.contacts().get(&to));
+        contact = chosen.cloned().unwrap_or(contact);
         let peer = shared.describe_at(to, Some(&contact));
         let (step, error) = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await
         {
@@ -37,8 +43,11 @@ pub(super) async fn keep_sending(
                 tracing::info!(%peer, "connected");
                 shared.start_checks.tried(to);
                 backoff.reset();
-                shared.links.note_connected(to);
-                let error = sending::run(&shared, to, &contact.address, &lane, connection).await;
+                shared.links.note_connected(to, &contact.address);
+                let error = tokio::select! {
+                    error = sending::run(&shared, to, &contact.address, &lane, connection) => error,
+                    () = has_moved(&shared, to, &contact.address) => ConnectionError::Moved,
+                };
                 down_since = Instant::now();
                 (Step::Stream, error)
             }
@@ -69,6 +78,21 @@ pub(super) async fn keep_sending(
             tracing::warn!(%peer, %error, "not connected");
         }
         backoff.wait(&arrival).await;
+    }
+}
+
+/// Waits until the peer has another address than `connected`, and answers there.
+async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
+    let mut rosters = shared.rosters();
+    loop {
+        let contact = rosters.borrow_and_update().contacts().get(&to).cloned();
+        match contact.filter(|it| it.address != connected) {
+            Some(new) if Connection::find_start(shared, to, &new.address).await != AtAddress::Nobody => {
+                return;
+            }
+            None if rosters.changed().await.is_ok() => {}
+            Some(_) | None => tokio::time::sleep(shared.patience).await,
+        }
     }
 }
 

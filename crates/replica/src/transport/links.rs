@@ -37,6 +37,8 @@ pub(crate) struct Link {
     pub(crate) has_reports: Option<bool>,
     /// The state of this node's stream of messages to the peer.
     pub(crate) state: LinkState,
+    /// The address to which that stream is connected.
+    address: Option<String>,
 }
 
 /// The state of a stream of messages.
@@ -102,6 +104,22 @@ impl Links {
         roster.contacts().keys().map(link).collect()
     }
 
+    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
+        self.links
+            .lock()
+            .get(&peer)
+            .is_some_and(|it| it.address.is_some())
+    }
+
+    /// The connections to other addresses than the roster's: the address in use, and the roster's.
+    pub(crate) fn outdated(&self) -> Vec<(String, String)> {
+        let (roster, links) = (Arc::clone(&self.roster.borrow()), self.links.lock());
+        let contacts = roster.contacts().iter();
+        let both =
+            contacts.filter_map(|(peer, it)| Some((links.get(peer)?.address.clone()?, it.address.clone())));
+        both.filter(|(old, new)| old != new).collect()
+    }
+
     pub(super) fn own_report(&self) -> Bytes {
         self.own_report.lock().clone()
     }
@@ -139,13 +157,18 @@ impl Links {
         );
     }
 
-    pub(super) fn note_connected(&self, peer: NodeId) {
-        self.change(peer, |link| link.state = LinkState::Connected);
+    pub(super) fn note_connected(&self, peer: NodeId, address: &str) {
+        let address = Some(address.to_owned());
+        self.change(peer, |it| {
+            (it.state, it.address) = (LinkState::Connected, address)
+        });
     }
 
     pub(super) fn note_down(&self, peer: NodeId, step: Step, error: &dyn Display) {
         let error = error.to_string();
-        self.change(peer, |link| link.state = LinkState::Down { step, error });
+        self.change(peer, |it| {
+            (it.state, it.address) = (LinkState::Down { step, error }, None)
+        });
     }
 
     /// Only nodes that were dialed or have passed a handshake come here, and their number is bounded.

@@ -278,8 +278,8 @@ impl TransportContext {
 const LAST_COPY: &str = "a majority of the members has new, empty directories, and what they agree on is another cluster: this \
                          member may be the last that has the data. Do not remove it, nor its directory. To bring the cluster back";
 
-const REMOVED: &str = "it was removed from the cluster, as most of the other voters say: remove its data directory; it can \
-                       come back only as a new member, which is added first";
+const REMOVED: &str = "it was removed from the cluster, as most of the other voters say: it can come back only as a new member, \
+                       which is added first and has an empty directory";
 
 /// The refusal of a node that has lost its directory. The logs of both ends show it, so it says which of them to
 /// replace.

@@ -1,7 +1,8 @@
 //! The streams of messages: one to each member.
 //!
 //! - A removed member still gets messages for a while, so that it learns of its removal.
-//! - If the address of a member changes, it is dialed anew.
+//! - A connection outlasts a change of its member's address until that member answers at the new one. So a wrong
+//!   address can be corrected while there is a leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +69,6 @@ impl SendQueues {
 
 /// A stream that is maintained.
 struct PeerStream {
-    contact: Contact,
     task: AbortHandle,
     /// The time at which it ends, because its peer was removed.
     ends: Option<Instant>,
@@ -89,13 +89,11 @@ pub(super) async fn keep(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) 
             }
             stays
         });
-        // This includes members whose address has changed: their old streams have just been ended.
         for (node, contact) in roster.contacts() {
             lines.entry(*node).or_insert_with(|| {
                 let sending =
                     dial::keep_sending(Arc::clone(&shared), *node, contact.clone(), lanes.open(*node));
                 PeerStream {
-                    contact: contact.clone(),
                     task: tokio::spawn(sending).abort_handle(),
                     ends: None,
                 }
@@ -109,16 +107,11 @@ pub(super) async fn keep(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) 
     }
 }
 
-/// True if a stream is to be kept. `contact` is the present address of its peer, or `None` if that was removed.
+/// True if a stream is to be kept. `contact` is `None` if its peer was removed.
 fn goes_on(line: &mut PeerStream, contact: Option<&Contact>, end: Instant, now: Instant) -> bool {
-    match contact {
-        Some(contact) => {
-            // The member may have been removed and added again.
-            line.ends = None;
-            contact.address == line.contact.address
-        }
-        None => *line.ends.get_or_insert(end) > now,
-    }
+    // The member may have been removed and added again.
+    line.ends = contact.is_none().then(|| line.ends.unwrap_or(end));
+    line.ends.is_none_or(|ends| ends > now)
 }
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -135,9 +128,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_outlasts_its_member_a_little_and_follows_its_address() {
+    async fn a_line_outlasts_its_member_a_little_and_any_change_of_its_address() {
         let mut line = PeerStream {
-            contact: contact("a:1"),
             task: tokio::spawn(std::future::pending::<()>()).abort_handle(),
             ends: None,
         };
@@ -155,6 +147,6 @@ mod tests {
         );
         assert!(goes_on(None, 4) && goes_on(None, 5));
         assert!(!goes_on(None, 6));
-        assert!(!goes_on(Some(&there), 7));
+        assert!(goes_on(Some(&there), 7));
     }
 }
