@@ -183,6 +183,12 @@ impl Admission {
         !self.ignores_survivor
     }
 
+    /// True if the last status had a leader.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.has_leader
+    }
+
     /// Notes whether there is a leader. A leader also records the committed entries that its followers have acknowledged.
     pub fn note_status(&mut self, status: &Status) {
         self.has_leader = status.leader.is_some();

@@ -1,11 +1,11 @@
 //! The peers that a node dials and admits, and their addresses.
 //!
-//! - They come from the configuration in effect. The settings only fill gaps: the address of a member without one,
-//!   or all members while no configuration is known.
+//! - They come from the configuration in effect. The settings fill gaps: the address of a member without one,
+//!   or all members while no configuration is known. A node without a leader also tries them, because nobody could
+//!   correct a wrong address then.
 //! - A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
 //!   entries that name it. So a node that may be behind also admits the *later members* that its peers know.
 //! - A managed member that has [moved](crate::managed::Keeper::moved) is dialed at its new address.
-//! - A node without a majority also tries the addresses in its settings, because no leader could correct the log's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -133,11 +133,9 @@ impl Roster {
         &self.contacts
     }
 
-    /// The contact of `node` in the settings, if that is worth a try. The handshake shows whether it is that member.
-    pub fn fallback(&self, node: NodeId, is_connected: impl Fn(NodeId) -> bool) -> Option<&Contact> {
-        self.settings
-            .get(&node)
-            .filter(|_| !self.has_quorum(is_connected))
+    /// The contact of `node` in the settings, for a node without a leader. The handshake shows whether it is that member.
+    pub fn fallback(&self, node: NodeId) -> Option<&Contact> {
+        self.settings.get(&node)
     }
 
     /// The same members, each with its kind.

@@ -55,7 +55,8 @@ pub struct Config {
     pub cluster: ClusterId,
     /// The peer address of every member, this node included, as `host:port`. A new group begins with these
     /// members; a node that joins a group connects to them first. After that the log says who the members are and
-    /// where they are reached, and these addresses count only for members that have none there.
+    /// where they are reached, and these addresses count only for members that have none there, and as a second try
+    /// while there is no leader.
     pub peers: BTreeMap<NodeId, String>,
     /// Names of members for log lines. A member without a name appears with its id alone.
     pub names: BTreeMap<NodeId, String>,

@@ -124,7 +124,9 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
         findings.push(Finding::new(node, Cause::DirectoryMoved, Effect::Warning, detail));
     } else if identity::has_lost_files(directory) {
         let detail = format!("goes on although its identity or its log in {path} was deleted");
-        findings.push(Finding::new(node, Cause::FilesDeleted, Effect::Warning, detail));
+        let finding = Finding::new(node, Cause::FilesDeleted, Effect::Warning, detail);
+        // It stays, because the log's next file does not bring the others back.
+        board.set("files", vec![finding]);
     }
     board.set("directory", findings);
 }

@@ -66,7 +66,7 @@ impl SettingsCheck {
                 self.host.update_member()
             );
         } else {
-            tracing::info!(%settings, %log, "the settings list other members than the log; they count only for a first start");
+            tracing::info!(%settings, %log, "the settings list other members than the log, which has the last word");
         }
     }
 

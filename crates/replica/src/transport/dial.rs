@@ -32,10 +32,12 @@ pub(super) async fn keep_sending(
     let mut down_since = Instant::now();
     // A managed member's keeper looks at the listed addresses itself.
     for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
-        let roster = shared.roster();
-        let fallback = roster.fallback(to, |peer| shared.links.is_connected(peer));
-        let chosen = fallback.filter(|_| may_fall_back).or(roster.contacts().get(&to));
-        contact = chosen.cloned().unwrap_or(contact);
+        let (roster, has_leader) = (shared.roster(), shared.admission().has_leader());
+        let fallback = roster.fallback(to).filter(|_| may_fall_back && !has_leader);
+        contact = fallback
+            .or(roster.contacts().get(&to))
+            .cloned()
+            .unwrap_or(contact);
         let peer = shared.describe_at(to, Some(&contact));
         let (step, error) = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await
         {
@@ -81,13 +83,13 @@ pub(super) async fn keep_sending(
     }
 }
 
-/// Waits until the peer has another address than `connected`, and answers there.
+/// Waits until the peer has another address than `connected`, and the same process answers there.
 async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
-    let mut rosters = shared.rosters();
+    let (mut rosters, same) = (shared.rosters(), shared.links.start_of(to).map(AtAddress::Start));
     loop {
         let contact = rosters.borrow_and_update().contacts().get(&to).cloned();
         match contact.filter(|it| it.address != connected) {
-            Some(new) if Connection::find_start(shared, to, &new.address).await != AtAddress::Nobody => {
+            Some(new) if Some(Connection::find_start(shared, to, &new.address).await) == same => {
                 return;
             }
             None if rosters.changed().await.is_ok() => {}

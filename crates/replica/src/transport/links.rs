@@ -104,11 +104,9 @@ impl Links {
         roster.contacts().keys().map(link).collect()
     }
 
-    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
-        self.links
-            .lock()
-            .get(&peer)
-            .is_some_and(|it| it.address.is_some())
+    /// The name of the start that a peer has reported last.
+    pub(super) fn start_of(&self, peer: NodeId) -> Option<u64> {
+        self.starts.borrow().get(&peer).map(StartRecord::name)
     }
 
     /// The connections to other addresses than the roster's: the address in use, and the roster's.

@@ -1,7 +1,7 @@
 //! The streams of messages: one to each member.
 //!
 //! - A removed member still gets messages for a while, so that it learns of its removal.
-//! - A connection outlasts a change of its member's address until that member answers at the new one. So a wrong
+//! - A connection outlasts a change of its member's address until the same process answers at the new one. So a wrong
 //!   address can be corrected while there is a leader.
 
 use std::collections::BTreeMap;
