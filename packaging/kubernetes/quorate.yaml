@@ -7,8 +7,8 @@ metadata:
   name: quorate
   namespace: "quorate"
   labels:
+    app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
 spec:
   podSelector:
     matchLabels:
@@ -36,8 +36,8 @@ metadata:
   name: quorate
   namespace: "quorate"
   labels:
+    app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
 spec:
   maxUnavailable: 1
   selector:
@@ -53,8 +53,8 @@ metadata:
   name: quorate-members
   namespace: "quorate"
   labels:
+    app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
 data:
   members: |
     quorate-0=quorate-0.quorate-members.quorate.svc.cluster.local:2380
@@ -68,9 +68,9 @@ metadata:
   name: quorate-members
   namespace: "quorate"
   labels:
-    app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
     app.kubernetes.io/component: member
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -90,9 +90,10 @@ metadata:
   name: quorate
   namespace: "quorate"
   labels:
+    app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
 spec:
+  type: ClusterIP
   selector:
     app.kubernetes.io/name: quorate
     app.kubernetes.io/instance: "quorate"
@@ -106,8 +107,8 @@ metadata:
   name: quorate
   namespace: "quorate"
   labels:
+    app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-    app.kubernetes.io/instance: "quorate"
   annotations:
     quorate/pod-checksum: "4b14a7289306af0b973c16b8ced9413a78ac4454290bf6b77532430aa6b05b5b"
 spec:

@@ -36,7 +36,12 @@ refused size=5,witness=true "A witness is the third of three members"
 refused "recover=quorate-3 1f 9@2" "NAME is one of quorate-0, quorate-1, quorate-2\."
 refused "recover=quorate-2 1f 9@2,witness=true" "NAME is one of quorate-0, quorate-1\."
 refused "recover=quorate-0 1f" "Set recover to NAME CLUSTER-ID INDEX@TERM"
-refused tls.source=cert-manager "This Kubernetes has no cert-manager"
+check_like "a Kubernetes without cert-manager is refused" "^Error: .*This Kubernetes has no cert-manager" \
+    "$(render tls.source=cert-manager --api-versions apps/v1/StatefulSet)"
+refused fullnameOverride=a.b "a release name or a fullnameOverride that begins with a letter"
+refused witness=true,service.type=NodePort "A release with a witness has no Service for clients"
+refused history=week "schema.*history"
+refused image.digest=latest "schema.*digest"
 refused size=three "schema.*size"
 refused replicas=5 "schema.*replicas"
 refused tls.source=none "schema.*source"
@@ -60,11 +65,23 @@ check "an empty list of clients admits nobody" 1 \
     "$(render tls.source=existing --set-json 'networkPolicy.clients=[]' --show-only templates/network-policy.yaml | grep -c 'port: 2379')"
 check "cert-manager takes the place of the Secrets" \
     "Certificate ConfigMap Issuer Job NetworkPolicy PodDisruptionBudget Service StatefulSet" \
-    "$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1 | kinds)"
-with_cert_manager=$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1)
+    "$(render tls.source=cert-manager,tls.clients=true | kinds)"
+with_cert_manager=$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1,apps/v1/StatefulSet)
 check "cert-manager makes the Secrets that the pods mount" \
     "$(sed -n 's/.*{secretName: \(.*-tls\),.*/\1/p' <<<"$with_cert_manager" | sort -u | xargs)" \
     "$(sed -n 's/^  secretName: \(.*-tls\)$/\1/p' <<<"$with_cert_manager" | sort | xargs)"
+
+digest=sha256:$(printf '%064d' 7)
+check_like "a digest pins the image" "image: \"localhost/quorate/etcd:[^\"]*@$digest\"" "$(part statefulset.yaml "image.digest=$digest")"
+check_like "the history may be given in days" "--auto-compaction-retention=48h" "$(part statefulset.yaml history=2d)"
+check_like "a large number in a file stays a number" "--auto-compaction-retention=1000000"$'\n' "$(render size=3 -f <(echo 'history: 1000000'))"
+labeled=$(render "commonLabels.team=a,$monitoring,$backup")
+check "each object and the pods have the common labels" $(($(grep -c '^kind:' <<<"$labeled") + 1)) "$(grep -c ' team: a$' <<<"$labeled")"
+check "no common label takes the place of the chart's" 0 "$(render 'commonLabels.app\.kubernetes\.io/name=other' | grep -c ': other$')"
+check "an anti-affinity of one's own takes the place of the chart's" "1 0" \
+    "$(render size=3 --set-json 'affinity={"podAntiAffinity":{}}' | awk '/podAntiAffinity/ {a++} /weight: 100/ {w++} END {print a, w + 0}')"
+check "the values of a release from before these keys still render" "$(part statefulset.yaml size=3)" \
+    "$(part statefulset.yaml fullnameOverride=null,commonLabels=null,extraEnv=null,service=null,affinity=null,image.digest=null)"
 
 check "the dashboard is JSON with all panels" "$(grep -c '^- title' $chart/panels.yaml)" \
     "$(part dashboard.yaml "$monitoring" | sed '1,/\.json: |$/d' | python3 -c 'import json, sys; print(len(json.load(sys.stdin)["panels"]))')"

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import chart_backups as backups
 from load import Load, encoded
-from release import Pod, Release, attempt, expect, follow, run, wait_for
+from release import CHART, Pod, Release, attempt, expect, follow, run, wait_for
 
 RECOVER = re.compile(r"`recover (.*?)`")
 CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
@@ -171,6 +171,29 @@ def client_certificates() -> None:
     expect("nothing is left that would keep a new release from beginning", not left, left)
 
 
+def other_values() -> None:
+    release = Release("store")
+    on_linux = {"matchExpressions": [{"key": "kubernetes.io/os", "operator": "In", "values": ["linux"]}]}
+    values = {
+        "size": 1,
+        "history": "1d",
+        "fullnameOverride": release.name,
+        "commonLabels": {"team": "data"},
+        "extraEnv": [{"name": "QUORATE_MAX_TXN_OPS", "value": "1"}],
+        "service": {"type": "NodePort"},
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [on_linux]}}},
+    }
+    run("helm", "install", release.name, CHART, *(f"--set-json={key}={json.dumps(it)}" for key, it in values.items()))
+    labeled = release.kubectl("get", "pods,services", "--selector", "team=data", "-o", "name").split()
+    expect("the objects have the name and the label", labeled == ["pod/store-0", "service/store", "service/store-members"], labeled)
+    expect("the Service has a port on the node", release.kubectl("get", "service", "store", "-o", "jsonpath={..nodePort}"))
+    puts = [{"request_put": {"key": encoded(key)}} for key in "ab"]
+    _, text = release.ready(1)[0].ask(2379, "/v3/kv/txn", {"success": puts})
+    expect("the member has the variable", "too many operations" in text, text)
+    release.refuses("another name is refused", "set fullnameOverride to store.", "fullnameOverride=other")
+    release.uninstall()
+
+
 def plain_manifests() -> None:
     release = Release("quorate", namespace="quorate")
     follow("Without Helm")
@@ -208,7 +231,8 @@ OF_ONE_RELEASE: dict[str, Callable[[Release, Load], None]] = {
     )
 }
 APART: dict[str, Callable[[], None]] = {
-    scene.__name__: scene for scene in (backups.earlier_state, backups.from_a_file, witness, client_certificates, plain_manifests)
+    scene.__name__: scene
+    for scene in (backups.earlier_state, backups.from_a_file, witness, client_certificates, other_values, plain_manifests)
 }
 
 

@@ -15,6 +15,13 @@ preventEmptyRestart: true
 # Allows an upgrade that restarts the pods although a pod is not ready, so that the cluster loses its majority meanwhile.
 allowDowntime: false
 
+# The name of the StatefulSet, with which all other names begin. The default is the release's name, and "-quorate" if
+# that lacks the word. It cannot change later, because the volumes are named after it.
+fullnameOverride: ""
+
+# Labels for all objects and the members' pods. Changing them restarts the pods.
+commonLabels: {}
+
 # The continuous backup. Changing any of these restarts the pods.
 backup:
   # s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER. The bucket must exist. Without a URL there is no backup.
@@ -39,6 +46,8 @@ image:
   repository: localhost/quorate/etcd
   # The default is the chart's appVersion.
   tag: ""
+  # Such as sha256:4f0c…. It counts in place of the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   # The names of Secrets for the registry.
   pullSecrets: []
@@ -57,11 +66,20 @@ resources:
   limits:
     memory: 1Gi
 
-# The history that is kept, as for --auto-compaction-retention. "0" keeps all, and leaves compaction to the clients.
+# The history that is kept, such as 30m, 24h or 7d. "0" keeps all, and leaves compaction to the clients.
 history: 24h
 
 # More flags for `quorate start`, such as --quota-backend-bytes=4Gi.
 extraArgs: []
+
+# More variables for the members, as the `env` of a container.
+extraEnv: []
+
+# The Service for clients. Other types than ClusterIP can be reached from outside Kubernetes: set tls.clients for them,
+# and admit the callers in networkPolicy.clients.
+service:
+  type: ClusterIP
+  annotations: {}
 
 tls:
   # The maker of the certificates. Members always use TLS among themselves.
@@ -85,6 +103,8 @@ networkPolicy:
 
 # With `preferred`, members share a node only if they must. With `required`, they never do.
 spread: preferred
+# The `affinity` of the members' pods. A podAntiAffinity in it takes the place of `spread`.
+affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

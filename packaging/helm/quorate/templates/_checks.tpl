@@ -11,8 +11,11 @@
 {{- else if and .Values.witness (ne $size 3) -}}
   {{- fail "A witness is the third of three members: set size to 3, or witness to false." -}}
 {{- else if or (gt (len $name) 52) (not (regexMatch "^[a-z][a-z0-9-]*$" $name)) -}}
-  {{- fail (printf "Kubernetes cannot name the pods after %s: choose a release name that begins with a letter, has no dot, and has at most 44 characters." $name) -}}
-{{- else if and (eq .Values.tls.source "cert-manager") (not (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
+  {{- fail (printf "Kubernetes cannot name the pods after %s: choose a release name or a fullnameOverride that begins with a letter, has no dot, and has at most 44 characters." $name) -}}
+{{- else if and .Values.witness (ne ((.Values.service).type | default "ClusterIP") "ClusterIP") -}}
+  {{- fail "A release with a witness has no Service for clients: clear service.type, or set witness to false." -}}
+{{- /* Only a real Kubernetes lists kinds. So `helm template` alone cannot know whether there is a cert-manager. */ -}}
+{{- else if and (eq .Values.tls.source "cert-manager") (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") (not (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
   {{- fail "This Kubernetes has no cert-manager: install it first, or set tls.source to helm." -}}
 {{- end -}}
 {{- with include "quorate.recover" . -}}
@@ -26,9 +29,15 @@
 {{- end -}}
 {{- end }}
 
-{{/* Refuses an upgrade that would cost the running cluster its majority. Helm looks with the rights of its user. */}}
+{{/* Refuses an upgrade that would cost the running cluster its majority or its volumes. Helm looks with the rights of its user. */}}
 {{- define "quorate.checkUpgrade" -}}
 {{- $name := include "quorate.name" . -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+  {{- $labels := dig "spec" "selector" "matchLabels" dict . -}}
+  {{- if and (ne .metadata.name $name) (deepEqual $labels (include "quorate.memberLabels" $ | fromYaml)) -}}
+    {{- fail (printf "Under another name the members would begin without their data: set fullnameOverride to %s." .metadata.name) -}}
+  {{- end -}}
+{{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
   {{- $old := int .spec.replicas -}}
   {{- $new := int $.Values.size -}}

@@ -1,8 +1,5 @@
 {{- define "quorate.monitoringMetadata" -}}
-{{ include "quorate.metadata" (list . "") }}
-{{- with .Values.monitoring.labels }}
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+{{ include "quorate.metadata" (list . "" .Values.monitoring.labels) }}
 {{- end }}
 
 {{- define "quorate.scraping" -}}

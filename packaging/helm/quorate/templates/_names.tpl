@@ -1,6 +1,6 @@
 {{/* The name of the StatefulSet. The names of all other objects begin with it. */}}
 {{- define "quorate.name" -}}
-{{ .Release.Name }}{{ if not (contains "quorate" .Release.Name) }}-quorate{{ end }}
+{{ .Values.fullnameOverride | default (contains "quorate" .Release.Name | ternary "" "-quorate" | print .Release.Name) }}
 {{- end }}
 
 {{/* No label has a version, because a new label would restart the pods. */}}
@@ -14,13 +14,13 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end }}
 
-{{/* The metadata of an object, from a list of the context and the ending of its name. */}}
+{{/* The metadata of an object, from a list of the context, the ending of its name, and any further labels. */}}
 {{- define "quorate.metadata" -}}
 {{- $root := first . -}}
-name: {{ include "quorate.name" $root }}{{ last . }}
+name: {{ include "quorate.name" $root }}{{ index . 1 }}
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  {{- include "quorate.labels" $root | nindent 2 }}
+  {{- merge (include "quorate.labels" $root | fromYaml) (slice . 2 | first | default dict) ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
 {{- end }}
 
 {{/* The domain in which each member has its pod's name. */}}
@@ -45,6 +45,15 @@ labels:
 {{/* The value `recover`, which may be a copy of the whole line in the log. */}}
 {{- define "quorate.recover" -}}
 {{ .Values.recover | trim | trimPrefix "recover " }}
+{{- end }}
+
+{{/* The value `history` for the flag, which has no unit for days. Helm reads the numbers of a file as floats. */}}
+{{- define "quorate.history" -}}
+{{- $history := .Values.history -}}
+{{- if not (kindIs "string" $history) }}{{ int64 $history }}
+{{- else if hasSuffix "d" $history }}{{ trimSuffix "d" $history | atoi | mul 24 }}h
+{{- else }}{{ $history }}
+{{- end }}
 {{- end }}
 
 {{/* The certificates by their use, as YAML. The wildcard is valid for members that are added later. */}}

@@ -5,7 +5,7 @@
 {{- $backup := include "quorate.backup" . | fromYaml -}}
 metadata:
   labels:
-    {{- merge (include "quorate.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
+    {{- merge (include "quorate.memberLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 4 }}
   {{- with merge (dict) ($backup.annotations | default dict) .Values.podAnnotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -37,7 +37,7 @@ spec:
         - --trusted-ca-file=/etc/quorate/server/ca.crt
         - --client-cert-auth
         {{- end }}
-        - --auto-compaction-retention={{ .Values.history }}
+        - --auto-compaction-retention={{ include "quorate.history" . }}
         {{- range .Values.extraArgs }}
         - {{ quote . }}
         {{- end }}
@@ -55,7 +55,7 @@ spec:
         - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
         {{- include "quorate.clientVariables" . | nindent 8 }}
         {{- end }}
-        {{- range $backup.env }}
+        {{- range concat ($backup.env | default list) (.Values.extraEnv | default list) }}
         - {{ toJson . }}
         {{- end }}
       {{- with $backup.envFrom }}
@@ -130,7 +130,8 @@ imagePullSecrets:
 {{- end }}
 
 {{- define "quorate.containerSettings" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) -}}
+image: {{ list $image .Values.image.digest | compact | join "@" | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
@@ -149,7 +150,12 @@ securityContext:
 {{- define "quorate.spreading" -}}
 {{- $members := dict "matchLabels" (include "quorate.memberLabels" . | fromYaml) -}}
 {{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members -}}
+{{- $affinity := .Values.affinity | default dict -}}
 affinity:
+  {{- with $affinity }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- if not (hasKey $affinity "podAntiAffinity") }}
   podAntiAffinity:
     {{- if eq .Values.spread "required" }}
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -160,6 +166,7 @@ affinity:
         podAffinityTerm:
           {{- toYaml $sameNode | nindent 10 }}
     {{- end }}
+  {{- end }}
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1

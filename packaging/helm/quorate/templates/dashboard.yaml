@@ -16,10 +16,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "quorate.metadata" (list . "-dashboard") | nindent 2 }}
-    {{- with .Values.monitoring.dashboardLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "quorate.metadata" (list . "-dashboard" .Values.monitoring.dashboardLabels) | nindent 2 }}
 data:
   {{ replace "/" "." $cluster }}.json: |
     {{- dict

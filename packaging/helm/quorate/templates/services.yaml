@@ -2,8 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "quorate.metadata" (list . "-members") | nindent 2 }}
-    app.kubernetes.io/component: member
+  {{- include "quorate.metadata" (list . "-members" (include "quorate.memberLabels" . | fromYaml)) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -20,7 +19,12 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "quorate.metadata" (list . "") | nindent 2 }}
+  {{- with (.Values.service).annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" }}
   selector:
     {{- include "quorate.memberLabels" . | nindent 4 }}
   ports:
