@@ -108,6 +108,8 @@ impl World {
                 .map(|(_, path)| path.clone());
             let has_moved = std::mem::replace(&mut data.path, path) != data.path;
             match data.path.clone() {
+                // A power cut can take back the first move of a recovery's result. The next start repeats it.
+                None if node_in(&disk, "set-aside/recovered") == Some(data.node) => {}
                 None if has_moved => gone.push(data.clone()),
                 Some(path) if path.is_empty() && self.node(host).is_none() => {
                     _ = self.read(host, &disk, &mut data)
