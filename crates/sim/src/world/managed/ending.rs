@@ -153,8 +153,16 @@ impl World {
                 .flat_map(|host| self.host(host).volume.all())
                 .any(|data| data.cluster == *cluster)
         };
+        // The members of a cluster give it up while their line's survivor runs in another one.
+        let line = self.managed.person.recovery.as_ref();
+        let is_ended = |cluster: ClusterId| {
+            let survivor = line.filter(|it| it.cluster == cluster).map(|it| &*it.survivor);
+            let is_named = |host: usize| Some(letter(self.host(host).name)) == survivor;
+            let is_beyond = |host: usize| self.cluster_of(host).is_some_and(|it| it != cluster);
+            self.listed_hosts().any(|host| is_named(host) && is_beyond(host))
+        };
         clusters()
-            .rfind(|cluster| self.can_go_on(*cluster, |_| true))
+            .rfind(|cluster| self.can_go_on(*cluster, |_| true) && !is_ended(*cluster))
             .or(clusters().rfind(has_data))
     }
 
