@@ -77,7 +77,8 @@ check_like "the history may be given in days" "--auto-compaction-retention=48h" 
 check_like "a large number in a file stays a number" "--auto-compaction-retention=1000000"$'\n' "$(render size=3 -f <(echo 'history: 1000000'))"
 labeled=$(render "commonLabels.team=a,$monitoring,$backup")
 check "each object and the pods have the common labels" $(($(grep -c '^kind:' <<<"$labeled") + 1)) "$(grep -c ' team: a$' <<<"$labeled")"
-check "no common label takes the place of the chart's" 0 "$(render 'commonLabels.app\.kubernetes\.io/name=other' | grep -c ': other$')"
+check "no common label takes the place of the chart's" quorate \
+    "$(render 'commonLabels.app\.kubernetes\.io/name=other' | sed -n 's|^ *app.kubernetes.io/name: ||p' | sort -u)"
 check "an anti-affinity of one's own takes the place of the chart's" "1 0" \
     "$(render size=3 --set-json 'affinity={"podAntiAffinity":{}}' | awk '/podAntiAffinity/ {a++} /weight: 100/ {w++} END {print a, w + 0}')"
 check "the values of a release from before these keys still render" "$(part statefulset.yaml size=3)" \
