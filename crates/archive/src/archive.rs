@@ -11,10 +11,10 @@ use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::Index;
 
 use crate::bucket::{Bucket, Creation, Object};
-use crate::envelope::Keys;
 use crate::error::{ArchiveError, Damage, or_damage};
+use crate::keys::Keys;
 use crate::names::{BaseName, Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER, Piece};
-use crate::objects::{BaseEnd, LogObject, Part};
+use crate::objects::{BaseEnd, LogObject, Part, Writer};
 
 /// A continuous backup in a folder or a bucket. Its calls block. Clones share the connection.
 #[derive(Clone)]
@@ -51,8 +51,10 @@ pub(crate) struct Tip {
     pub(crate) lineage: Lineage,
     /// The number of the last object.
     pub(crate) last: u64,
-    /// The newest object that is not damaged, with its number.
-    pub(crate) sound: Result<(u64, LogObject), Damage>,
+    /// The newest object that can be read, with its number.
+    pub(crate) sound: Result<(u64, LogObject), ArchiveError>,
+    /// True if no other lineage has taken its place. Two open lineages are two histories.
+    pub(crate) is_open: bool,
 }
 
 impl Archive {
@@ -115,19 +117,41 @@ impl Archive {
         Ok(objects)
     }
 
-    /// The end of the newest lineage that has a log.
-    pub(crate) fn newest_tip(&self, lineages: &[Lineage]) -> Result<Option<Tip>, ArchiveError> {
-        let mut tips = lineages.iter().rev().map(|lineage| self.tip(*lineage));
-        tips.find_map(Result::transpose).transpose()
+    /// The ends of those lineages that have a log, the newest first.
+    pub(crate) fn tips(&self, lineages: &[Lineage]) -> Result<Vec<Tip>, ArchiveError> {
+        let mut tips = Vec::<Tip>::new();
+        for lineage in lineages.iter().rev() {
+            tips.extend(self.tip(*lineage)?.map(|mut tip| {
+                // Release 0.2.0 closes no lineage, and writes only to the newest.
+                let has_lease = tip.object().is_some_and(|it| it.lease.is_some());
+                let is_followed = tips
+                    .iter()
+                    .filter_map(Tip::object)
+                    .any(|later| later.closes_earlier);
+                tip.is_open &= tips.is_empty() || has_lease && !is_followed;
+                tip
+            }));
+        }
+        Ok(tips)
     }
 
-    /// The end of a lineage's log, if it has one.
-    pub(crate) fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
+    fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
         let (listing, mut tip) = (self.newest_log(lineage)?, None);
         for (number, object) in listing.iter().rev() {
-            let sound = self.log_object(object)?.map(|object| (*number, object));
+            let sound = match self.reading([object]).next_as(LogObject::decode) {
+                Err(error @ ArchiveError::Bucket(_)) => return Err(error),
+                read => read.map(|object| (*number, object)),
+            };
             let last = tip.as_ref().map_or(*number, |tip: &Tip| tip.last);
-            if tip.insert(Tip { lineage, last, sound }).sound.is_ok() {
+            let is_open = sound.as_ref().is_ok_and(|(_, it)| it.closed_for.is_none());
+            let is_damaged = matches!(sound, Err(ArchiveError::Damaged(_)));
+            tip = Some(Tip {
+                lineage,
+                last,
+                sound,
+                is_open,
+            });
+            if !is_damaged {
                 break;
             }
         }
@@ -146,14 +170,14 @@ impl Archive {
         Ok(objects.into_iter().rev().take(NEWEST).collect())
     }
 
-    fn log_folders(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
+    pub(crate) fn log_folders(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
         let folders = self.bucket.list(&lineage.log())?.folders;
         let mut firsts = Vec::from_iter(folders.iter().filter_map(|name| lineage.parse_log_folder(name)));
         firsts.sort_unstable();
         Ok(firsts)
     }
 
-    fn log_folder(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
+    pub(crate) fn log_folder(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
         let objects = self.bucket.list(&lineage.log_folder(first))?.objects.into_iter();
         Ok(objects
             .filter_map(|it| Some((lineage.parse_log_object(&it.name)?, it)))
@@ -216,11 +240,9 @@ impl Base {
         matches!(self.pieces.last_key_value(), Some((Piece::End(_), _)))
     }
 
-    /// True if one of these is finished, and has entries after `last`.
-    pub(crate) fn any_after(bases: &[Self], last: Index) -> bool {
-        bases
-            .iter()
-            .any(|base| base.is_finished() && base.name.point.index > last)
+    /// True if it is finished, and relies on more of the log than the objects before `next`, which end with `last`.
+    pub(crate) fn is_beyond(&self, last: Index, next: u64) -> bool {
+        self.is_finished() && (self.name.point.index > last || self.name.log.object > next)
     }
 
     /// Its last object.
@@ -241,7 +263,7 @@ impl Base {
         }
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Object> {
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Object> {
         self.pieces.range(..Piece::End(0)).map(|(_, object)| object)
     }
 
@@ -251,12 +273,29 @@ impl Base {
 }
 
 impl Tip {
+    /// Its newest object that can be read.
+    pub(crate) fn object(&self) -> Option<&LogObject> {
+        self.sound.as_ref().ok().map(|(_, object)| object)
+    }
+
+    /// True if this cluster has written it, or a copy of this cluster.
+    pub(crate) fn is_of(&self, writer: &Writer) -> bool {
+        self.object().is_some_and(|it| it.writer.is_related_to(writer))
+    }
+
     /// The cluster that has written it, for a cluster that is to take its place.
     pub(crate) fn predecessor(&self) -> Option<Predecessor> {
-        let (_, object) = self.sound.as_ref().ok()?;
         Some(Predecessor {
-            cluster: object.writer.cluster,
+            cluster: self.object()?.writer.cluster,
             end: Some((self.lineage.0, self.last)),
+        })
+    }
+
+    /// The highest revision that these lineages have held, or the deleted ones before them.
+    pub(crate) fn highest_revision(tips: &[Self]) -> u64 {
+        let objects = tips.iter().filter_map(Self::object);
+        objects.fold(0, |most, it| {
+            most.max(it.highest_before).max(it.reached().revision)
         })
     }
 }

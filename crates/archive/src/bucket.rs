@@ -1,4 +1,4 @@
-//! The four calls that an archive needs of a folder or a bucket.
+//! The calls that an archive needs of a folder or a bucket.
 
 use bytes::Bytes;
 
@@ -27,6 +27,16 @@ pub trait Bucket: Send + Sync {
     /// # Errors
     /// If some of them may still exist.
     fn delete(&self, names: &[String]) -> Result<(), BucketError>;
+
+    /// True for a file system. An empty root may be a mount point there, and so proves nothing.
+    fn is_file_system(&self) -> bool;
+
+    /// Creates a folder in the root. A file system creates no object in one that is missing, so that nothing is
+    /// written beneath a mount that has gone.
+    ///
+    /// # Errors
+    /// If it may not exist.
+    fn create_folder(&self, name: &str) -> Result<(), BucketError>;
 }
 
 /// The outcome of [`Bucket::create`].

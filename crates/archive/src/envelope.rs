@@ -9,43 +9,21 @@
 //! - The checksum is verified first, so damage is never taken for a wrong key or a newer version.
 //! - Each object has a key of its own, derived from the user's key and the random salt.
 
-use std::fmt;
 use std::io::Read;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
 use crate::error::{ArchiveError, Damage};
-
-/// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
-#[derive(Clone, Default)]
-pub struct Keys(Arc<[Vec<u8>]>);
-
-/// The reason why a file holds no keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("each of its lines must be a key of at least 32 characters: make one with `openssl rand -hex 32`")]
-pub struct KeysError;
+use crate::keys::Keys;
 
 impl Keys {
-    /// Reads a key file: a text with one key on each line, or the bytes of one key.
-    ///
-    /// # Errors
-    /// If there is no key, or one is too short to be safe.
-    pub fn parse(file: &[u8]) -> Result<Self, KeysError> {
-        let keys: Vec<Vec<u8>> = match std::str::from_utf8(file) {
-            Ok(text) => {
-                let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-                let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-                keys.map(Vec::from).collect()
-            }
-            Err(_) => vec![file.to_vec()],
-        };
-        match keys.iter().map(Vec::len).min() {
-            Some(SHORTEST_KEY..) => Ok(Self(keys.into())),
-            Some(_) | None => Err(KeysError),
-        }
+    /// A few digits by which people can tell whether two members encrypt with the same key.
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<String> {
+        let (_, check) = derive(self.0.first()?, &[0; SALT_BYTES]);
+        Some(format!("{:08x}", u64::from_be_bytes(check) >> 32))
     }
 
     /// The bytes of the object with this name and these contents.
@@ -107,12 +85,6 @@ impl Keys {
     }
 }
 
-impl fmt::Debug for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys", self.0.len())
-    }
-}
-
 /// The cipher of one object, and the bytes by which the right key is recognized.
 fn derive(key: &[u8], salt: &[u8; SALT_BYTES]) -> (LessSafeKey, [u8; CHECK_BYTES]) {
     const FITS: &str = "HKDF can give 32 bytes";
@@ -152,7 +124,6 @@ const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
 const SALT_BYTES: usize = 32;
 const CHECK_BYTES: usize = 8;
-const SHORTEST_KEY: usize = 32;
 /// The fastest level that still finds repetitions. Higher ones would take CPU time from the requests.
 const LEVEL: i32 = 1;
 /// More than the largest entry, which fits into a file of the log.
@@ -205,14 +176,6 @@ mod tests {
         let mut moved = object[..object.len() - 4].to_vec();
         moved.extend(checksum("b", &moved));
         assert!(matches!(old.open("b", &moved), Err(ArchiveError::Damaged(_))));
-    }
-
-    #[test]
-    fn a_key_file_without_a_long_key_is_refused() {
-        for file in ["", "\n# nothing\n", "password", &format!("{OLD}\nshort")] {
-            assert!(Keys::parse(file.as_bytes()).is_err(), "{file}");
-        }
-        assert!(Keys::parse(&[0xff; 32]).is_ok() && Keys::parse(&[0xff; 31]).is_err());
     }
 
     proptest::proptest! {

@@ -35,6 +35,34 @@ pub enum ArchiveError {
     /// An object has this version of the format, which is newer than this program's.
     #[error("the backup has format {0}, which this program does not know: use the release that wrote it")]
     Newer(u32),
+    /// The folder is empty, although the cluster has written its backup there.
+    #[error(
+        "the folder is empty, although this cluster has its backup there: mount it, the same on all members, or create \
+         the folder `lineage-000001` in it to begin anew"
+    )]
+    Vanished,
+    /// It is not known yet whether the cluster that has written the backup still runs.
+    #[error(
+        "it waits up to {0} s for a sign that the last writer of the backup still runs, and then takes its place"
+    )]
+    Waiting(u64),
+    /// Several lineages, which this text names, have the state that was asked for.
+    #[error(
+        "the backup has more than one history ({0}): choose one with `quorate backup restore --lineage`, or delete \
+         the folders of the others"
+    )]
+    Ambiguous(String),
+    /// It is not known which of the writes between two points came before the time that was asked for.
+    #[error(
+        "the backup does not know when the writes after {before} and up to {after} were made, because its writer was \
+         not following the cluster then: ask for a revision, or for one of these times"
+    )]
+    Undated {
+        /// The last point before that time.
+        before: Point,
+        /// The first point after it.
+        after: Point,
+    },
     /// The newest lineage belongs to the cluster with this id, which is not this cluster.
     #[error(
         "the folder holds the backup of another cluster ({0:016x}), which stays as it is: give this cluster a folder of its own"
@@ -95,9 +123,12 @@ impl ArchiveError {
         match self {
             Self::Bucket(error) => error.is_lasting,
             // A leader that has just been replaced finds entries that it lacks, too.
-            Self::Diverged | Self::Local(_) | Self::Stopped => false,
+            Self::Diverged | Self::Waiting(_) | Self::Local(_) | Self::Stopped => false,
             Self::Setting(_)
             | Self::Overwrites
+            | Self::Vanished
+            | Self::Ambiguous(_)
+            | Self::Undated { .. }
             | Self::WrongKey
             | Self::NeedsKey
             | Self::NotEncrypted

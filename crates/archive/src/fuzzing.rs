@@ -2,11 +2,11 @@
 
 use prost::Message as _;
 
-use crate::envelope::Keys;
+use crate::keys::Keys;
 use crate::names::{BaseName, Lineage};
 use crate::objects::{BaseEnd, LogObject, Part};
 
-/// Reads `data` as each kind of name, and as the contents of each kind of object in a sound envelope.
+/// Reads `data` as a key file, as each kind of name, and as the contents of each kind of object in a sound envelope.
 ///
 /// # Panics
 /// If something is accepted, and is not written as it was read.
@@ -19,6 +19,7 @@ pub fn decode(data: &[u8]) {
     if let Some((base, piece)) = BaseName::parse(lineage, &name) {
         assert_eq!(base.of(piece), name);
     }
+    let _ = Keys::for_writing(data);
     let keys = Keys::default();
     let opened = keys
         .seal("name", data)

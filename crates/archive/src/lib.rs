@@ -13,13 +13,16 @@
 //! - A lineage is one history without a gap. Its next log object has one name, which only one writer can create, and
 //!   a writer continues an object only if its own log has that object's last entries. So two clusters never share a
 //!   lineage, even if one is a copy of the other.
+//! - A lineage is open until its successor closes it. No cluster closes one whose writer is heard, and none deletes
+//!   another's.
 //! - A base counts once its last object exists, which is written after all others were read back, and after the log
 //!   has reached it.
 //! - Each object has a checksum that covers its name. No content of an object can make this crate panic.
 //! - A restore gives the state that was asked for, or an error.
 //!
-//! Reading order: `shipper` writes the log, and `upkeep` the bases, which it also expires; `timeline` dates the entries.
-//! `replay` restores, and `survey` lists and verifies. Below them are `archive`, `names`, `objects` and `envelope`.
+//! Reading order: `shipper` writes the log, and `upkeep` the bases, which it also expires. `check` looks whether both are
+//! still there, `tracker` says what is safe, and `timeline` dates the entries. `replay` restores the lineage that
+//! `history` finds, and `survey` lists and verifies. Below them are `archive`, `names`, `objects`, `envelope` and `keys`.
 //! `docs/internals/formats/archive.md` describes the formats.
 //!
 //! Left out: threads, clocks and the protocols of the clouds. This crate is a part of `quorate`. What that crate does not
@@ -29,25 +32,31 @@
 
 mod archive;
 mod bucket;
+mod check;
 mod envelope;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod history;
+mod keys;
 mod names;
 mod objects;
 mod replay;
 mod shipper;
 mod survey;
 mod timeline;
+mod tracker;
 mod upkeep;
 
 pub use archive::{Archive, Progress, Watch};
 pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
-pub use envelope::{Keys, KeysError};
+pub use check::Check;
 pub use error::{ArchiveError, Damage};
-pub use objects::{Point, Writer};
+pub use keys::{Keys, KeysError};
+pub use objects::{Point, Writer, rfc3339};
 pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use shipper::{Head, Shipment, Shipper, Source};
 pub use survey::{Loss, Span, Survey};
 pub use timeline::Timeline;
-pub use upkeep::{HeadState, Member, Policy, Snapshot, Upkeep};
+pub use tracker::{Task, Tracker};
+pub use upkeep::{Member, Policy, Snapshot, Upkeep, Work};

@@ -51,7 +51,7 @@ impl Lineage {
         (lineage.folder() == folder).then_some(lineage)
     }
 
-    fn folder(self) -> String {
+    pub(crate) fn folder(self) -> String {
         format!("lineage-{:06}", self.0)
     }
 

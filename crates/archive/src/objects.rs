@@ -10,7 +10,7 @@ use quorate_node::codec::{Incarnation, stored};
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
-use crate::names::NUMBER_LIMIT;
+use crate::names::{Lineage, NUMBER_LIMIT};
 
 /// A state in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +22,9 @@ pub struct Point {
     pub revision: u64,
     /// A time at which a member had applied that entry, by the clocks of a majority of the voters.
     pub time: SystemTime,
+    /// Set if the entries since the point before it may be much older, because that member was not following them.
+    /// They are not older than this time, in milliseconds since 1970.
+    pub(crate) vague_since: Option<u64>,
 }
 
 /// The member that has written an object.
@@ -34,7 +37,7 @@ pub struct Writer {
     pub directories: Vec<Incarnation>,
 }
 
-/// An object of the log. The first one of a lineage has no entries.
+/// An object of the log. The first one of a lineage has no entries, nor has a heartbeat, nor the one that closes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogObject {
     pub(crate) writer: Writer,
@@ -49,6 +52,16 @@ pub(crate) struct LogObject {
     pub(crate) bytes_before: u64,
     /// The last entries up to its end, which may begin in earlier objects or before the lineage.
     pub(crate) recent: Recent,
+    /// A time at which its last point was the cluster's latest state.
+    pub(crate) as_of: SystemTime,
+    /// The time within which a living cluster writes the next object. Release 0.2.0 promises none.
+    pub(crate) lease: Option<Duration>,
+    /// The lineage that follows, if this object ends its own.
+    pub(crate) closed_for: Option<Lineage>,
+    /// The highest revision of the lineages before this one.
+    pub(crate) highest_before: u64,
+    /// True if release 0.2.0 has written to this lineage, so that all earlier ones count as closed.
+    pub(crate) closes_earlier: bool,
 }
 
 /// The checksums of the last entries up to some index. They tell copies of a cluster apart, which ids do not: both
@@ -71,7 +84,7 @@ pub(crate) struct BaseEnd {
     pub(crate) listed_chunks: Option<u32>,
 }
 
-/// A part of a base: some answers of [`Outgoing::all_answers`](quorate_node::storage::Outgoing::all_answers).
+/// A part of a base: some answers of [`Outgoing::into_answers`](quorate_node::storage::Outgoing::into_answers).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Part {
     #[prost(message, repeated, tag = "1")]
@@ -93,30 +106,43 @@ impl Point {
     }
 
     pub(crate) fn at(index: Index, revision: u64, millis: u64) -> Self {
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND));
         Self {
             index,
             revision,
-            time,
+            time: time_at(millis),
+            vague_since: None,
         }
     }
 
     pub(crate) fn millis(&self) -> u64 {
-        let since = self
-            .time
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
-        u64::try_from(since.as_millis())
-            .unwrap_or(u64::MAX)
-            .min(LAST_MILLISECOND)
+        millis_of(self.time)
     }
 
     /// The time in UTC, as in `2026-01-31T12:00:00.250Z`.
     #[must_use]
     pub fn rfc3339(&self) -> String {
-        let time = Self::at(self.index, self.revision, self.millis()).time;
-        humantime::format_rfc3339_millis(time).to_string()
+        rfc3339(self.time)
     }
+}
+
+pub(crate) fn time_at(millis: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND))
+}
+
+pub(crate) fn millis_of(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A time in UTC, as in `2026-01-31T12:00:00.250Z`.
+#[must_use]
+pub fn rfc3339(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time_at(millis_of(time))).to_string()
+}
+
+/// The time between two readings of clocks. A clock that was set back must put no work off, and hide no lag.
+pub(crate) fn distance(now: SystemTime, then: SystemTime) -> Duration {
+    now.duration_since(then).unwrap_or_else(|early| early.duration())
 }
 
 impl fmt::Display for Point {
@@ -179,6 +205,19 @@ impl LogObject {
         self.bytes_before + weight_of(&self.entries)
     }
 
+    /// An object without entries that continues this one.
+    pub(crate) fn next(&self) -> Self {
+        Self {
+            writer: self.writer.clone(),
+            after: self.last(),
+            entries: Vec::new(),
+            start: self.reached(),
+            points: Vec::new(),
+            bytes_before: self.bytes_through(),
+            ..*self
+        }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bodies = BytesMut::with_capacity(usize::try_from(weight_of(&self.entries)).unwrap_or(0));
         let body = |entry: &Entry| {
@@ -198,6 +237,11 @@ impl LogObject {
             terms: self.entries.iter().map(|entry| entry.id.term.0).collect(),
             bodies: self.entries.iter().map(body).collect(),
             recent: self.recent.sums().to_vec(),
+            as_of: millis_of(self.as_of),
+            lease: self.lease.map(|it| it.as_secs().try_into().unwrap_or(u32::MAX)),
+            closed_for: self.closed_for.map(|lineage| lineage.0),
+            highest_before: self.highest_before,
+            closes_earlier: self.closes_earlier,
         };
         wire.encode_to_vec()
     }
@@ -214,6 +258,7 @@ impl LogObject {
             Some(Entry { id, payload })
         };
         let entries = (wire.after + 1..).zip(wire.terms).zip(wire.bodies).map(entry);
+        let as_of = time_at(wire.points.last()?.millis.max(wire.as_of));
         let mut points = wire.points.into_iter().map(Point::from);
         let (names, _) = wire.directories.as_chunks();
         Some(Self {
@@ -230,6 +275,11 @@ impl LogObject {
             points: points.collect(),
             bytes_before: wire.bytes_before,
             recent: Recent::of(wire.recent),
+            as_of,
+            lease: wire.lease.map(|seconds| Duration::from_secs(seconds.into())),
+            closed_for: wire.closed_for.map(Lineage),
+            highest_before: wire.highest_before,
+            closes_earlier: wire.closes_earlier || wire.lease.is_none(),
         })
     }
 }
@@ -277,6 +327,18 @@ struct WireLog {
     bodies: Vec<Bytes>,
     #[prost(fixed32, repeated, tag = "8")]
     recent: Vec<u32>,
+    /// In milliseconds since 1970.
+    #[prost(uint64, tag = "9")]
+    as_of: u64,
+    /// In seconds.
+    #[prost(uint32, optional, tag = "10")]
+    lease: Option<u32>,
+    #[prost(uint64, optional, tag = "11")]
+    closed_for: Option<u64>,
+    #[prost(uint64, tag = "12")]
+    highest_before: u64,
+    #[prost(bool, tag = "13")]
+    closes_earlier: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -287,6 +349,8 @@ struct WirePoint {
     revision: u64,
     #[prost(uint64, tag = "3")]
     millis: u64,
+    #[prost(uint64, optional, tag = "4")]
+    vague_since: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -308,13 +372,17 @@ impl From<&Point> for WirePoint {
             index: point.index.0,
             revision: point.revision,
             millis: point.millis(),
+            vague_since: point.vague_since,
         }
     }
 }
 
 impl From<WirePoint> for Point {
     fn from(wire: WirePoint) -> Self {
-        Self::at(Index(wire.index), wire.revision, wire.millis)
+        Self {
+            vague_since: wire.vague_since,
+            ..Self::at(Index(wire.index), wire.revision, wire.millis)
+        }
     }
 }
 
@@ -337,9 +405,10 @@ mod tests {
             entries in prop::collection::vec((0..3_u64, prop::collection::vec(0..4_u8, 0..4)), 0..4),
         ) {
             let (terms, bodies) = entries.into_iter().map(|(term, body)| (term, Bytes::from(body))).unzip();
-            let points = vec![WirePoint { index: after, revision: 0, millis }];
+            let points = vec![WirePoint { index: after, revision: 0, millis, vague_since: Some(millis) }];
             let recent = vec![7; directories.len()];
-            let wire = WireLog { recent, cluster: 1, directories, after, bytes_before, points, terms, bodies };
+            let rest = WireLog { as_of: !millis, lease: Some(u32::MAX), closed_for: Some(after), ..WireLog::default() };
+            let wire = WireLog { recent, directories, after, bytes_before, points, terms, bodies, ..rest };
             if let Some(object) = LogObject::decode(wire.encode_to_vec().into()) {
                 prop_assert!(object.last() >= object.after && object.bytes_through() >= bytes_before);
                 prop_assert!(object.reached().to_string().ends_with("Z)"));

@@ -1,6 +1,8 @@
 //! Restores a state: a base is received as a snapshot from a peer would be, and the log after it is applied.
 //!
-//! - The newest lineage that has the moment is used, and its newest base up to that moment.
+//! - The lineage that has the moment is used, and its newest base up to that moment. If several have it, the caller
+//!   must choose.
+//! - A time is restored only if the backup shows that the state lacks no write from before it.
 //! - If that base is damaged, an earlier one and more of the log take its place.
 //! - A damaged log object does no harm if the base has all its entries.
 //! - The machine's segments are written to a disk, so the state need not fit into memory.
@@ -9,20 +11,21 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Respond};
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
 use quorate_node::{Machine, SnapshotPolicy};
-use quorate_raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
+use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
 use quorate_segments::Segments;
 use quorate_wal::Disk;
 
-use crate::archive::{Archive, Base, LogListing, Meter, Watch, bytes_of};
+use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
 use crate::error::{ArchiveError, Damage, or_damage};
-use crate::names::{Lineage, NUMBER_LIMIT};
-use crate::objects::{BaseEnd, LogObject, Point};
+use crate::history::{History, not_kept};
+use crate::names::NUMBER_LIMIT;
+use crate::objects::{BaseEnd, LogObject, Point, rfc3339, time_at};
 
 /// The state that a restore is to give.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +33,7 @@ use crate::objects::{BaseEnd, LogObject, Point};
 pub struct Goal {
     /// Its place in the history.
     pub moment: Moment,
-    /// The lineage, if not the newest one that has this moment.
+    /// The lineage. It is needed if several have this moment.
     pub lineage: Option<u64>,
 }
 
@@ -43,7 +46,7 @@ pub enum Moment {
     Latest,
     /// The state at this revision. For a state machine of your own, that is the index of an entry.
     Revision(u64),
-    /// The last state that is known from this time or before it. It has no later write.
+    /// The state at this time. It has no later write, and all that came more than a second earlier.
     Time(SystemTime),
 }
 
@@ -77,6 +80,8 @@ pub struct Replayed<M: Machine> {
     pub skips_writes: bool,
     /// The cluster whose backup the restored one may continue.
     pub predecessor: Option<Predecessor>,
+    /// The highest revision that the backup has ever held.
+    pub highest_revision: u64,
 }
 
 impl From<Moment> for Goal {
@@ -90,12 +95,17 @@ impl From<Moment> for Goal {
 
 impl Moment {
     /// True if the point is this moment, or before it.
-    fn follows(self, point: &Point) -> bool {
+    pub(crate) fn follows(self, point: &Point) -> bool {
         match self {
             Self::Latest => true,
             Self::Revision(revision) => point.revision <= revision,
             Self::Time(time) => point.time <= time,
         }
+    }
+
+    /// True if this is a time that a state which was the latest at `until` cannot stand for.
+    pub(crate) fn is_after(self, until: SystemTime) -> bool {
+        matches!(self, Self::Time(time) if time > until + PRECISION)
     }
 }
 
@@ -104,14 +114,7 @@ impl fmt::Display for Goal {
         match self.moment {
             Moment::Latest => write!(f, "any state")?,
             Moment::Revision(revision) => write!(f, "revision {revision}")?,
-            Moment::Time(time) => {
-                let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                write!(
-                    f,
-                    "a state from {} or before",
-                    Point::new(Index::ZERO, 0, since).rfc3339()
-                )?;
-            }
+            Moment::Time(time) => write!(f, "the state at {}", rfc3339(time))?,
         }
         self.lineage
             .map_or(Ok(()), |lineage| write!(f, " in lineage {lineage}"))
@@ -132,83 +135,95 @@ impl Archive {
     ) -> Result<Replayed<M>, ArchiveError> {
         let lineages = self.lineages()?;
         // Before anything else is read: if the old cluster writes after this, the new one must not take its place.
-        let predecessor = self.newest_tip(&lineages)?.and_then(|tip| tip.predecessor());
-        let mut is_empty = true;
-        for (at, lineage) in lineages.iter().enumerate().rev() {
-            let mut bases = self.bases(*lineage)?;
+        let tips = self.tips(&lineages)?;
+        let mut histories = Vec::new();
+        for &lineage in lineages.iter().rev() {
+            let (mut bases, tip) = (
+                self.bases(lineage)?,
+                tips.iter().find(|tip| tip.lineage == lineage),
+            );
             bases.retain(Base::is_finished);
-            is_empty &= bases.is_empty();
-            if goal.lineage.is_none_or(|wanted| wanted == lineage.0)
-                && let Some(mut state) = self.replay_lineage(&bases, goal.moment, workspace, watch)?
-            {
-                state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
-                state.predecessor = predecessor;
-                if goal.lineage.is_none() && !matches!(goal.moment, Moment::Revision(_)) {
-                    for later in &lineages[at + 1..] {
-                        state.skips_writes |= self.has_begun(*later, goal.moment)?;
-                    }
-                }
-                return Ok(state);
+            if tip.is_none() && bases.is_empty() {
+                continue;
             }
+            let is_current = histories.is_empty() || tip.is_some_and(|tip| tip.is_open);
+            histories.push(History {
+                lineage,
+                bases,
+                tip,
+                is_current,
+            });
         }
-        Err(match is_empty {
-            true => ArchiveError::Empty,
-            false => ArchiveError::NotKept(goal.to_string()),
-        })
+        if histories.iter().all(|history| history.bases.is_empty()) {
+            return Err(ArchiveError::Empty);
+        }
+        histories.retain(|history| goal.lineage.is_none_or(|wanted| wanted == history.lineage.0));
+        let meant = Vec::from_iter(
+            histories
+                .iter()
+                .filter(|history| history.may_be_meant(goal.moment)),
+        );
+        if let [_, _, ..] = meant[..] {
+            let names = Vec::from_iter(meant.iter().rev().map(ToString::to_string));
+            return Err(ArchiveError::Ambiguous(names.join("; ")));
+        }
+        let newest = meant.first().map(|history| history.lineage);
+        let candidates = histories
+            .iter()
+            .filter(|it| newest.is_none_or(|newest| it.lineage <= newest));
+        for history in candidates {
+            let Some(mut state) = self.replay_lineage(history, goal.moment, workspace, watch)? else {
+                continue;
+            };
+            state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
+            state.highest_revision = Tip::highest_revision(&tips);
+            // The new cluster takes the place of the one that has continued this history.
+            let heir = tips
+                .iter()
+                .rfind(|tip| tip.is_open && tip.lineage >= history.lineage);
+            state.predecessor = heir.or(tips.first()).and_then(Tip::predecessor);
+            state.skips_writes =
+                goal == Goal::default() && tips.iter().any(|tip| tip.lineage > history.lineage);
+            return Ok(state);
+        }
+        Err(not_kept(goal, &histories))
     }
 
     /// Restores from the finished bases of one lineage. Returns `None` if that does not have the moment.
     fn replay_lineage<M: Machine>(
         &self,
-        bases: &[Base],
+        history: &History<'_>,
         moment: Moment,
         workspace: &mut dyn Workspace<M>,
         watch: &mut Watch<'_>,
     ) -> Result<Option<Replayed<M>>, ArchiveError> {
+        let bases = &history.bases;
         let Some(newest) = bases.iter().rposition(|base| moment.follows(&base.name.point)) else {
             return Ok(None);
         };
         let (name, next) = (bases[newest].name, bases.get(newest + 1));
-        if let (Moment::Revision(revision), None) = (moment, next)
-            && name.point.revision < revision
-            && self.ends_before(name.lineage, revision)?
-        {
+        if next.is_none() && history.ends_before(moment, name.point) {
             return Ok(None);
         }
         let (near_goal, mut failure) = (next.map_or(NUMBER_LIMIT, |next| next.name.log.object), None);
-        for base in bases[..=newest].iter().rev() {
+        for base in bases[..=newest]
+            .iter()
+            .rev()
+            .filter(|base| moment.follows(&base.name.point))
+        {
             let log = self.log(name.lineage, base.name.log.object..NUMBER_LIMIT)?;
             let expected = log.range(..near_goal).map(|(_, object)| object);
             let mut meter = Meter::new(base.bytes().saturating_add(bytes_of(expected)), watch);
             match or_damage(self.load(base, workspace, &mut meter))? {
                 Err(damage) => drop(failure.get_or_insert(damage)),
                 Ok(mut state) => {
-                    let has_moment = self.apply_log(&mut state, base, &log, moment, &mut meter)?;
+                    let has_moment = self.apply_log(&mut state, base, &log, moment, &mut meter)?
+                        || history.lasts(state.last().index, moment);
                     return Ok(has_moment.then_some(state));
                 }
             }
         }
         failure.map_or(Ok(None), |damage| Err(damage.into()))
-    }
-
-    /// True if it is certain without a restore that the log does not reach this revision.
-    fn ends_before(&self, lineage: Lineage, revision: u64) -> Result<bool, ArchiveError> {
-        Ok(self.tip(lineage)?.is_none_or(|tip| {
-            tip.sound.is_ok_and(|(number, object)| {
-                // A full object can end between two points.
-                let end = object.reached();
-                number == tip.last && end.index == object.last() && end.revision < revision
-            })
-        }))
-    }
-
-    /// True if the log of a lineage begins at the moment or before it, or may do so.
-    fn has_begun(&self, lineage: Lineage, moment: Moment) -> Result<bool, ArchiveError> {
-        let Some((_, first)) = self.log(lineage, 0..NUMBER_LIMIT)?.pop_first() else {
-            return Ok(false);
-        };
-        let first = self.log_object(&first)?.ok();
-        Ok(first.is_none_or(|first| moment.follows(&first.start)))
     }
 
     fn load<M: Machine>(
@@ -245,6 +260,7 @@ impl Archive {
             later_lineages: 0,
             skips_writes: false,
             predecessor: None,
+            highest_revision: 0,
         };
         self.receive(base, &end, &state.snapshots, meter)?;
         let task = ApplyTask::<Nobody, _> {
@@ -291,7 +307,7 @@ impl Archive {
         incoming.finish().map_err(failed)
     }
 
-    /// Applies the log up to the moment. Returns false if the lineage does not have the revision.
+    /// Applies the log up to the moment. Returns false if the lineage ends before it.
     fn apply_log<M: Machine>(
         &self,
         state: &mut Replayed<M>,
@@ -305,6 +321,8 @@ impl Archive {
         let mut waiting: Vec<Entry> = Vec::new();
         // The damage since the last sound object. The next sound one shows whether the state needs those entries.
         let (mut expected, mut skipped) = (base.name.log.object, None);
+        // The last time at which the state is known to have been the latest.
+        let mut until = base.name.point.time;
         for (number, listed) in log {
             if state.has_reached(moment) {
                 break;
@@ -345,9 +363,18 @@ impl Archive {
                 .iter()
                 .rfind(|point| point.index <= state.last().index);
             state.point = applied.copied().unwrap_or(state.point);
-            if early < object.points.len() {
+            until = until.max(state.point.time);
+            if let Some(&after) = object.points.get(early) {
+                if after
+                    .vague_since
+                    .is_some_and(|since| moment.is_after(until.max(time_at(since))))
+                {
+                    state.refuse_undated(after, &waiting)?;
+                }
+                until = after.time;
                 break;
             }
+            until = until.max(object.as_of);
         }
         if let Some(damage) = skipped {
             let reached = state.point;
@@ -355,7 +382,7 @@ impl Archive {
         }
         Ok(match moment {
             Moment::Revision(revision) => state.revision() == revision,
-            Moment::Latest | Moment::Time(_) => true,
+            Moment::Latest | Moment::Time(_) => !moment.is_after(until),
         })
     }
 }
@@ -397,6 +424,20 @@ impl<M: Machine> Replayed<M> {
         self.applier.machine().archived_revision(self.last().index)
     }
 
+    /// Refuses a time before the vague point `after`, if there are writes among the `waiting` entries up to that point.
+    fn refuse_undated(&self, after: Point, waiting: &[Entry]) -> Result<(), ArchiveError> {
+        let mut between = waiting.iter().take_while(|entry| entry.id.index <= after.index);
+        let has_writes =
+            after.revision != self.revision() && between.any(|it| matches!(it.payload, Payload::Command(_)));
+        match has_writes {
+            true => Err(ArchiveError::Undated {
+                before: self.point,
+                after,
+            }),
+            false => Ok(()),
+        }
+    }
+
     fn has_reached(&self, moment: Moment) -> bool {
         matches!(moment, Moment::Revision(revision) if self.revision() >= revision)
     }
@@ -434,5 +475,7 @@ impl<T> Respond<T> for Nobody {
     fn respond(self, _value: T) {}
 }
 
+/// The time for which a state that is restored by its time may lack writes.
+const PRECISION: Duration = Duration::from_secs(1);
 const WITHOUT_KIND: &str = "the keys of a server, or the data of a raw machine";
 const NOT_CONTINUED: &str = "does not continue the entries before it";

@@ -1,15 +1,22 @@
 //! Appends a member's committed entries to the log of a lineage.
 //!
-//! | the newest lineage | the shipper |
+//! | the first row that fits | the shipper |
 //! |---|---|
-//! | there is none | begins the first |
-//! | is of this cluster, and ends with entries of this member's log | continues it |
-//! | is of this cluster, and ends before this member's log, or with damage | begins the next |
-//! | is of this cluster's [`Predecessor`], which has not written since the restore | begins the next |
-//! | ends with entries that this member lacks, or is of another cluster | writes nothing |
-//! | has once had other entries than this member's log, and can no longer be compared | writes nothing |
+//! | an open lineage ends with entries of this member's log | continues it, or replaces it if its end is damaged |
+//! | this cluster's newest lineage has entries that this member lacks | writes nothing, unless a copy has taken the lineage while this member was writing it: then it begins another |
+//! | that lineage is closed | begins another |
+//! | that lineage ends before this member's log | replaces it, once it is silent |
+//! | a lineage is of this cluster's [`Predecessor`], which has not written since the restore | replaces it, once it is silent |
+//! | there are lineages of other clusters | writes nothing |
+//! | the folder is empty, and has had this cluster's backup | writes nothing, because it may be a mount point |
+//! | there is no lineage | begins the first |
+//!
+//! To replace a lineage is to close it with one more object, and to begin the next. An idle cluster writes heartbeats,
+//! so a lineage that is silent for its lease has no living writer, or one that cannot reach the bucket.
 //!
 //! The leader runs it, but nothing depends on there being only one: committed entries are the same on all members.
+
+use std::time::{Duration, SystemTime};
 
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{LogReader, StorageError};
@@ -17,21 +24,27 @@ use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
-use crate::archive::{Archive, Base, Tip};
-use crate::bucket::Creation;
+use crate::archive::{Archive, Tip};
+use crate::bucket::{Creation, Object};
 use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
 use crate::objects::{COMPARED, LogObject, Point, Recent, Writer};
+use crate::upkeep::Policy;
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
 pub struct Shipper {
     archive: Archive,
-    /// The size of the entries after which an object ends.
-    object_bytes: u64,
+    policy: Policy,
     head: Option<Head>,
+    /// The time of its last object.
+    written: Duration,
     /// The lineage in which it has found other entries than in the log. A compaction must not lift that refusal.
     diverged: Option<Lineage>,
+    /// The end of a lineage that it wants to replace, and the time at which it has first seen that end.
+    watched: Option<((Lineage, u64), Duration)>,
+    /// The number of refusals since it last had a head. `None` if it has had none in this term.
+    refusals: Option<u32>,
 }
 
 /// The end of the lineage that a shipper continues.
@@ -42,6 +55,11 @@ pub struct Head {
     last: Index,
     reached: Point,
     recent: Recent,
+    as_of: SystemTime,
+    highest_before: u64,
+    closes_earlier: bool,
+    /// The lease of the object with which it was found.
+    pub(crate) inherited_lease: Duration,
 }
 
 /// What a member has to ship.
@@ -57,6 +75,19 @@ pub struct Source<'a> {
     pub stored: Index,
     /// The points of its [`Timeline`](crate::Timeline), and then its present state.
     pub points: &'a [Point],
+    /// True if the cluster has had a backup at this URL.
+    pub had_backup: bool,
+    /// A monotonic time.
+    pub now: Duration,
+}
+
+/// How a member's log compares with the end of a lineage of its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Equal,
+    /// The log no longer has those entries.
+    Unknown,
+    Lacking,
 }
 
 /// The outcome of a step.
@@ -77,6 +108,12 @@ impl Head {
         self.lineage.0
     }
 
+    /// The last point in it.
+    #[must_use]
+    pub fn reached(&self) -> Point {
+        self.reached
+    }
+
     /// The index of the last entry in it.
     #[must_use]
     pub fn last(&self) -> Index {
@@ -93,19 +130,26 @@ impl Head {
             last: object.last(),
             reached: object.reached(),
             recent: object.recent,
+            as_of: object.as_of,
+            highest_before: object.highest_before,
+            closes_earlier: object.closes_earlier,
+            inherited_lease: object.lease.unwrap_or_default(),
         }
     }
 }
 
 impl Shipper {
-    /// A shipper that ends an object once its entries have `object_bytes`.
+    /// A shipper that knows nothing of the bucket yet.
     #[must_use]
-    pub fn new(archive: Archive, object_bytes: u64) -> Self {
+    pub fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
-            object_bytes,
+            policy,
             head: None,
+            written: Duration::ZERO,
             diverged: None,
+            watched: None,
+            refusals: None,
         }
     }
 
@@ -126,24 +170,35 @@ impl Shipper {
         self.head = None;
     }
 
-    /// Finds the end of the lineage, or writes one object. An idle cluster causes no request.
+    /// Begins the work of a new term.
+    pub fn lead(&mut self) {
+        (self.head, self.refusals) = (None, None);
+    }
+
+    /// True if the lineage has the entries up to `applied`, and no heartbeat is due.
+    #[must_use]
+    pub fn is_idle(&self, applied: Index, now: Duration) -> bool {
+        self.head.is_some_and(|head| head.last >= applied) && now < self.written + self.policy.beat_every
+    }
+
+    /// Finds the end of the lineage, or writes one object.
     ///
     /// # Errors
     /// If the bucket fails, or this cluster must not write to it. The next step begins anew.
     pub fn step(&mut self, source: &Source<'_>) -> Result<Shipment, ArchiveError> {
         let stored = source.points.iter().rfind(|point| point.index <= source.stored);
-        let Some(&goal) = stored.filter(|point| point.index > Index::ZERO) else {
+        let is_due = |goal: &&Point| goal.index > Index::ZERO && !self.is_idle(goal.index, source.now);
+        let Some(&goal) = stored.filter(is_due) else {
             return Ok(Shipment::Nothing);
         };
-        match self.head.take() {
-            None => self.head = self.open(source, goal)?,
-            Some(head) if head.last >= goal.index => {
-                self.head = Some(head);
-                return Ok(Shipment::Nothing);
-            }
-            Some(head) => self.head = self.append(source, head, goal)?,
+        self.head = match self.head.take() {
+            None => self.open(source, goal)?,
+            Some(head) => self.append(source, head, goal)?,
+        };
+        if let Some(head) = self.head {
+            self.diverged.take_if(|lineage| *lineage == head.lineage);
+            self.refusals = Some(0);
         }
-        self.diverged.take_if(|_| self.head.is_some());
         Ok(match self.head.is_some_and(|head| head.last >= goal.index) {
             true => Shipment::All,
             false => Shipment::Partial,
@@ -153,26 +208,134 @@ impl Shipper {
     /// Follows the table at the top. Returns `None` if another writer was faster.
     fn open(&mut self, source: &Source<'_>, goal: Point) -> Result<Option<Head>, ArchiveError> {
         let lineages = self.archive.lineages()?;
-        let newest = lineages.last().copied();
+        if lineages.is_empty() && source.had_backup && self.archive.bucket.is_file_system() {
+            return Err(ArchiveError::Vanished);
+        }
         // A base is finished only after the log has reached it, so the log that is read next must reach each of these.
-        let bases = newest.map_or(Ok(Vec::new()), |newest| self.archive.bases(newest))?;
-        let tip = self.archive.newest_tip(&lineages)?;
-        if let Some(tip) = &tip {
+        let mut bases = Vec::new();
+        for lineage in &lineages {
+            bases.extend(self.archive.bases(*lineage)?);
+        }
+        let tips = self.archive.tips(&lineages)?;
+        let mut own = Vec::new();
+        for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
             let (number, object) = tip.sound.as_ref().map_err(Clone::clone)?;
-            let is_whole = *number == tip.last && !Base::any_after(&bases, object.last());
-            if self.may_continue(tip, object, source)? && is_whole && Some(tip.lineage) == newest {
+            let comparison = self.compare(tip.lineage, object, source)?;
+            let mut its_bases = bases.iter().filter(|base| base.name.lineage == tip.lineage);
+            let is_whole =
+                *number == tip.last && !its_bases.any(|base| base.is_beyond(object.last(), number + 1));
+            if comparison == Comparison::Equal && tip.is_open && is_whole {
                 if *number == 0 {
                     self.refuse_overwrites(tip.lineage, object)?;
                 }
                 return Ok(Some(Head::after(tip.lineage, *number, object)));
             }
+            own.push((tip, comparison));
         }
-        let next = match newest {
+        let next = lineages.last().map_or(Lineage(1), |&newest| {
+            let mut used =
+                (tips.iter().map(|tip| tip.lineage)).chain(bases.iter().map(|base| base.name.lineage));
             // Its folders may be those of a creation that has failed, or that is under way.
-            Some(newest) if bases.is_empty() && tip.is_none_or(|tip| tip.lineage < newest) => newest,
-            Some(Lineage(newest)) => Lineage(newest + 1),
-            None => Lineage(1),
+            Lineage(newest.0 + u64::from(used.any(|lineage| lineage == newest)))
+        });
+        if let Some(tip) = self.replaced(&tips, &own, source)?.filter(|tip| tip.is_open)
+            && let Some(object) = tip.object()
+        {
+            if tip.last == 0 {
+                self.refuse_overwrites(tip.lineage, object)?;
+            }
+            let mut last = object.next();
+            last.closed_for = Some(next);
+            if self.create(tip.lineage, tip.last + 1, &last)?.is_none() {
+                return Ok(None);
+            }
+        }
+        self.begin(next, Tip::highest_revision(&tips), source, goal)
+    }
+
+    /// The lineage that a new one would replace, if any. It fails if none may begin.
+    fn replaced<'a>(
+        &mut self,
+        tips: &'a [Tip],
+        own: &[(&'a Tip, Comparison)],
+        source: &Source<'_>,
+    ) -> Result<Option<&'a Tip>, ArchiveError> {
+        let Some(newest) = tips.first() else {
+            return Ok(None);
         };
+        let (_, object) = newest.sound.as_ref().map_err(Clone::clone)?;
+        let damaged = own
+            .iter()
+            .find(|(tip, it)| tip.is_open && *it == Comparison::Equal);
+        let tip = match damaged.or(own.first()) {
+            Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
+            Some((tip, Comparison::Unknown)) => tip,
+            Some((_, Comparison::Lacking)) => {
+                // A leader that has just been replaced finds such entries too, but it does not go on leading.
+                self.refusals = self.refusals.map(|count| count + 1);
+                let is_overtaken = self.refusals > Some(STALE_STEPS);
+                return is_overtaken.then_some(None).ok_or(ArchiveError::Diverged);
+            }
+            None => {
+                let tip = source
+                    .predecessor
+                    .and_then(|predecessor| left_by(predecessor, tips));
+                tip.ok_or(ArchiveError::OtherCluster(object.writer.cluster.0))?
+            }
+        };
+        if let Some(object) = tip.object().filter(|_| tip.is_open) {
+            self.await_silence((tip.lineage, tip.last), object, source)?;
+        }
+        Ok(Some(tip))
+    }
+
+    /// Fails until the object at `end` has been the last one for its lease.
+    fn await_silence(
+        &mut self,
+        end: (Lineage, u64),
+        object: &LogObject,
+        source: &Source<'_>,
+    ) -> Result<(), ArchiveError> {
+        self.watched.take_if(|(watched, _)| *watched != end);
+        let (_, since) = *self.watched.get_or_insert((end, source.now));
+        let lease = object.lease.unwrap_or(self.policy.lease());
+        (source.now.saturating_sub(since) >= lease)
+            .then_some(())
+            .ok_or(ArchiveError::Waiting(lease.as_secs()))
+    }
+
+    fn compare(
+        &mut self,
+        lineage: Lineage,
+        object: &LogObject,
+        source: &Source<'_>,
+    ) -> Result<Comparison, ArchiveError> {
+        if object.last() > source.stored {
+            return Ok(Comparison::Lacking);
+        }
+        let own = read_recent(source.log, object.last())?;
+        let (own, theirs) = (own.sums(), object.recent.sums());
+        if !theirs.is_empty() && own.starts_with(theirs) {
+            return Ok(Comparison::Equal);
+        }
+        if own.iter().zip(theirs).any(|(own, theirs)| own != theirs) {
+            self.diverged = self.diverged.max(Some(lineage));
+            return Ok(Comparison::Lacking);
+        }
+        Ok(match self.diverged == Some(lineage) {
+            true => Comparison::Lacking,
+            false => Comparison::Unknown,
+        })
+    }
+
+    /// Claims a lineage with its first object. Returns `None` if another writer was faster.
+    fn begin(
+        &mut self,
+        lineage: Lineage,
+        highest_before: u64,
+        source: &Source<'_>,
+        goal: Point,
+    ) -> Result<Option<Head>, ArchiveError> {
         let first = LogObject {
             writer: source.writer.clone(),
             after: goal.index,
@@ -181,45 +344,19 @@ impl Shipper {
             points: Vec::new(),
             bytes_before: 0,
             recent: read_recent(source.log, goal.index)?,
+            as_of: goal.time,
+            lease: Some(self.policy.lease()),
+            closed_for: None,
+            highest_before,
+            closes_earlier: false,
         };
-        let head = self.create(next, 0, &first)?;
+        self.archive.bucket.create_folder(&lineage.folder())?;
+        let head = self.create(lineage, 0, &first)?;
         if head.is_some() {
-            self.refuse_overwrites(next, &first)?;
+            self.refuse_overwrites(lineage, &first)?;
         }
+        self.written = source.now;
         Ok(head)
-    }
-
-    /// True if this member's log has the end of a lineage, and false if it may only begin the next one.
-    fn may_continue(
-        &mut self,
-        tip: &Tip,
-        object: &LogObject,
-        source: &Source<'_>,
-    ) -> Result<bool, ArchiveError> {
-        if !source.writer.is_related_to(&object.writer) {
-            let is_replaced = source.predecessor.is_some_and(|predecessor| {
-                let is_unchanged = predecessor.end.is_none_or(|end| end == (tip.lineage.0, tip.last));
-                predecessor.cluster == object.writer.cluster && is_unchanged
-            });
-            return match is_replaced {
-                true => Ok(false),
-                false => Err(ArchiveError::OtherCluster(object.writer.cluster.0)),
-            };
-        }
-        if object.last() > source.stored {
-            return Err(ArchiveError::Diverged);
-        }
-        let own = read_recent(source.log, object.last())?;
-        let (own, theirs) = (own.sums(), object.recent.sums());
-        let is_proven = !theirs.is_empty() && own.starts_with(theirs);
-        let differs = own.iter().zip(theirs).any(|(own, theirs)| own != theirs);
-        if differs {
-            self.diverged = Some(tip.lineage);
-        }
-        match !is_proven && self.diverged == Some(tip.lineage) {
-            true => Err(ArchiveError::Diverged),
-            false => Ok(is_proven),
-        }
     }
 
     /// Creates the first object of a lineage once more. All safety rests on the failure of that, and some imitations
@@ -232,11 +369,19 @@ impl Shipper {
         Ok(())
     }
 
-    /// Writes the next object. Returns `None` if the log has lost its entries, or another writer was faster.
-    fn append(&self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
+    /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.
+    fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
+        // Another cluster's backup may have taken the place of this one, by a mount or after a deletion. A bucket is
+        // asked only before the first write after a pause, because each request costs money.
+        let is_resumed = goal.index > head.last && source.now >= self.written + PAUSE;
+        if (self.archive.bucket.is_file_system() || is_resumed)
+            && !self.is_still_there(&head, source.writer)?
+        {
+            return Ok(None);
+        }
         let (mut entries, mut last, mut bytes) = (Vec::new(), head.last, 0);
-        while last < goal.index && bytes < self.object_bytes {
-            let most = (self.object_bytes - bytes).min(READ_BYTES);
+        while last < goal.index && bytes < self.policy.object_bytes {
+            let most = (self.policy.object_bytes - bytes).min(READ_BYTES);
             let Some(more) = read(source.log, last.next(), goal.index, most)? else {
                 return Ok(None);
             };
@@ -246,6 +391,13 @@ impl Shipper {
         let mut points = source.points.to_vec();
         points.retain(|point| point.index > head.last && point.index <= last);
         points.dedup_by_key(|point| point.index);
+        // A full object can end between two points, and then does not know of later times.
+        let reached = points.last().unwrap_or(&head.reached);
+        let latest = source
+            .points
+            .iter()
+            .rfind(|point| point.index == last && reached.index == last);
+        let as_of = latest.or(points.last()).map_or(head.as_of, |point| point.time);
         let object = LogObject {
             writer: source.writer.clone(),
             after: head.last,
@@ -254,8 +406,27 @@ impl Shipper {
             start: head.reached,
             points,
             bytes_before: head.next.bytes,
+            as_of,
+            lease: Some(self.policy.lease()),
+            closed_for: None,
+            highest_before: head.highest_before,
+            closes_earlier: head.closes_earlier,
         };
-        self.create(head.lineage, head.next.object, &object)
+        let next = self.create(head.lineage, head.next.object, &object)?;
+        self.written = source.now;
+        Ok(next.map(|next| Head {
+            inherited_lease: head.inherited_lease,
+            ..next
+        }))
+    }
+
+    fn is_still_there(&self, head: &Head, writer: &Writer) -> Result<bool, ArchiveError> {
+        let name = head.lineage.log_object(head.next.object - 1);
+        let last = self.archive.log_object(&Object {
+            name,
+            bytes: self.policy.object_bytes,
+        })?;
+        Ok(last.is_ok_and(|last| last.writer.is_related_to(writer) && last.last() == head.last))
     }
 
     fn create(
@@ -269,6 +440,28 @@ impl Shipper {
             .create(lineage.log_object(number), &object.encode())?;
         Ok((creation == Creation::Created).then(|| Head::after(lineage, number, object)))
     }
+}
+
+/// The lineage that a predecessor has left, unless it has grown since the restore or has another successor.
+fn left_by(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
+    let tip = tips.iter().find(|tip| {
+        let is_its = tip
+            .predecessor()
+            .is_some_and(|it| it.cluster == predecessor.cluster);
+        is_its
+            && predecessor
+                .end
+                .is_none_or(|(lineage, _)| lineage == tip.lineage.0)
+    })?;
+    // A successor may have failed between closing it and beginning the next one.
+    let is_vacant = tip
+        .object()?
+        .closed_for
+        .is_some_and(|next| tips[0].lineage < next);
+    let is_unchanged = predecessor
+        .end
+        .is_none_or(|(_, last)| tip.last <= last.saturating_add(is_vacant.into()));
+    (is_unchanged && (tip.is_open || is_vacant)).then_some(tip)
 }
 
 /// The checksums of the entries up to `last`, as far as the log still has them.
@@ -293,3 +486,7 @@ fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Ve
 }
 
 const READ_BYTES: u64 = 1 << 20;
+/// The number of refused steps that a leader may make after it was replaced. With their pauses they take 15 seconds.
+const STALE_STEPS: u32 = 7;
+/// More than the time between two objects of a cluster that is written to.
+const PAUSE: Duration = Duration::from_secs(5);

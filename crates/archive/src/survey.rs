@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::SystemTime;
 
-use crate::archive::{Archive, Base, LogListing, Meter, Watch, bytes_of};
+use quorate_raft::Index;
+
+use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
 use crate::error::{ArchiveError, Damage, or_damage};
 use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
 use crate::objects::{LogObject, Point};
@@ -18,6 +21,10 @@ pub struct Survey {
     pub damage: Vec<Damage>,
     /// The spans that this damage costs, and the lineages that have entries and no base.
     pub losses: Vec<Loss>,
+    /// The spans between two lineages of one cluster, which never reached the backup.
+    pub gaps: Vec<Loss>,
+    /// The numbers of the lineages that no other one has replaced. A restore asks if there are several.
+    pub open: Vec<u64>,
     /// The number of objects.
     pub objects: u64,
     /// The bytes of all objects.
@@ -36,11 +43,13 @@ pub struct Span {
     pub first: Point,
     /// Its last state.
     pub last: Point,
+    /// The last time at which that state is known to have been the latest.
+    pub until: SystemTime,
     /// The number of full copies in it.
     pub bases: u64,
 }
 
-/// A part of a history that cannot be restored because of damage.
+/// A part of a history that cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
@@ -60,6 +69,8 @@ struct Contents {
     log: LogListing,
     /// The number after that of the last log object, damaged or not.
     end: u64,
+    /// The last entry of the log, and the last time at which that was the latest.
+    tip: Option<(Index, SystemTime)>,
     /// True if it has entries and no base, although its first one is neither under way nor expired.
     lacks_base: bool,
     damage: Vec<Damage>,
@@ -71,7 +82,11 @@ impl Archive {
     /// # Errors
     /// If the bucket fails, or the key is wrong.
     pub fn list(&self) -> Result<Survey, ArchiveError> {
-        let (contents, survey) = self.contents()?;
+        self.list_of(&self.lineages()?)
+    }
+
+    pub(crate) fn list_of(&self, lineages: &[Lineage]) -> Result<Survey, ArchiveError> {
+        let (contents, survey) = self.contents(lineages)?;
         self.survey(contents, survey)
     }
 
@@ -80,7 +95,7 @@ impl Archive {
     /// # Errors
     /// As [`Self::list`], and if `watch` stops it. Damage is no error.
     pub fn verify(&self, watch: &mut Watch<'_>) -> Result<Survey, ArchiveError> {
-        let (mut all, survey) = self.contents()?;
+        let (mut all, survey) = self.contents(&self.lineages()?)?;
         let mut meter = Meter::new(survey.bytes, watch);
         for contents in &mut all {
             self.read_all(contents, &mut meter)?;
@@ -89,10 +104,16 @@ impl Archive {
         self.survey(all, survey)
     }
 
-    fn contents(&self) -> Result<(Vec<Contents>, Survey), ArchiveError> {
+    fn contents(&self, lineages: &[Lineage]) -> Result<(Vec<Contents>, Survey), ArchiveError> {
         let (mut all, mut survey) = (Vec::<Contents>::new(), Survey::default());
-        let lineages = self.lineages()?;
-        for &lineage in &lineages {
+        let tips = self.tips(lineages)?;
+        survey.open.extend(
+            tips.iter()
+                .rev()
+                .filter(|tip| tip.is_open)
+                .map(|tip| tip.lineage.0),
+        );
+        for &lineage in lineages {
             // A cluster deletes a base before its log. In this order, no listed base lacks objects that have expired.
             let mut log = self.log(lineage, 0..NUMBER_LIMIT)?;
             let bases = self.bases(lineage)?;
@@ -121,8 +142,13 @@ impl Archive {
             let damage = missing
                 .map(|number| Damage::missing(&lineage.log_object(number)))
                 .collect();
+            let tip = tips
+                .iter()
+                .find(|tip| tip.lineage == lineage)
+                .and_then(Tip::object);
             all.push(Contents {
                 lineage,
+                tip: tip.map(|object| (object.last(), object.as_of)),
                 bases,
                 log,
                 end,
@@ -194,6 +220,17 @@ impl Archive {
             self.add_spans(&mut contents, &mut survey)?;
             survey.damage.append(&mut contents.damage);
         }
+        for (earlier, later) in survey.spans.iter().zip(survey.spans.iter().skip(1)) {
+            let is_resumed = earlier.cluster == later.cluster && earlier.lineage < later.lineage;
+            if is_resumed && later.first.revision > earlier.last.revision.saturating_add(1) {
+                let (lineage, after, before) = (later.lineage, Some(earlier.last), Some(later.first));
+                survey.gaps.push(Loss {
+                    lineage,
+                    after,
+                    before,
+                });
+            }
+        }
         survey.damage.sort_by(|a, b| a.object.cmp(&b.object));
         Ok(survey)
     }
@@ -211,6 +248,9 @@ impl Archive {
                 && first.index <= span.last.index
             {
                 span.bases += 1;
+                if first.index == span.last.index {
+                    span.until = span.until.max(first.time);
+                }
                 continue;
             }
             let cluster = match or_damage(self.base_end(base))? {
@@ -220,12 +260,13 @@ impl Archive {
                     continue;
                 }
             };
-            let (end, last) = self.run_from(from, first, contents)?;
+            let (end, last, until) = self.run_from(from, first, contents)?;
             let mut span = Span {
                 lineage,
                 cluster,
                 first,
                 last,
+                until,
                 bases: 1,
             };
             match open {
@@ -262,14 +303,15 @@ impl Archive {
         Ok(())
     }
 
-    /// Follows the log from a base as a restore does. Returns the first number that it cannot pass, and the last point.
+    /// Follows the log from a base as a restore does. Returns the first number that it cannot pass, the last point, and
+    /// the last time at which that was the latest.
     fn run_from(
         &self,
         mut from: u64,
         base: Point,
         contents: &mut Contents,
-    ) -> Result<(u64, Point), ArchiveError> {
-        let (mut last, mut point) = (base.index, base);
+    ) -> Result<(u64, Point, SystemTime), ArchiveError> {
+        let (mut last, mut point, mut until) = (base.index, base, base.time);
         loop {
             let run = from..(from..NUMBER_LIMIT)
                 .find(|number| !contents.log.contains_key(number))
@@ -277,6 +319,11 @@ impl Archive {
             let mut end = from;
             if let Some((number, object)) = self.first_sound(run.rev(), contents)? {
                 (end, last) = (number + 1, last.max(object.last()));
+                until = if object.last() > base.index {
+                    object.as_of
+                } else {
+                    until.max(object.as_of)
+                };
                 if object.reached().index > point.index {
                     point = object.reached();
                 }
@@ -284,7 +331,11 @@ impl Archive {
             let later = Vec::from_iter(contents.log.range(end..).map(|(number, _)| *number));
             match self.first_sound(later, contents)? {
                 Some((number, object)) if object.after <= last => from = number,
-                Some(_) | None => return Ok((end, point)),
+                Some(_) | None => {
+                    // An idle cluster's base can follow its last heartbeat, and has the time of an older snapshot.
+                    let tip = contents.tip.filter(|(index, _)| *index == last);
+                    return Ok((end, point, tip.map_or(until, |(_, as_of)| until.max(as_of))));
+                }
             }
         }
     }

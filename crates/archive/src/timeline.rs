@@ -1,46 +1,72 @@
 //! The points that a member has applied and that are not in the backup yet. They date the entries, and give the lag.
 //!
-//! Every member keeps one, so that a new leader knows the times of the entries that the last one has not shipped.
+//! Every member keeps one, so that a new leader knows the times of the entries that the last one has not shipped. It
+//! is saved in the data directory, so that neither the times nor the lag end with the process.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use quorate_node::storage::archived::Archived;
 use quorate_raft::Index;
 
-use crate::objects::Point;
+use crate::objects::{Point, distance, millis_of, time_at};
 
-/// The points after the last safe entry. Times are durations since any one moment.
+/// The points after the last safe entry.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    /// Each point with the time at which it was noted.
-    points: VecDeque<(Duration, Point)>,
-    /// The index of the last point that was noted.
-    noted: Index,
+    points: VecDeque<Point>,
+    /// True if the member had all committed entries at the last call of [`Self::note`].
+    was_current: bool,
+    /// The last time at which it had them, in milliseconds since 1970.
+    current_at: u64,
     safe: Index,
+    /// The highest index that was ever safe. The points up to it are forgotten.
+    dropped: Index,
+    /// The time at which the first write became safe.
+    began: Option<SystemTime>,
+    /// The time up to which a backup reaches that has lost writes.
+    lacks_from: Option<SystemTime>,
 }
 
 impl Timeline {
-    /// Notes the present state, unless nothing was applied since the last call.
-    pub fn note(&mut self, point: Point, now: Duration) {
-        if point.index <= self.noted.max(self.safe) {
+    /// Notes the present state. `committed` is what the cluster has committed, if the member knows that.
+    pub fn note(&mut self, mut point: Point, committed: Option<Index>) {
+        let is_current = committed.is_some_and(|committed| point.index >= committed);
+        point.vague_since = self.vague_since();
+        self.was_current = is_current;
+        if is_current {
+            self.current_at = point.millis();
+        }
+        if point.index <= self.points.back().map_or(self.dropped, |last| last.index) {
             return;
         }
         if self.points.len() >= MOST_POINTS {
             // The first one stays, because it gives the lag.
             self.points = self.points.iter().copied().step_by(2).collect();
+            self.points
+                .iter_mut()
+                .skip(1)
+                .for_each(|point| point.vague_since = Some(0));
         }
-        self.noted = point.index;
-        self.points.push_back((now, point));
+        self.points.push_back(point);
     }
 
     /// Notes that the state after `index` can be restored from the backup.
-    pub fn note_safe(&mut self, index: Index) {
+    pub fn note_safe(&mut self, index: Index, now: SystemTime) {
         self.safe = self.safe.max(index);
-        while self
-            .points
-            .pop_front_if(|(_, point)| point.index <= index)
-            .is_some()
-        {}
+        if index > Index::ZERO && index >= self.dropped {
+            (self.dropped, self.lacks_from) = (index, None);
+            self.began.get_or_insert(now);
+            self.points.retain(|point| point.index > index);
+        }
+    }
+
+    /// Notes that nothing later than this state can be restored, or nothing at all.
+    pub(crate) fn note_limit(&mut self, last: Option<Point>) {
+        self.safe = self.safe.min(last.map_or(Index::ZERO, |last| last.index));
+        if self.safe < self.dropped {
+            self.lacks_from = last.map(|last| last.time).or(self.began);
+        }
     }
 
     /// The highest index that is known to be safe.
@@ -49,16 +75,72 @@ impl Timeline {
         self.safe
     }
 
-    /// The age of the oldest point that is not safe, or zero.
+    /// True if any write has ever been safe.
     #[must_use]
-    pub fn lag(&self, now: Duration) -> Duration {
-        let oldest = self.points.front();
-        oldest.map_or(Duration::ZERO, |(noted, _)| now.saturating_sub(*noted))
+    pub fn had_backup(&self) -> bool {
+        self.began.is_some()
     }
 
-    /// The points that are not safe, in order.
-    pub fn points(&self) -> impl Iterator<Item = Point> {
-        self.points.iter().map(|(_, point)| *point)
+    /// The age of the oldest write that is not safe, or zero.
+    #[must_use]
+    pub fn lag(&self, now: SystemTime) -> Duration {
+        let oldest = self.lacks_from.or(self.points.front().map(|point| point.time));
+        oldest.map_or(Duration::ZERO, |oldest| distance(now, oldest))
+    }
+
+    /// The points for a shipper whose lineage is dated up to `dated`: those that are not safe, and the present one.
+    #[must_use]
+    pub fn points(&self, dated: Option<Index>, present: Point) -> Vec<Point> {
+        let vague_since = self.vague_since();
+        let mut points = Vec::from_iter(self.points.iter().copied().chain([Point {
+            vague_since,
+            ..present
+        }]));
+        if dated.is_some_and(|dated| dated < self.dropped) {
+            points[0].vague_since = Some(0);
+        }
+        points
+    }
+
+    fn vague_since(&self) -> Option<u64> {
+        (!self.was_current).then_some(self.current_at)
+    }
+
+    /// What the data directory keeps of it, for the backup whose URL has the checksum `place`.
+    #[must_use]
+    pub fn save(&self, place: u32) -> Archived {
+        let point = |it: &Point| {
+            [
+                it.index.0,
+                it.revision,
+                it.millis(),
+                it.vague_since.unwrap_or(it.millis()),
+            ]
+        };
+        Archived {
+            place,
+            safe: self.dropped.0,
+            began: self.began.map_or(0, millis_of),
+            current: self.current_at,
+            points: self.points.iter().map(point).collect(),
+        }
+    }
+}
+
+impl From<Archived> for Timeline {
+    fn from(saved: Archived) -> Self {
+        let point = |[index, revision, millis, since]: [u64; 4]| Point {
+            vague_since: (since != millis).then_some(since),
+            ..Point::at(Index(index), revision, millis)
+        };
+        Self {
+            points: saved.points.into_iter().map(point).collect(),
+            safe: Index(saved.safe),
+            dropped: Index(saved.safe),
+            current_at: saved.current,
+            began: (saved.began > 0).then(|| time_at(saved.began)),
+            ..Self::default()
+        }
     }
 }
 
@@ -70,17 +152,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lag_is_the_age_of_the_oldest_write_that_is_not_safe_however_long_it_waits() {
+    fn the_lag_is_the_age_of_the_oldest_write_that_is_not_safe_after_any_wait_restart_or_loss() {
         let (mut timeline, secs) = (Timeline::default(), Duration::from_secs);
-        for n in 1..100_000 {
-            timeline.note(Point::new(Index(n), n, secs(n)), secs(n));
-        }
-        assert!(timeline.points().count() <= MOST_POINTS);
-        assert_eq!(timeline.lag(secs(100_000)), secs(99_999));
-        timeline.note_safe(Index(99_990));
-        assert_eq!(timeline.lag(secs(100_000)), secs(9));
-        timeline.note_safe(Index(99_999));
-        timeline.note(Point::new(Index(99_999), 0, secs(0)), secs(100_001));
-        assert_eq!(timeline.lag(secs(200_000)), Duration::ZERO);
+        let at = |n| Point::new(Index(n), n, secs(n));
+        (1..100_000).for_each(|n| timeline.note(at(n), Some(Index(n))));
+        assert!(timeline.points.len() <= MOST_POINTS);
+        assert_eq!(timeline.lag(at(100_000).time), secs(99_999));
+        timeline.note_safe(Index(99_990), at(99_992).time);
+        let mut timeline = Timeline::from(timeline.save(0));
+        assert_eq!(timeline.lag(at(100_000).time), secs(9));
+        timeline.note_limit(Some(at(70)));
+        assert_eq!(
+            (timeline.safe(), timeline.lag(at(100_000).time)),
+            (Index(70), secs(99_930))
+        );
+        timeline.note_safe(Index(99_999), at(100_000).time);
+        timeline.note(at(99_999), None);
+        assert_eq!(timeline.lag(at(200_000).time), Duration::ZERO);
     }
 }

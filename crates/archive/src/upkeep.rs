@@ -1,24 +1,29 @@
-//! The slow work beside the [`Shipper`](crate::Shipper): writes bases, reads objects back, and deletes what has expired.
+//! The slow work beside the [`Shipper`](crate::Shipper): writes bases, and deletes what has expired. `check` has the
+//! rest of it.
 //!
 //! - A base is due if the lineage has none from which the log leads to its end, if the log since the last one is large,
 //!   or if the last one is old and something has changed.
 //! - A base is finished only once its writer's log has reached it in the lineage. So it is of that lineage's history,
 //!   even if a copy of the cluster writes there too.
 //! - The newest base that is older than the retention stays, with everything after it. So each moment of the retention
-//!   can be restored, and the latest state never expires.
+//!   can be restored, and the latest state never expires. The lineages of other clusters never expire.
+//! - A step moves one part of a base at most. If the bucket fails, only that step is repeated.
 
-use std::ops::Range;
+use std::io;
+use std::iter::Peekable;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use prost::Message as _;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::Outgoing;
 use quorate_raft::{Index, SnapshotMeta};
 
-use crate::archive::{Archive, Base};
+use crate::archive::{Archive, Base, Tip};
+use crate::check::Check;
 use crate::error::{ArchiveError, or_damage};
 use crate::names::{BaseName, Cursor, Lineage, NUMBER_LIMIT, Piece};
-use crate::objects::{Answer, BaseEnd, LogObject, Part, Point};
+use crate::objects::{Answer, BaseEnd, Part, Point, distance};
 use crate::shipper::Head;
 
 /// The sizes and times of an archive.
@@ -30,20 +35,22 @@ pub struct Policy {
     pub object_bytes: u64,
     /// A base is due once the entries since the last one have this many bytes, and twice as many as that base.
     pub base_after_bytes: u64,
-    /// The interval at which the bucket is checked.
+    /// The interval at which an idle cluster checks the bucket, and any cluster deletes what has expired.
     pub check_every: Duration,
+    /// The interval at which an idle cluster shows that it lives.
+    pub beat_every: Duration,
 }
 
 /// What the upkeep needs of the member that runs it.
 pub trait Member {
-    /// Returns a snapshot that reaches `index`, and saves one first if there is none.
+    /// Returns a snapshot that reaches `index`. If there is none, it begins to save one.
     ///
     /// # Errors
-    /// If none can be saved now.
-    fn snapshot(&mut self, index: Index) -> Result<Snapshot, ArchiveError>;
+    /// If its disk fails.
+    fn snapshot(&mut self, index: Index) -> Result<Option<Snapshot>, ArchiveError>;
 
-    /// False if the base that is being written is to be given up.
-    fn goes_on(&mut self) -> bool;
+    /// True if its disk is short of space. A snapshot keeps files that it would delete otherwise.
+    fn is_short_of_space(&self) -> bool;
 }
 
 /// A snapshot that is to become a base.
@@ -64,36 +71,49 @@ pub struct Snapshot {
 }
 
 /// The keeper of the bases of one member's lineage.
-#[derive(Debug)]
 pub struct Upkeep {
     archive: Archive,
     policy: Policy,
-    known: Option<Known>,
-    /// A base whose parts were written and read back, and which waits for the log.
-    written: Option<(Base, BaseEnd)>,
+    check: Option<Check>,
+    /// The present job, and the time at which it began.
+    job: Option<(Job, SystemTime)>,
+    /// The time at which it last deleted what had expired, unless it has finished a base since.
+    tidied: Option<SystemTime>,
+    failure: Option<Failure>,
 }
 
-/// What the upkeep knows of the head that it was given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HeadState {
-    /// Nothing speaks against it.
-    Current,
-    /// Its lineage is gone, is no longer the newest, or has a base beyond it. The shipper must
-    /// [`forget`](crate::Shipper::forget) it.
-    Outdated,
-}
-
-/// The findings of the last check.
-#[derive(Clone, Copy, Debug)]
-struct Known {
-    lineage: Lineage,
+/// The last error of the work, and the pause after it.
+struct Failure {
+    error: ArchiveError,
     at: SystemTime,
-    /// The log objects before this one were read back.
-    read_back: u64,
-    /// The newest base from which the log leads to the head, and its bytes.
-    base: Option<(BaseName, u64)>,
-    /// True if what has expired was deleted since.
-    is_tidy: bool,
+    pause: Duration,
+}
+
+/// The outcome of a step of work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// The next step can follow at once.
+    More,
+    /// Nothing is due, or the job waits for a snapshot or for the log.
+    Pause,
+}
+
+/// A job of several steps.
+enum Job {
+    /// It waits for a snapshot that reaches this head.
+    Save(Head),
+    /// It writes the parts of a base.
+    Write {
+        base: Base,
+        end: BaseEnd,
+        answers: Peekable<Box<dyn Iterator<Item = io::Result<Vec<Bytes>>>>>,
+        /// The part whose creation has failed.
+        pending: Option<Vec<u8>>,
+    },
+    /// It reads those parts back, and then writes the end.
+    Finish { base: Base, end: BaseEnd, read: usize },
+    /// It reads the parts of the first base that is kept, and then deletes the bases before that.
+    Expire { kept: Base, read: usize },
 }
 
 impl Policy {
@@ -104,8 +124,14 @@ impl Policy {
             retention,
             object_bytes: 4 << 20,
             base_after_bytes: 256 << 20,
-            check_every: Duration::from_secs(600).min(retention / 2),
+            check_every: Duration::from_secs(3600).min(retention / 2),
+            beat_every: (retention / 10).clamp(Duration::from_secs(2), Duration::from_secs(40)),
         }
+    }
+
+    /// The time within which a living cluster writes its next object. It leaves room for an election.
+    pub(crate) fn lease(&self) -> Duration {
+        self.beat_every + self.beat_every.min(Duration::from_secs(10))
     }
 
     /// The age at which a base is replaced. The oldest data is this much older than the retention at most.
@@ -121,123 +147,216 @@ impl Upkeep {
         Self {
             archive,
             policy,
-            known: None,
-            written: None,
+            check: None,
+            job: None,
+            tidied: None,
+            failure: None,
         }
     }
 
-    /// The number of the lineage that is known to have a base. Its state can be restored up to its head.
+    /// What is known of the bucket.
     #[must_use]
-    pub fn covered(&self) -> Option<u64> {
-        Some(self.known?.base?.0.lineage.0)
+    pub fn last_check(&self) -> Option<Check> {
+        self.check.clone()
     }
 
-    /// Makes the next step look at the bucket first, because others may have changed it.
+    /// Gives up the present job, and makes the next check begin anew, because others may have changed the bucket.
     pub fn forget(&mut self) {
-        (self.known, self.written) = (None, None);
+        (self.check, self.job, self.tidied, self.failure) = (None, None, None, None);
     }
 
-    /// Does one piece of work, if any is due.
+    /// Checks the bucket, if that is due. It forgets everything if `head` is no longer the end of its lineage.
     ///
     /// # Errors
-    /// If the bucket or the member fails. The next step tries again.
-    pub fn step(
-        &mut self,
-        head: &Head,
-        now: SystemTime,
-        member: &mut dyn Member,
-    ) -> Result<HeadState, ArchiveError> {
-        let known = self.known.filter(|known| known.lineage == head.lineage);
-        self.written.take_if(|_| known.is_none());
-        let Some(known) = known.filter(|known| distance(now, known.at) < self.policy.check_every) else {
-            self.known = self.check(head, now, known)?;
-            return Ok(self.known.map_or(HeadState::Outdated, |_| HeadState::Current));
+    /// If the bucket fails.
+    pub fn check(&mut self, head: &Head, now: SystemTime) -> Result<(), ArchiveError> {
+        if self
+            .check
+            .as_ref()
+            .is_some_and(|last| last.lineage != head.lineage)
+        {
+            self.forget();
+        }
+        if self
+            .check
+            .as_ref()
+            .is_none_or(|last| last.is_due(head, now, &self.policy))
+        {
+            self.check = self.archive.check(head, now, self.check.as_ref())?;
+        }
+        if self.check.is_none() {
+            self.forget();
+        }
+        Ok(())
+    }
+
+    /// The reason why the work does not get on.
+    #[must_use]
+    pub fn error(&self) -> Option<ArchiveError> {
+        self.failure.as_ref().map(|failure| failure.error.clone())
+    }
+
+    /// Gives up a slow base if the member needs the space. It must be called also while the lineage is out of reach.
+    pub fn spare_disk(&mut self, now: SystemTime, member: &dyn Member) {
+        let is_slow = |(job, begun): &mut (Job, _)| {
+            matches!(job, Job::Write { .. }) && distance(now, *begun) > SNAPSHOT_TIMEOUT
         };
-        let is_due = known.base.is_none_or(|(base, bytes)| {
-            let since = head.next.bytes.saturating_sub(base.log.bytes);
+        if member.is_short_of_space() && self.job.take_if(is_slow).is_some() {
+            self.fail(ArchiveError::local(SCARCE), now);
+        }
+    }
+
+    /// Does one step of work, if any is due. After a failure it pauses, twice as long each time.
+    pub fn work(&mut self, head: &Head, now: SystemTime, member: &mut dyn Member) -> Work {
+        self.spare_disk(now, member);
+        let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
+        if let Some(failure) = &mut self.failure {
+            // Without a base no write is safe. But a job that begins anew may move a whole base again.
+            if !has_base && matches!(failure.error, ArchiveError::Bucket(_)) {
+                failure.pause = failure.pause.min(FIRST_PAUSE * 16);
+            }
+            if distance(now, failure.at) < failure.pause {
+                return Work::Pause;
+            }
+        }
+        match self.step(head, now, member) {
+            Ok(work) => {
+                // A step that succeeds ends an error of the bucket. Any other may come again later in the job.
+                let is_done = self.job.is_none();
+                self.failure
+                    .take_if(|it| is_done || matches!(it.error, ArchiveError::Bucket(_)));
+                work
+            }
+            Err(error) => {
+                self.fail(error, now);
+                Work::Pause
+            }
+        }
+    }
+
+    fn fail(&mut self, error: ArchiveError, at: SystemTime) {
+        let pause = self
+            .failure
+            .take()
+            .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
+        self.failure = Some(Failure { error, at, pause });
+    }
+
+    fn step(&mut self, head: &Head, now: SystemTime, member: &mut dyn Member) -> Result<Work, ArchiveError> {
+        let Some(check) = self.check.as_ref().filter(|check| check.lineage == head.lineage) else {
+            return Ok(Work::Pause);
+        };
+        let is_due = self.is_base_due(check, head, now);
+        // A copy of the cluster must not delete history before the original has noticed it.
+        let may_expire = distance(now, check.first) >= head.inherited_lease * 2
+            && self
+                .tidied
+                .is_none_or(|at| distance(now, at) >= self.policy.check_every);
+        // A deletion that fails again and again must not keep a base from being written.
+        self.job
+            .take_if(|(job, _)| is_due && matches!(job, Job::Expire { .. }));
+        let Some((mut job, begun)) = self.job.take() else {
+            return match (is_due, may_expire) {
+                (true, _) => self.begin_base(head, now),
+                (false, true) => self.begin_expiry(head, now),
+                (false, false) => Ok(Work::Pause),
+            };
+        };
+        if matches!(job, Job::Save(_)) && distance(now, begun) > SNAPSHOT_TIMEOUT {
+            return Err(ArchiveError::local(NO_SNAPSHOT));
+        }
+        let outcome = self.advance(&mut job, head, member);
+        if matches!(outcome, Ok(Some(_)) | Err(ArchiveError::Bucket(_))) {
+            self.job = Some((job, begun));
+        }
+        outcome.map(|work| work.unwrap_or(Work::More))
+    }
+
+    fn is_base_due(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
+        check.base.is_none_or(|(base, bytes)| {
             let is_old =
                 distance(now, base.point.time) >= self.policy.base_every() && head.last() > base.point.index;
-            is_old || since >= self.policy.base_after_bytes.max(bytes.saturating_mul(2))
-        });
-        if is_due && self.written.is_none() {
-            self.written = Some(self.write_base(head, member)?);
-        }
-        match &self.written {
-            Some((base, _)) if base.name.point.index > head.last() => {}
-            Some((base, end)) => {
-                let finished = self.finish_base(base.clone(), end);
-                // If only the bucket has failed, the parts need not be written again.
-                self.written
-                    .take_if(|_| !matches!(finished, Err(ArchiveError::Bucket(_))));
-                let (base, is_tidy) = (Some(finished?), false);
-                self.known = Some(Known {
-                    base,
-                    is_tidy,
-                    ..known
-                });
-            }
-            None if known.is_tidy => {}
-            None => {
-                self.expire(head.lineage, now)?;
-                self.known.iter_mut().for_each(|known| known.is_tidy = true);
-            }
-        }
-        Ok(HeadState::Current)
+            let since = head.next.bytes.saturating_sub(base.log.bytes);
+            // Each check lists these objects, and a restore reads them.
+            let objects = head.next.object.saturating_sub(base.log.object);
+            is_old
+                || since >= self.policy.base_after_bytes.max(bytes.saturating_mul(2))
+                || objects >= MANY_OBJECTS.max(bytes / BYTES_AN_OBJECT)
+        })
     }
 
-    /// Looks whether the latest state can still be restored, and reads back the log since the last check.
-    fn check(
-        &self,
+    /// Does the next step of a job. Returns `None` if that was the last one.
+    fn advance(
+        &mut self,
+        job: &mut Job,
         head: &Head,
-        now: SystemTime,
-        last: Option<Known>,
-    ) -> Result<Option<Known>, ArchiveError> {
-        let (lineage, next) = (head.lineage, head.next.object);
-        if self.archive.lineages()?.last() != Some(&lineage) {
-            return Ok(None);
+        member: &mut dyn Member,
+    ) -> Result<Option<Work>, ArchiveError> {
+        match job {
+            Job::Save(head) => match member.snapshot(head.last())? {
+                Some(snapshot) => *job = self.begin_writing(head, snapshot),
+                None => return Ok(Some(Work::Pause)),
+            },
+            Job::Write {
+                base,
+                end,
+                answers,
+                pending,
+            } => {
+                if pending.is_none() && answers.peek().is_none() {
+                    *job = Job::Finish {
+                        base: base.clone(),
+                        end: end.clone(),
+                        read: 0,
+                    };
+                } else {
+                    let part = pending.take().map_or_else(|| self.next_part(answers), Ok)?;
+                    self.add(base, Piece::Part, pending.insert(part))?;
+                    *pending = None;
+                }
+            }
+            Job::Finish { base, end, read } => match self.read_part(base, read)? {
+                true => {}
+                false if base.name.point.index > head.last() => return Ok(Some(Work::Pause)),
+                false => {
+                    let (base, bytes) = self.finish_base(base.clone(), end)?;
+                    self.check
+                        .iter_mut()
+                        .for_each(|check| check.note_base(base, bytes));
+                    self.tidied = None;
+                    return Ok(None);
+                }
+            },
+            Job::Expire { kept, read } => match or_damage(self.read_part(kept, read))? {
+                Ok(true) => {}
+                Ok(false) => {
+                    // The next steps delete the log.
+                    self.delete_before(kept, head.lineage)?;
+                    return Ok(None);
+                }
+                Err(_) => {
+                    // An earlier base takes its place, and a check finds out whether a new one is due.
+                    self.delete_base(kept)?;
+                    self.forget();
+                    return Ok(None);
+                }
+            },
         }
-        let bases = self.archive.bases(lineage)?;
-        if Base::any_after(&bases, head.last()) {
-            return Ok(None);
-        }
-        let whole = bases.into_iter().filter(|base| base.end().is_ok());
-        let mut base = whole.max_by_key(|base| base.name.log.object);
-        let from = base.as_ref().map_or(next, |base| base.name.log.object);
-        let log = self.archive.log(lineage, from.min(next - 1)..next)?;
-        if !log.contains_key(&(next - 1)) {
-            return Ok(None);
-        }
-        let unread = log.range(last.map_or(next, |last| last.read_back).max(from)..);
-        let mut reading = self.archive.reading(unread.clone().map(|(_, object)| object));
-        let mut is_sound = (from..next).all(|number| log.contains_key(&number));
-        for _ in unread {
-            is_sound &= is_readable(reading.next_as(LogObject::decode))?;
-        }
-        if let (None, Some(base)) = (last, &base) {
-            is_sound &= is_readable(self.archive.base_end(base))?;
-        }
-        // Damage that an earlier check has found is not read again.
-        let was_given_up = last.is_some_and(|last| last.base.is_none());
-        base.take_if(|_| !is_sound || was_given_up);
-        Ok(Some(Known {
-            lineage,
-            at: now,
-            // The last leader's newest objects wait for the second check, because nothing is safe before the first.
-            read_back: last.map_or(next.saturating_sub(INHERITED), |_| next),
-            base: base.map(|base| (base.name, base.bytes())),
-            is_tidy: false,
-        }))
+        Ok(Some(Work::More))
     }
 
-    /// Writes the parts of a base, and reads them back.
-    fn write_base(&self, head: &Head, member: &mut dyn Member) -> Result<(Base, BaseEnd), ArchiveError> {
+    fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
         // Attempts that fail again and again must not fill the bucket.
         let bases = self.archive.bases(head.lineage)?;
         let unfinished = bases.iter().rev().filter(|base| !base.is_finished());
         unfinished
             .skip(SPARED)
             .try_for_each(|base| self.delete_base(base))?;
-        let snapshot = member.snapshot(head.last())?;
+        self.job = Some((Job::Save(*head), now));
+        Ok(Work::More)
+    }
+
+    fn begin_writing(&self, head: &Head, snapshot: Snapshot) -> Job {
         let name = BaseName {
             lineage: head.lineage,
             point: snapshot.point,
@@ -250,10 +369,52 @@ impl Upkeep {
             meta: snapshot.meta,
             listed_chunks: snapshot.files.is_listed().then(|| snapshot.files.chunks()),
         };
-        let base = self.write_parts(name, snapshot.files, member)?;
-        let mut go_on = || member.goes_on().then_some(()).ok_or(ArchiveError::Stopped);
-        self.archive.read_parts(&base, |_, _| go_on())?;
-        Ok((base, end))
+        let budget = usize::try_from(self.policy.object_bytes / 4).unwrap_or(usize::MAX);
+        let answers: Box<dyn Iterator<Item = _>> = Box::new(snapshot.files.into_answers(budget));
+        let (base, answers) = (
+            Base {
+                name,
+                pieces: Default::default(),
+            },
+            answers.peekable(),
+        );
+        Job::Write {
+            base,
+            end,
+            answers,
+            pending: None,
+        }
+    }
+
+    fn next_part(
+        &self,
+        answers: &mut impl Iterator<Item = io::Result<Vec<Bytes>>>,
+    ) -> Result<Vec<u8>, ArchiveError> {
+        let (mut part, mut bytes) = (Part::default(), 0);
+        while bytes < self.policy.object_bytes
+            && let Some(pieces) = answers.next()
+        {
+            let pieces = pieces.map_err(ArchiveError::local)?;
+            bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+            part.answers.push(Answer { pieces });
+        }
+        Ok(part.encode_to_vec())
+    }
+
+    /// Reads the part of a base after the first `read` ones, and counts it. If there is none, it reads the end of a
+    /// finished base, and returns false.
+    fn read_part(&self, base: &Base, read: &mut usize) -> Result<bool, ArchiveError> {
+        let Some(object) = base.parts().nth(*read) else {
+            if base.is_finished() {
+                self.archive.base_end(base)?;
+            }
+            return Ok(false);
+        };
+        self.archive
+            .reading([object])
+            .next_as(|bytes| Part::decode(bytes).ok())?;
+        *read += 1;
+        Ok(true)
     }
 
     /// Writes the last object of a base, unless what it relies on has changed. Returns its name and its bytes.
@@ -268,38 +429,16 @@ impl Upkeep {
         }
         // If the end of the log was deleted and written again, its objects end at other entries.
         let Cursor { object: next, bytes } = base.name.log;
-        for before in self.archive.log(base.name.lineage, next - 1..next)?.values() {
-            let before = self.archive.log_object(before)?;
-            if before.is_ok_and(|before| before.bytes_through() != bytes) {
-                return Err(ArchiveError::Stopped);
-            }
+        let listed = self.archive.log(base.name.lineage, next - 1..next)?;
+        let before = self
+            .archive
+            .log_object(listed.get(&(next - 1)).ok_or(ArchiveError::Stopped)?)?;
+        if before.is_ok_and(|before| before.bytes_through() != bytes) {
+            return Err(ArchiveError::Stopped);
         }
         self.add(&mut base, Piece::End, &end.encode())?;
         self.archive.base_end(&base)?;
         Ok((base.name, base.bytes()))
-    }
-
-    /// Takes the files, so that the member can delete them as soon as they are copied.
-    fn write_parts(
-        &self,
-        name: BaseName,
-        files: Outgoing,
-        member: &mut dyn Member,
-    ) -> Result<Base, ArchiveError> {
-        let most = usize::try_from(self.policy.object_bytes).unwrap_or(usize::MAX);
-        let (pieces, mut answers) = (Default::default(), files.all_answers(most / 4).peekable());
-        let mut base = Base { name, pieces };
-        while answers.peek().is_some() {
-            let (mut part, mut bytes) = (Part::default(), 0);
-            while let Some(pieces) = answers.next_if(|_| bytes < most) {
-                let pieces = pieces.map_err(ArchiveError::local)?;
-                bytes += pieces.iter().map(bytes::Bytes::len).sum::<usize>();
-                part.answers.push(Answer { pieces });
-            }
-            member.goes_on().then_some(()).ok_or(ArchiveError::Stopped)?;
-            self.add(&mut base, Piece::Part, &part.encode_to_vec())?;
-        }
-        Ok(base)
     }
 
     /// Writes the next object of a base. If it exists, an earlier attempt of the same call has written it.
@@ -310,48 +449,69 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Deletes everything before the newest base that is older than the retention.
-    fn expire(&mut self, own: Lineage, now: SystemTime) -> Result<(), ArchiveError> {
-        let mut lineages = self.archive.lineages()?;
-        lineages.retain(|lineage| *lineage <= own);
-        let mut bases = Vec::new();
+    /// The lineages that may expire, the oldest first, and their bases: this one, and the cluster's closed ones before it.
+    fn own(&self, own: Lineage) -> Result<(Vec<Lineage>, Vec<Base>), ArchiveError> {
+        let tips = self.archive.tips(&self.archive.lineages()?)?;
+        let last = tips.iter().find(|tip| tip.lineage == own).and_then(Tip::object);
+        let related = tips
+            .iter()
+            .rev()
+            .filter(|tip| last.is_some_and(|it| tip.is_of(&it.writer)));
+        let (mut lineages, mut bases) = (Vec::new(), Vec::new());
+        // While a copy of the cluster writes here too, the history before their parting belongs to both.
+        if related.clone().all(|tip| tip.is_open == (tip.lineage == own)) {
+            lineages.extend(related.map(|tip| tip.lineage).filter(|lineage| *lineage <= own));
+        }
         for lineage in &lineages {
             bases.extend(self.archive.bases(*lineage)?);
         }
+        Ok((lineages, bases))
+    }
+
+    /// Finds the newest base that is older than the retention, and begins to delete what is before it.
+    fn begin_expiry(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
+        let (lineages, mut bases) = self.own(head.lineage)?;
         // A base that a slow clock has dated must not expire the young ones before it, so the search ends at the first
         // young one. It passes over a base from the far future, which would otherwise keep everything for ever.
         let is_far = |base: &&Base| distance(now, base.name.point.time) >= self.policy.retention;
         let far = bases.iter().take_while(is_far).count();
         let is_old = |base: &Base| base.name.point.time < now && base.end().is_ok();
-        let Some(at) = bases[..far].iter().rposition(is_old) else {
-            return Ok(());
-        };
-        let (expired, kept) = (&bases[..at], &bases[at]);
-        if !expired.is_empty() && or_damage(self.read_back(kept))?.is_err() {
-            // An earlier base takes its place, and a check finds out whether a new one is due.
-            self.known
-                .take_if(|known| known.base.is_some_and(|(name, _)| name == kept.name));
-            return self.delete_base(kept);
+        match bases[..far].iter().rposition(is_old) {
+            // No base expires, so this one need not be read.
+            Some(0) if self.delete_logs(&lineages, &bases)? => return Ok(Work::More),
+            None | Some(0) => {}
+            Some(at) => {
+                let kept = bases.swap_remove(at);
+                self.job = Some((Job::Expire { kept, read: 0 }, now));
+                return Ok(Work::More);
+            }
         }
-        expired.iter().try_for_each(|base| self.delete_base(base))?;
-        for lineage in lineages
-            .into_iter()
-            .filter(|lineage| *lineage < kept.name.lineage)
-        {
-            self.delete_log(lineage, 0..NUMBER_LIMIT)?;
-        }
-        // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
-        // stays too: in an idle cluster it is the end of the log.
-        let later = bases[at..]
-            .iter()
-            .filter(|base| base.name.lineage == kept.name.lineage);
-        let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
-        self.delete_log(kept.name.lineage, 0..needed.saturating_sub(1))
+        self.tidied = Some(now);
+        Ok(Work::Pause)
     }
 
-    fn read_back(&self, base: &Base) -> Result<(), ArchiveError> {
-        self.archive.base_end(base)?;
-        self.archive.read_parts(base, |_, _| Ok(()))
+    fn delete_before(&self, kept: &Base, own: Lineage) -> Result<(), ArchiveError> {
+        let (_, bases) = self.own(own)?;
+        let is_kept = |base: &Base| base.name == kept.name && base.end().is_ok();
+        let Some(at) = bases.iter().position(is_kept) else {
+            return Ok(());
+        };
+        bases[..at].iter().try_for_each(|base| self.delete_base(base))
+    }
+
+    /// Deletes one folder of the logs before the first of the `kept` bases. Returns false if there is nothing left.
+    fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<bool, ArchiveError> {
+        let first = kept[0].name.lineage;
+        for lineage in lineages.iter().filter(|lineage| **lineage < first) {
+            if self.delete_log(*lineage, NUMBER_LIMIT)? {
+                return Ok(true);
+            }
+        }
+        // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
+        // stays too: it may be the end of the log.
+        let later = kept.iter().filter(|base| base.name.lineage == first);
+        let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
+        self.delete_log(first, needed.saturating_sub(1))
     }
 
     /// The end goes first, so that what an interruption leaves is unfinished, and not damaged.
@@ -362,29 +522,34 @@ impl Upkeep {
         Ok(self.archive.bucket.delete(others)?)
     }
 
-    fn delete_log(&self, lineage: Lineage, range: Range<u64>) -> Result<(), ArchiveError> {
-        let objects = self.archive.log(lineage, range)?.into_values();
-        Ok(self
+    /// The last object goes last, so that what an interruption leaves is still closed.
+    fn delete_log(&self, lineage: Lineage, end: u64) -> Result<bool, ArchiveError> {
+        for first in self
             .archive
-            .bucket
-            .delete(&Vec::from_iter(objects.map(|object| object.name)))?)
-    }
-}
-
-/// The time between two readings of clocks. A clock that was set back must not put any work off.
-fn distance(now: SystemTime, then: SystemTime) -> Duration {
-    now.duration_since(then).unwrap_or_else(|early| early.duration())
-}
-
-/// False if a restore with this member's keys could not use the object.
-fn is_readable<T>(read: Result<T, ArchiveError>) -> Result<bool, ArchiveError> {
-    match read {
-        Err(ArchiveError::WrongKey) => Ok(false),
-        read => Ok(or_damage(read)?.is_ok()),
+            .log_folders(lineage)?
+            .into_iter()
+            .filter(|first| *first < end)
+        {
+            let objects = self.archive.log_folder(lineage, first)?;
+            let names = Vec::from_iter(objects.range(..end).map(|(_, object)| object.name.clone()));
+            if let Some((last, others)) = names.split_last() {
+                self.archive.bucket.delete(others)?;
+                self.archive.bucket.delete(std::slice::from_ref(last))?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
 /// The number of unfinished bases that stay until they expire. Another leader may be about to finish one of them.
 const SPARED: usize = 2;
-/// The number of log objects that a new leader reads back: those of ten minutes, at one in two seconds.
-const INHERITED: u64 = 300;
+/// The log objects after which a small base is replaced: those of two busy hours, or the heartbeats of two days.
+const MANY_OBJECTS: u64 = 4096;
+/// A larger base is replaced after one log object for each so many of its bytes.
+const BYTES_AN_OBJECT: u64 = 8 << 10;
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+const NO_SNAPSHOT: &str = "it has not saved a snapshot for a full copy: check its disk";
+const SCARCE: &str = "it has given up a slow full copy, because its own disk is short of space: free some";

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Weak;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -29,9 +29,13 @@ pub(crate) struct Contents {
     pub(crate) failures: u64,
     pub(crate) overwrites: bool,
     /// Objects whose creation has timed out, and may still take effect.
-    pub(crate) late: Vec<(String, Bytes, usize)>,
+    pub(crate) late: Vec<(String, Bytes, Option<usize>)>,
     /// The cluster that was the last to add to the log of each lineage.
     pub(crate) owners: BTreeMap<u64, usize>,
+    /// The lineages that were closed, the objects that did that, and the lineages from which each cluster has deleted.
+    pub(crate) closed: BTreeSet<u64>,
+    pub(crate) closing: BTreeSet<String>,
+    pub(crate) deleted: BTreeSet<(usize, u64)>,
     /// All bases that were ever finished.
     pub(crate) finished: Vec<Base>,
     /// The objects that were damaged or deleted on purpose.
@@ -47,6 +51,8 @@ pub(crate) struct Client {
     store: Store,
     cluster: usize,
     changes: AtomicU64,
+    /// True while its shipper has no head, so that any object but the first of a lineage closes that.
+    pub(crate) is_opening: AtomicBool,
 }
 
 /// What the name of a base says.
@@ -77,6 +83,7 @@ impl Store {
             store: self.clone(),
             cluster,
             changes: AtomicU64::new(0),
+            is_opening: AtomicBool::new(false),
         });
         (Archive::new(client.clone(), keys.clone()), client)
     }
@@ -90,12 +97,18 @@ impl Store {
 }
 
 impl Contents {
-    pub(crate) fn create(&mut self, name: String, bytes: Bytes, cluster: usize) -> Creation {
+    /// An object without a cluster closes its lineage.
+    pub(crate) fn create(&mut self, name: String, bytes: Bytes, cluster: Option<usize>) -> Creation {
         if self.objects.contains_key(&name) && !self.overwrites {
             return Creation::Exists;
         }
-        if log_number(&name).is_some() {
-            self.owners.insert(lineage_of(&name), cluster);
+        match (log_number(&name), cluster) {
+            (Some(_), Some(cluster)) => drop(self.owners.insert(lineage_of(&name), cluster)),
+            (Some(_), None) => drop((
+                self.closed.insert(lineage_of(&name)),
+                self.closing.insert(name.clone()),
+            )),
+            (None, _) => {}
         }
         self.finished.extend(finished_base(&name));
         self.objects.insert(name.clone(), bytes);
@@ -154,6 +167,14 @@ impl Contents {
             .map(|(lineage, owner)| (*lineage, *owner))
     }
 
+    /// The lineages that have a log, and were neither closed nor harmed.
+    pub(crate) fn open(&self) -> BTreeSet<u64> {
+        let logs = self.objects.keys().filter(|name| log_number(name).is_some());
+        logs.map(|name| lineage_of(name))
+            .filter(|it| !self.closed.contains(it) && !self.is_harmed(*it))
+            .collect()
+    }
+
     pub(crate) fn is_harmed(&self, lineage: u64) -> bool {
         self.harmed.iter().any(|name| lineage_of(name) == lineage)
     }
@@ -187,13 +208,15 @@ impl Client {
 
 impl Bucket for Client {
     fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
+        let closes = self.is_opening.load(Ordering::Relaxed) && log_number(name) > Some(0);
+        let cluster = Some(self.cluster).filter(|_| !closes);
         self.call(|contents, fate| {
             let is_new = !contents.objects.contains_key(name);
             self.changes.fetch_add(is_new.into(), Ordering::Relaxed);
             match fate {
-                Fate::Works | Fate::FailsAfter => return contents.create(name.into(), bytes, self.cluster),
+                Fate::Works | Fate::FailsAfter => return contents.create(name.into(), bytes, cluster),
                 Fate::FailsBefore => drop(contents.folders.insert(format!("{}/", parent(name)))),
-                Fate::Lingers => contents.late.push((name.into(), bytes, self.cluster)),
+                Fate::Lingers => contents.late.push((name.into(), bytes, cluster)),
             }
             Creation::Exists
         })
@@ -236,10 +259,19 @@ impl Bucket for Client {
                 if fate != Fate::FailsBefore && (fate != Fate::Lingers || contents.rng.percent(50)) {
                     let was_there = contents.objects.remove(name).is_some();
                     self.changes.fetch_add(was_there.into(), Ordering::Relaxed);
+                    contents.deleted.insert((self.cluster, lineage_of(name)));
                     contents.folders.remove(&format!("{}/", parent(name)));
                 }
             }
         })
+    }
+
+    fn is_file_system(&self) -> bool {
+        false
+    }
+
+    fn create_folder(&self, _: &str) -> Result<(), BucketError> {
+        Ok(())
     }
 }
 

@@ -60,7 +60,9 @@ fn load(root: &Path, folder: &Path, store: &Store) {
             load(root, &path, store);
         } else {
             let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-            store.lock().create(name, fs::read(&path).unwrap().into(), 0);
+            store
+                .lock()
+                .create(name, fs::read(&path).unwrap().into(), Some(0));
         }
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
-use quorate_archive::{ArchiveError, Goal, Loss, Moment, Point, Shipment, Span, Survey};
+use quorate_archive::{ArchiveError, Goal, Loss, Moment, Point, Shipment, Span, Survey, Work};
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{EntryId, Index};
 
-use crate::bucket::{Store, finished_base, lineage_of, log_number, stem};
+use crate::bucket::{Contents, Store, finished_base, lineage_of, log_number, stem};
 use crate::member::Member;
 use crate::model::State;
 use crate::world::{Profile, RETENTION, Trouble, World};
@@ -20,6 +20,9 @@ pub(crate) struct Ledger {
     /// The index before the entries of some log objects, and that of their last entry.
     ranges: BTreeMap<String, (Index, Index)>,
     pub(crate) last_refusal: Option<ArchiveError>,
+    /// The last time at which a leader has set out to add to each lineage, and has succeeded.
+    heard: BTreeMap<u64, Duration>,
+    pub(crate) harmed_at: Duration,
 }
 
 /// A leader has called the entries up to an index safe.
@@ -46,11 +49,12 @@ impl World {
     pub(crate) fn ship(&self, member: &Member) {
         let (is_foreign, changes) = (self.is_foreign(member), member.shipping.changes());
         let newest = self.store.lock().newest();
-        let stored = member.node.borrow().stored;
+        let (stored, safe, begun) = (member.node.borrow().stored, member.safe(), self.now.get());
+        let (closed, events) = (self.store.lock().closed.clone(), self.trace.borrow().len());
         let Some((before, outcome)) = member.ship(self) else {
             return;
         };
-        let head = member.leading.get().and_then(|leading| leading.head);
+        let head = member.head();
         let place = head.map(|head| (head.lineage(), head.last().0));
         self.tell(member, &format!("ships: {outcome:?}, at {place:?}"));
         let has_changed = member.shipping.changes() > changes;
@@ -60,8 +64,11 @@ impl World {
         );
         if let Some((lineage, owner)) = newest.filter(|(_, owner)| *owner != member.cluster) {
             let is_next = head.is_some_and(|head| head.lineage() == lineage + 1) && has_changed;
+            // A cluster whose lineage a copy has taken begins another beside it.
             assert!(
-                !is_next || member.diverged.get() != Some(lineage),
+                !is_next
+                    || member.diverged.get() != Some(lineage)
+                    || !self.store.lock().closed.contains(&lineage),
                 "a refused copy takes the folder"
             );
             let is_ahead = stored >= self.cluster(owner).last().entry.id.index;
@@ -69,16 +76,26 @@ impl World {
                 member.diverged.set(Some(lineage));
             }
         }
+        let closed = &self.store.lock().closed - &closed;
+        for lineage in closed {
+            let (owner, heard) = (
+                self.store.lock().owners[&lineage],
+                self.ledger.borrow().heard.get(&lineage).copied(),
+            );
+            let is_silent = heard.is_none_or(|heard| self.now.get() >= heard + Duration::from_secs(50));
+            let is_excused = owner == member.cluster || self.trace.borrow().len() > events + 1;
+            assert!(is_silent || is_excused, "it replaces a cluster that lives");
+        }
         let mut is_dated = false;
         match (outcome, before, head) {
             (Err(ArchiveError::Bucket(_)), ..) => {}
+            (Err(ArchiveError::Waiting(_)), ..) => self.mark("a wait for silence"),
             (Err(error), ..) => self.judge_refusal(error, has_changed),
             (Ok(shipment), Some(before), Some(head)) if has_changed => {
                 let name = self.store.lock().last_created.clone();
-                self.ledger
-                    .borrow_mut()
-                    .ranges
-                    .insert(name, (before.last(), head.last()));
+                let mut ledger = self.ledger.borrow_mut();
+                ledger.ranges.insert(name, (before.last(), head.last()));
+                ledger.heard.insert(head.lineage(), begun);
                 is_dated = shipment == Shipment::All;
             }
             (Ok(_), None, Some(head)) => match newest.filter(|(newest, _)| *newest < head.lineage()) {
@@ -100,15 +117,26 @@ impl World {
             },
             (Ok(_), ..) => {}
         }
-        self.note_safe(member, is_dated);
+        self.note_safe(member, safe, is_dated && self.now.get() == begun);
     }
 
-    /// True if the newest lineage is of an unrelated cluster, whose place this one must not take.
+    /// True if all lineages are of unrelated clusters, whose places this one must not take.
     fn is_foreign(&self, member: &Member) -> bool {
         let (contents, own) = (self.store.lock(), self.cluster(member.cluster));
-        contents.tip().is_some_and(|tip| {
-            let is_unrelated = self.cluster(contents.owners[&tip.0]).family != own.family;
-            is_unrelated && contents.late.is_empty() && own.predecessor.is_none_or(|it| it.end != Some(tip))
+        let is_unrelated = |owner: &usize| self.cluster(*owner).family != own.family;
+        contents.tip().is_some()
+            && contents.owners.values().all(is_unrelated)
+            && !self.is_heir(&contents, member.cluster)
+    }
+
+    /// True if a cluster was restored from a lineage that its writer has not added to since.
+    pub(crate) fn is_heir(&self, contents: &Contents, cluster: usize) -> bool {
+        let end = self.cluster(cluster).predecessor.and_then(|it| it.end);
+        end.is_some_and(|(lineage, last)| {
+            let is_closed = contents.closed.contains(&lineage);
+            let mut names = contents.objects.keys().filter(|name| lineage_of(name) == lineage);
+            let has_grown = names.any(|name| log_number(name) > Some(last + u64::from(is_closed)));
+            !has_grown
         })
     }
 
@@ -132,26 +160,64 @@ impl World {
         self.ledger.borrow_mut().last_refusal = Some(error);
     }
 
+    /// Runs some steps of the upkeep: all that are due, unless other events may come between.
     pub(crate) fn keep_up(&self, member: &Member) {
-        if let Some(outcome) = member.keep_up(self) {
-            let covered = member.leading.get().and_then(|leading| leading.covered);
+        let steps = if self.may_interleave.get() {
+            self.rng.between(1, 30)
+        } else {
+            10_000
+        };
+        for _ in 0..steps {
+            let safe = member.safe();
+            let Some(outcome) = member.keep_up(self) else {
+                break;
+            };
             let created = self.store.lock().last_created.clone();
             self.tell(
                 member,
-                &format!("keeps up: {outcome:?}, covers {covered:?}, after {created}"),
+                &format!(
+                    "keeps up: {outcome:?}, safe is {}, after {created}",
+                    member.safe()
+                ),
             );
-            self.note_safe(member, false);
+            self.note_safe(member, safe, false);
+            if outcome.0 == Work::Pause {
+                break;
+            }
+        }
+        let contents = self.store.lock();
+        for (cluster, lineage) in contents.deleted.iter().filter(|_| !contents.overwrites) {
+            let families = [*cluster, contents.owners[lineage]].map(|it| self.cluster(it).family);
+            assert_eq!(
+                families[0], families[1],
+                "c{cluster} has deleted from lineage {lineage}"
+            );
         }
     }
 
-    fn note_safe(&self, member: &Member, is_dated: bool) {
-        let leading = member.leading.get().unwrap_or_default();
-        let Some(head) = leading
-            .head
-            .filter(|head| Some(head.lineage()) == leading.covered)
-        else {
+    /// Notes that a leader calls more entries safe than `before`, if it does.
+    fn note_safe(&self, member: &Member, before: Index, is_dated: bool) {
+        let Some(head) = member.head().filter(|_| member.safe() > before) else {
             return;
         };
+        let contents = self.store.lock().clone();
+        let is_noticed = self.now.get() > self.ledger.borrow().harmed_at + Duration::from_secs(20);
+        // Only `verify` finds damage in old objects.
+        if is_noticed
+            && contents.is_harmed(head.lineage())
+            && !contents.harmed.iter().any(|it| contents.objects.contains_key(it))
+        {
+            self.mark("a safe write after a deletion");
+            let mut goal = Goal::default();
+            goal.lineage = Some(head.lineage());
+            let restored = self
+                .calmly(|| self.restore(&self.store, goal))
+                .expect("it is called safe");
+            assert!(
+                restored.last.index >= member.safe(),
+                "a restore lacks what is called safe"
+            );
+        }
         self.ledger.borrow_mut().claims.push(Claim {
             cluster: member.cluster,
             lineage: head.lineage(),
@@ -160,8 +226,13 @@ impl World {
             is_dated,
         });
         for other in self.members().iter().filter(|it| it.cluster == member.cluster) {
-            if other.number == member.number || self.rng.percent(50) {
-                other.node.borrow_mut().timeline.note_safe(head.last());
+            if self.rng.percent(50) {
+                other
+                    .node
+                    .borrow_mut()
+                    .tracker
+                    .timeline
+                    .note_safe(head.last(), other.time(self));
             }
         }
     }
@@ -194,6 +265,10 @@ impl World {
         if goal == Goal::default() && !self.may_interleave.get() {
             let has_later = store.lock().tip().is_some_and(|(newest, _)| newest > lineage);
             assert_eq!(replayed.skips_writes, has_later);
+            assert!(
+                store.lock().open().len() < 2,
+                "it does not ask which history is meant"
+            );
         }
         if let Moment::Revision(revision) = goal.moment {
             assert_eq!(kind.revision(&state, last.index), revision);
@@ -314,15 +389,26 @@ impl World {
 
     /// A goal without a lineage is taken from the newest one that has it, or there is a reason for the error.
     fn judge_goal(&self, store: &Store, survey: &Survey, moment: Moment) {
+        let are_dates_right = self.profile.trouble != Trouble::Clocks;
         let has_it = |span: &&Span| match moment {
             Moment::Revision(revision) => (span.first.revision..=span.last.revision).contains(&revision),
-            Moment::Time(time) => span.first.time <= time,
+            Moment::Time(time) => are_dates_right && (span.first.time..=span.until).contains(&time),
             Moment::Latest | _ => true,
         };
         let newest = survey.spans.iter().rfind(has_it);
         match self.restore(store, moment.into()) {
             Ok(restored) => {
                 assert!(newest.is_none_or(|span| span.lineage <= restored.lineage));
+                if let (Moment::Time(time), true) = (moment, are_dates_right) {
+                    let mut spans = survey
+                        .spans
+                        .iter()
+                        .filter(|span| span.lineage == restored.lineage);
+                    assert!(
+                        spans.any(|span| time <= span.until + Duration::from_secs(1)),
+                        "the time is in a gap"
+                    );
+                }
                 assert!(moment != Moment::Latest || newest.unwrap().last.index <= restored.last.index);
                 let lacks_end = |loss: &Loss| loss.lineage == restored.lineage && loss.before.is_none();
                 assert!(
@@ -331,6 +417,27 @@ impl World {
                 );
             }
             Err(ArchiveError::Empty | ArchiveError::NotKept(_)) => assert_eq!(newest, None),
+            Err(ArchiveError::Ambiguous(_)) => {
+                self.mark("a restore that asks");
+                let contents = store.lock();
+                let holders = survey
+                    .spans
+                    .iter()
+                    .filter(has_it)
+                    .filter(|_| moment != Moment::Latest);
+                // A successor that has closed a lineage may not have begun its own yet.
+                let mut meant = contents.open();
+                meant.extend(
+                    holders
+                        .map(|span| span.lineage)
+                        .chain(contents.tip().map(|tip| tip.0)),
+                );
+                assert!(meant.len() > 1 || !contents.harmed.is_empty() || !are_dates_right);
+            }
+            Err(ArchiveError::Undated { before, after }) => {
+                self.mark("a time that is not known");
+                assert!(matches!(moment, Moment::Time(time) if before.time < time && time < after.time));
+            }
             Err(ArchiveError::Damaged(damage) | ArchiveError::Broken { damage, .. }) => {
                 assert!(store.lock().harmed.contains(&damage.object), "{damage}");
                 let is_lost = |loss: &Loss| loss.lineage == lineage_of(&damage.object);
@@ -377,11 +484,24 @@ impl World {
         if is_kept && self.profile.trouble != Trouble::Clocks && !contents.is_harmed(claim.lineage) {
             let mut goal = Goal::from(Moment::Time(SystemTime::UNIX_EPOCH + time));
             goal.lineage = Some(claim.lineage);
-            let restored = self.restore(&self.store, goal).expect("the time is kept");
-            assert!(
-                !claim.is_dated || restored.last.index >= claim.index,
-                "it lacks {claim:?}"
-            );
+            match self.restore(&self.store, goal) {
+                Ok(restored) => assert!(
+                    !claim.is_dated || restored.last.index >= claim.index,
+                    "it lacks {claim:?}"
+                ),
+                // The backup does not vouch for the time after its last object.
+                Err(ArchiveError::NotKept(_)) => {
+                    let spans = self.store.connect(0, &self.keys()).0.list().unwrap().spans;
+                    let span = spans.iter().rfind(|span| span.lineage == claim.lineage).unwrap();
+                    assert!(
+                        span.until < SystemTime::UNIX_EPOCH + time
+                            && (!claim.is_dated || span.last.index >= claim.index)
+                    );
+                }
+                Err(ArchiveError::Undated { before, .. })
+                    if !claim.is_dated || before.index >= claim.index => {}
+                Err(error) => panic!("the time of {claim:?} is not kept: {error}"),
+            }
         }
     }
 

@@ -65,7 +65,11 @@ fn a_seed_is_one_run() {
     assert_eq!(first, second);
 }
 
-const RARE: [&str; 12] = [
+const RARE: [&str; 16] = [
+    "a wait for silence",
+    "a restore that asks",
+    "a time that is not known",
+    "a safe write after a deletion",
     "a step between two calls",
     "a late object",
     "a later lineage of the same cluster",

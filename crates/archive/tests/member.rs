@@ -2,11 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use quorate_archive::{
-    ArchiveError, Head, HeadState, Point, Shipment, Shipper, Snapshot, Source, Timeline, Upkeep, Workspace,
-    Writer,
+    ArchiveError, Head, Point, Shipment, Shipper, Snapshot, Source, Task, Timeline, Tracker, Upkeep, Work,
+    Workspace, Writer,
 };
 use quorate_node::Machine;
 use quorate_node::apply::{Applier, ApplyTask, Respond};
@@ -14,8 +15,8 @@ use quorate_node::member::{self, Settings};
 use quorate_node::saver::{SaveStep, Saver, SaverOutput};
 use quorate_node::storage::{Beginning, Identity, Options, Storage, bootstrap_at};
 use quorate_raft::{
-    Config, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, NodeId, Payload, Session, Write,
-    WriteSeq,
+    Config, Entry, EntryId, GroupId, HardState, Index, Limits, MemberKind, NodeId, Payload, Session, Term,
+    Write, WriteSeq,
 };
 use quorate_wal::{Disk, MemDisk};
 
@@ -27,9 +28,9 @@ pub(crate) struct Member {
     pub(crate) cluster: usize,
     pub(crate) number: u64,
     pub(crate) node: RefCell<Node>,
-    /// Each comes with the term in which it has last run, and the upkeep also with the lineage.
+    /// Each comes with the term in which it has last run.
     shipper: RefCell<(Shipper, u64)>,
-    upkeep: RefCell<(Upkeep, (u64, u64))>,
+    upkeep: RefCell<(Upkeep, u64)>,
     pub(crate) shipping: Arc<Client>,
     pub(crate) leading: Cell<Option<Leading>>,
     /// The seconds by which its clock is ahead.
@@ -43,18 +44,8 @@ pub(crate) struct Leading {
     pub(crate) term: u64,
     /// True if another member has been elected since, so that this one learns of no more entries.
     pub(crate) is_stale: bool,
-    pub(crate) head: Option<Head>,
-    pub(crate) covered: Option<u64>,
-    is_outdated: bool,
-}
-
-impl Leading {
-    pub(crate) fn deposed(self) -> Self {
-        Self {
-            is_stale: true,
-            ..self
-        }
-    }
+    /// The steps that it has made since. It steps down after a few.
+    stale_steps: u32,
 }
 
 pub(crate) struct Node {
@@ -62,7 +53,7 @@ pub(crate) struct Node {
     storage: Storage,
     applier: Applier<Subject, Nobody>,
     saver: Saver,
-    pub(crate) timeline: Timeline,
+    pub(crate) tracker: Tracker,
     /// The index up to which its log is committed.
     pub(crate) stored: Index,
     compacted: Index,
@@ -98,7 +89,9 @@ impl Node {
     pub(crate) fn restarted(&self, cluster: &Cluster, number: u64, kind: Kind) -> Self {
         let disk = self.disk.fork();
         disk.lose_unsynced();
-        Self::open(disk, cluster, number, kind, (self.compacted, self.stored))
+        let mut node = Self::open(disk, cluster, number, kind, (self.compacted, self.stored));
+        node.tracker.timeline = self.tracker.timeline.save(0).into();
+        node
     }
 
     fn open(disk: MemDisk, cluster: &Cluster, number: u64, mut kind: Kind, log: (Index, Index)) -> Self {
@@ -111,7 +104,7 @@ impl Node {
             storage: parts.storage,
             applier: parts.applier,
             saver: parts.saver,
-            timeline: Timeline::default(),
+            tracker: Tracker::new(String::new(), Timeline::default(), None),
             compacted: log.0,
             stored: log.1,
             writes: 0,
@@ -223,8 +216,8 @@ impl Member {
             cluster,
             number,
             node: RefCell::new(node),
-            shipper: RefCell::new((Shipper::new(archive, policy.object_bytes), 0)),
-            upkeep: RefCell::new((Upkeep::new(connect().0, policy), (0, 0))),
+            shipper: RefCell::new((Shipper::new(archive, policy), 0)),
+            upkeep: RefCell::new((Upkeep::new(connect().0, policy), 0)),
             shipping,
             leading: Cell::new(None),
             skew: Cell::new(0),
@@ -248,65 +241,92 @@ impl Member {
         Duration::from_secs(world.now.get().as_secs().saturating_add_signed(self.skew.get()))
     }
 
+    pub(crate) fn head(&self) -> Option<Head> {
+        let tracker = &mut self.node.borrow_mut().tracker;
+        tracker.lead(self.leading.get().map(|leading| Term(leading.term)));
+        tracker.head()
+    }
+
+    pub(crate) fn safe(&self) -> Index {
+        self.node.borrow().tracker.timeline.safe()
+    }
+
+    pub(crate) fn time(&self, world: &World) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.clock(world)
+    }
+
     /// Runs a step of the shipper, if this member leads. Returns the head before the step, and the outcome.
     pub(crate) fn ship(&self, world: &World) -> Option<(Option<Head>, Result<Shipment, ArchiveError>)> {
-        let (leading, mut running) = (self.leading.get()?, self.shipper.try_borrow_mut().ok()?);
-        let (shipper, led) = &mut *running;
-        if std::mem::replace(led, leading.term) != leading.term || leading.is_outdated {
+        let (mut leading, mut running) = (self.leading.get()?, self.shipper.try_borrow_mut().ok()?);
+        leading.stale_steps += u32::from(leading.is_stale);
+        self.leading.set(Some(leading).filter(|it| it.stale_steps < 7));
+        let ((shipper, led), before) = (&mut *running, self.head());
+        self.leading.get()?;
+        if std::mem::replace(led, leading.term) != leading.term {
+            shipper.lead();
+        } else if before.is_none() {
             shipper.forget();
-            self.record(leading.term, |leading| {
-                (leading.head, leading.is_outdated) = (None, false);
-            });
         }
+        self.shipping
+            .is_opening
+            .store(before.is_none(), Ordering::Relaxed);
         let (node, cluster) = (self.node.borrow(), world.cluster(self.cluster));
-        let points = Vec::from_iter(node.timeline.points().chain([node.present(self.clock(world))]));
-        let writer = Writer {
-            cluster: cluster.id,
-            directories: (1..=3).map(|number| cluster.directory(number)).collect(),
-        };
+        let (timeline, dated) = (&node.tracker.timeline, before.map(|head| head.reached().index));
         let source = Source {
-            writer: &writer,
+            writer: &Writer {
+                cluster: cluster.id,
+                directories: (1..=3).map(|number| cluster.directory(number)).collect(),
+            },
             predecessor: cluster.predecessor,
             log: &node.storage.reader(),
             stored: node.stored,
-            points: &points,
+            points: &timeline.points(dated, node.present(self.clock(world))),
+            had_backup: timeline.had_backup(),
+            now: world.now.get(),
         };
         drop((node, cluster));
-        let (before, outcome) = (shipper.head(), shipper.step(&source));
-        self.record(leading.term, |leading| leading.head = shipper.head());
+        let outcome = shipper.step(&source);
+        self.record(
+            world,
+            leading.term,
+            Task::Ship(shipper.head()),
+            outcome.clone().err(),
+        );
         Some((before, outcome))
     }
 
-    /// Runs a step of the upkeep, if this member leads and has a head.
-    pub(crate) fn keep_up(&self, world: &World) -> Option<Result<HeadState, ArchiveError>> {
-        let leading = self.leading.get().filter(|leading| !leading.is_outdated)?;
-        let (term, head, mut running) = (leading.term, leading.head?, self.upkeep.try_borrow_mut().ok()?);
+    /// Runs a check and a step of work of the upkeep, if this member leads and has a head.
+    pub(crate) fn keep_up(&self, world: &World) -> Option<(Work, Option<ArchiveError>)> {
+        let (term, head, mut running) = (
+            self.leading.get()?.term,
+            self.head()?,
+            self.upkeep.try_borrow_mut().ok()?,
+        );
         let (upkeep, led) = &mut *running;
-        if std::mem::replace(led, (term, head.lineage())) != *led {
+        if std::mem::replace(led, term) != term {
             upkeep.forget();
         }
-        let now = SystemTime::UNIX_EPOCH + self.clock(world);
-        let outcome = upkeep.step(&head, now, &mut Leader(self, world, term));
-        self.record(term, |leading| {
-            (leading.is_outdated, leading.covered) = (outcome == Ok(HeadState::Outdated), upkeep.covered());
-        });
-        Some(outcome)
+        let error = upkeep.check(&head, self.time(world)).err();
+        self.record(world, term, Task::Check(upkeep.last_check()), error);
+        let work = upkeep.work(&head, self.time(world), &mut Leader(self, world));
+        self.record(world, term, Task::Work(upkeep.last_check()), upkeep.error());
+        Some((work, upkeep.error()))
     }
 
-    fn record(&self, term: u64, change: impl FnOnce(&mut Leading)) {
-        if let Some(mut leading) = self.leading.get().filter(|leading| leading.term == term) {
-            change(&mut leading);
-            self.leading.set(Some(leading));
-        }
+    fn record(&self, world: &World, term: u64, task: Task, error: Option<ArchiveError>) {
+        self.head();
+        self.node
+            .borrow_mut()
+            .tracker
+            .record(Term(term), task, error, self.time(world));
     }
 }
 
-/// A member as the leader of a term.
-struct Leader<'a>(&'a Member, &'a World, u64);
+struct Leader<'a>(&'a Member, &'a World);
 
 impl quorate_archive::Member for Leader<'_> {
-    fn snapshot(&mut self, index: Index) -> Result<Snapshot, ArchiveError> {
-        let Self(member, world, _) = *self;
+    fn snapshot(&mut self, index: Index) -> Result<Option<Snapshot>, ArchiveError> {
+        let Self(member, world) = *self;
         let (mut node, cluster) = (member.node.borrow_mut(), world.cluster(member.cluster));
         if node.snapshot.is_none_or(|(id, _)| id.index < index) {
             let last = index.max(node.applied());
@@ -314,17 +334,17 @@ impl quorate_archive::Member for Leader<'_> {
             node.save(&cluster, member.clock(world));
         }
         let ((id, point), snapshots) = (node.snapshot.unwrap(), node.storage.snapshots());
-        Ok(Snapshot {
+        Ok(Some(Snapshot {
             cluster: cluster.id,
             kind: node.applier.machine().kind(),
             meta: snapshots.meta(id).unwrap(),
             point,
             files: snapshots.send(id).unwrap(),
             id: world.rng.below(u64::MAX),
-        })
+        }))
     }
 
-    fn goes_on(&mut self) -> bool {
-        self.0.leading.get().is_some_and(|leading| leading.term == self.2)
+    fn is_short_of_space(&self) -> bool {
+        false
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_archive::{Keys, Moment, Policy, Shipper};
+use quorate_archive::{Goal, Keys, Moment, Policy, Shipper};
 use quorate_node::codec::frame::ClusterId;
 use quorate_raft::{EntryId, Index, Payload, Term};
 
 use crate::bucket::{Store, WORLD};
 use crate::judge::Ledger;
-use crate::member::{Leading, Member, Node};
+use crate::member::{Member, Node};
 use crate::model::{Cluster, Kind, State, members};
 
 pub(crate) struct World {
@@ -93,10 +93,10 @@ impl World {
         let profile = Profile {
             kind: *rng.pick(&[Kind::Plain, Kind::Listed]),
             policy: Policy {
-                retention: RETENTION,
                 object_bytes: *rng.pick(&[60, 300, 4000]),
                 base_after_bytes: *rng.pick(&[1, 3000, 1 << 20]),
                 check_every: RETENTION / 10,
+                ..Policy::keeping(RETENTION)
             },
             is_encrypted: rng.percent(25),
             interleaving: *rng.pick(&[0, 5, 20]),
@@ -231,8 +231,9 @@ impl World {
         let mut members = self.members();
         members.retain(|member| member.cluster == cluster);
         for member in &members {
-            let stale = member.leading.get().filter(|_| self.rng.percent(70));
-            member.leading.set(stale.map(Leading::deposed));
+            let mut stale = member.leading.get().filter(|_| self.rng.percent(70));
+            stale.iter_mut().for_each(|leading| leading.is_stale = true);
+            member.leading.set(stale);
         }
         let leader = self.rng.pick(&members);
         self.elections.set(self.elections.get() + 1);
@@ -254,7 +255,7 @@ impl World {
         node.apply(&cluster, ends[1]);
         if behind == 0 || self.rng.percent(50) {
             let point = node.present(member.clock(self));
-            node.timeline.note(point, self.now.get());
+            node.tracker.timeline.note(point, Some(last));
         }
     }
 
@@ -266,7 +267,7 @@ impl World {
             // Only entries tell copies apart, so a member must have some.
             true if self.profile.trouble == Trouble::Copies => Shipper::needs_after(node.applied()),
             true => node.applied(),
-            false => Shipper::needs_after(node.timeline.safe()),
+            false => Shipper::needs_after(node.tracker.timeline.safe()),
         };
         node.compact(&cluster, index);
         self.tell(member, &format!("compacts up to {index}"));
@@ -307,11 +308,15 @@ impl World {
         }
     }
 
-    /// Lets a part of the retention pass, in which each leader checks the bucket.
+    /// Lets a part of the retention pass. Each leader checks the bucket, and usually reaches it with its heartbeats.
     pub(crate) fn pass_time(&self) {
         self.settle();
-        self.now.set(self.now.get() + RETENTION / 4);
         self.say("time passes".to_owned());
+        let beating = Vec::from_iter(self.leaders().into_iter().filter(|_| self.rng.percent(70)));
+        for _ in 0..6 {
+            self.now.set(self.now.get() + Duration::from_secs(42));
+            self.calmly(|| beating.iter().for_each(|leader| self.ship(leader)));
+        }
         self.calmly(|| self.leaders().iter().for_each(|leader| self.keep_up(leader)));
     }
 
@@ -342,6 +347,7 @@ impl World {
                     .place(self.rng.pick(&[2, contents.objects.len()]).to_owned().max(1));
                 if let Some(name) = contents.objects.keys().nth_back(back).cloned() {
                     contents.harm(&name);
+                    self.ledger.borrow_mut().harmed_at = self.now.get();
                     self.say(format!(
                         "{name} is harmed, and exists: {}",
                         contents.objects.contains_key(&name)
@@ -359,10 +365,13 @@ impl World {
 
     /// Restores a cluster. The others may be lost, or may go on.
     fn begin_successor(&self) {
-        let moment = *self
-            .rng
-            .pick(&[Moment::Latest, Moment::Revision(self.rng.below(40))]);
-        let Ok(restored) = self.calmly(|| self.restore(&self.store, moment.into())) else {
+        let mut goal = Goal::from(
+            *self
+                .rng
+                .pick(&[Moment::Latest, Moment::Revision(self.rng.below(40))]),
+        );
+        goal.lineage = Some(self.rng.between(1, 3)).filter(|_| self.rng.percent(30));
+        let Ok(restored) = self.calmly(|| self.restore(&self.store, goal)) else {
             return;
         };
         (0..self.rng.below(2) * 20).for_each(|_| self.event());

@@ -21,6 +21,8 @@ pub struct Archived {
     pub origin: Origin,
     /// The number of lineages after its own.
     pub later_lineages: u64,
+    /// The highest revision that the backup has ever held.
+    pub highest_revision: u64,
     /// The cluster whose backup a cluster with this state may continue.
     pub predecessor: Option<Predecessor>,
 }
@@ -65,6 +67,7 @@ impl Archived {
                 skips_writes: replayed.skips_writes,
             },
             later_lineages: replayed.later_lineages,
+            highest_revision: replayed.highest_revision,
             predecessor: replayed.predecessor,
         })
     }

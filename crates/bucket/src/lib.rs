@@ -2,6 +2,7 @@
 //! their protocols, and finds the credentials in the environment.
 //!
 //! - Every call has a deadline that grows with its bytes, and [`Store::close`] ends all calls at once.
+//! - A [repeating](Store::repeating) store repeats each request that fails, alone.
 //! - No error has a secret: the texts of the service and of `object_store` are never passed on (`problem`).
 //! - A store has a runtime of its own, so its calls block the calling thread, as those of `std::fs` do.
 //!
@@ -9,15 +10,15 @@
 
 #![forbid(unsafe_code)]
 
+mod folder;
 mod location;
 mod problem;
 
-use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future, stream};
@@ -29,13 +30,17 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
 pub use location::Location;
-use location::Place;
+use location::{Checksum, Place};
 
 /// The connection to a [`Location`].
 pub struct Store {
     location: Location,
     /// The client of a bucket. A folder gets a new one for each call, because it may be mounted or unmounted meanwhile.
     client: Option<Arc<dyn ObjectStore>>,
+    /// The client that sends checksums, once the bucket has asked for them.
+    checksumming: OnceLock<Arc<dyn ObjectStore>>,
+    is_repeating: bool,
+    has_answered: AtomicBool,
     /// `None` only while the store is dropped.
     runtime: Option<Runtime>,
     handle: Handle,
@@ -48,7 +53,7 @@ impl Store {
     /// # Errors
     /// If the settings in the environment are wrong.
     pub fn open(location: Location) -> Result<Self, BucketError> {
-        let client = location.client()?;
+        let client = location.client(Checksum::Without)?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         // Each call to a folder that hangs keeps its thread.
         builder
@@ -60,6 +65,9 @@ impl Store {
         Ok(Self {
             location,
             client,
+            checksumming: OnceLock::new(),
+            is_repeating: false,
+            has_answered: AtomicBool::new(false),
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
             is_closed: watch::Sender::new(false),
@@ -71,26 +79,16 @@ impl Store {
         self.is_closed.send_replace(true);
     }
 
-    /// Runs a call that moves `bytes`. `writes_to` is the name of the object that it creates, if it does.
-    fn call<T>(
-        &self,
-        bytes: u64,
-        writes_to: Option<&str>,
-        call: impl AsyncFnOnce(&dyn ObjectStore) -> Result<T, Error>,
-    ) -> Result<T, BucketError> {
-        let patience = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
-        let work = async {
-            let client = self.client(writes_to).await?;
-            // `object_store` panics at a setting that does not fit into a request, and that must not stop a member.
-            match (
-                AssertUnwindSafe(call(&*client)).catch_unwind().await,
-                &self.location.place,
-            ) {
-                (Ok(done), _) => done.map_err(|error| problem::of_call(&self.location, &error)),
-                (Err(_), Place::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
-                (Err(panic), Place::Folder(_)) => std::panic::resume_unwind(panic),
-            }
-        };
+    /// Makes it repeat a request that fails, for a long job that a person waits for. The first request is not repeated,
+    /// because its failure more likely comes from a wrong setting.
+    #[must_use]
+    pub fn repeating(mut self) -> Self {
+        self.is_repeating = true;
+        self
+    }
+
+    /// Waits for some work, or until the store is closed.
+    fn block_on<T>(&self, work: impl Future<Output = Result<T, BucketError>>) -> Result<T, BucketError> {
         let mut is_closed = self.is_closed.subscribe();
         // Tokio's own `block_on` would panic in a task of the caller's runtime, and that task's budget must not apply.
         let _entered = self.handle.enter();
@@ -99,20 +97,118 @@ impl Store {
                 biased;
                 _ = is_closed.wait_for(|is_closed| *is_closed) => Err(problem::passing("this member stops".to_owned())),
                 done = work => done,
-                () = tokio::time::sleep(patience) => Err(problem::of_silence(&self.location, patience)),
             }
         }))
     }
 
-    async fn client(&self, writes_to: Option<&str>) -> Result<Arc<dyn ObjectStore>, BucketError> {
-        let (Place::Folder(root), None) = (&self.location.place, &self.client) else {
-            return Ok(self.client.clone().expect("a bucket has a client"));
+    /// Makes a request that moves `bytes`, or shares the link with others that move them.
+    async fn request<T>(
+        &self,
+        bytes: u64,
+        request: impl AsyncFn() -> Result<T, BucketError>,
+    ) -> Result<T, BucketError> {
+        let timeout = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
+        let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
+        loop {
+            let error = match self.within(timeout, request()).await.flatten() {
+                Ok(done) => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    return Ok(done);
+                }
+                Err(error) => error,
+            };
+            let repeats = self.is_repeating && self.has_answered.load(Ordering::Relaxed);
+            if !repeats || error.is_lasting || begun.elapsed() > REPEATED_FOR {
+                return Err(error);
+            }
+            if pause >= LONGEST_PAUSE {
+                tracing::warn!("{error}; the request is repeated");
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, BucketError> {
+        let done = tokio::time::timeout(timeout, work).await;
+        done.map_err(|_| problem::of_silence(&self.location, timeout))
+    }
+
+    /// Makes one call of `object_store`.
+    async fn call<T>(
+        &self,
+        call: impl AsyncFnOnce(&dyn ObjectStore) -> Result<T, Error>,
+    ) -> Result<T, BucketError> {
+        let client = match self.checksumming.get().or(self.client.as_ref()) {
+            Some(client) => Arc::clone(client),
+            None => self.in_folder(open_folder).await?,
         };
-        let top = writes_to.and_then(|name| Some(root.join(name.split_once('/')?.0)));
-        let root = root.clone();
-        let opening = tokio::task::spawn_blocking(move || open_folder(&root, top.as_deref()));
-        let opened = opening.await.unwrap_or_else(|panic| Err(io::Error::other(panic)));
-        opened.map_err(|error| problem::of_folder(&self.location, &error))
+        // `object_store` panics at a setting that does not fit into a request, and that must not stop a member.
+        match (
+            AssertUnwindSafe(call(&*client)).catch_unwind().await,
+            &self.location.place,
+        ) {
+            (Ok(done), _) => done.map_err(|error| problem::of_call(&self.location, &error)),
+            (Err(_), Place::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
+            (Err(panic), Place::Folder(_)) => std::panic::resume_unwind(panic),
+        }
+    }
+
+    /// Does work in the root of a file system, on a thread that may hang.
+    async fn in_folder<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, BucketError> {
+        let Place::Folder(root) = self.location.place.clone() else {
+            unreachable!("a bucket has a client");
+        };
+        let done = tokio::task::spawn_blocking(move || work(&root)).await;
+        let done = done.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+        done.map_err(|error| problem::of_folder(&self.location, &error))
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
+        if self.is_file_system() {
+            let name = name.to_owned();
+            return self
+                .in_folder(move |root| folder::create(root, &name, &bytes))
+                .await;
+        }
+        self.call(async |client| {
+            match client
+                .put_opts(&self.path(name), bytes.into(), PutMode::Create.into())
+                .await
+            {
+                Ok(_) => Ok(Creation::Created),
+                Err(Error::AlreadyExists { .. }) => Ok(Creation::Exists),
+                Err(error) => {
+                    // A bucket with Object Lock demands a checksum, and some imitations of S3 refuse one.
+                    if error.to_string().contains("Object Lock")
+                        && let Ok(Some(client)) = self.location.client(Checksum::With)
+                    {
+                        self.checksumming.get_or_init(|| client);
+                    }
+                    Err(error)
+                }
+            }
+        })
+        .await
+    }
+
+    /// Reads an object. Its answer must begin, and go on, within the time of a request without bytes.
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, BucketError> {
+        let found = self.call(async |client| match client.get(&self.path(name)).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => found.map(Some),
+        });
+        let Some(found) = self.within(PATIENCE, found).await?? else {
+            return Ok(None);
+        };
+        let (mut pieces, mut bytes) = (found.into_stream(), Vec::new());
+        while let Some(piece) = self.within(PATIENCE, pieces.next()).await? {
+            bytes.extend_from_slice(&piece.map_err(|error| problem::of_call(&self.location, &error))?);
+        }
+        Ok(Some(bytes.into()))
     }
 
     fn path(&self, name: &str) -> Path {
@@ -128,30 +224,21 @@ impl Store {
     }
 }
 
-/// Opens a folder, which must exist: a missing one may be a disk that is not mounted. `top` is created in it.
-fn open_folder(root: &std::path::Path, top: Option<&std::path::Path>) -> io::Result<Arc<dyn ObjectStore>> {
+/// Opens a folder, which must exist: a missing one may be a disk that is not mounted.
+fn open_folder(root: &std::path::Path) -> io::Result<Arc<dyn ObjectStore>> {
     std::fs::read_dir(root)?;
-    // The objects hold all keys and values, so other users of the machine must not reach them.
-    match top.map(|top| DirBuilder::new().mode(0o700).create(top)) {
-        Some(Ok(())) => std::fs::File::open(root)?.sync_all()?,
-        Some(Err(error)) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Some(Err(_)) | None => {}
-    }
     let folder = LocalFileSystem::new_with_prefix(root).map_err(io::Error::other)?;
     Ok(Arc::new(folder.with_fsync(true).with_automatic_cleanup(true)))
 }
 
 impl Bucket for Store {
     fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
-        self.call(bytes.len() as u64, Some(name), async |client| {
-            match client
-                .put_opts(&self.path(name), bytes.into(), PutMode::Create.into())
-                .await
-            {
-                Ok(_) => Ok(Creation::Created),
-                Err(Error::AlreadyExists { .. }) => Ok(Creation::Exists),
-                Err(error) => Err(error),
-            }
+        let had_checksums = self.checksumming.get().is_some();
+        let put =
+            || self.block_on(self.request(bytes.len() as u64, async || self.put(name, bytes.clone()).await));
+        put().or_else(|error| match self.checksumming.get() {
+            Some(_) if !had_checksums => put(),
+            Some(_) | None => Err(error),
         })
     }
 
@@ -159,21 +246,17 @@ impl Bucket for Store {
         let bytes = objects
             .iter()
             .fold(0_u64, |sum, object| sum.saturating_add(object.bytes));
-        self.call(bytes, None, async |client| {
-            let read = async |object: &Object| match client.get(&self.path(&object.name)).await {
-                Ok(found) => found.bytes().await.map(Some),
-                Err(Error::NotFound { .. }) => Ok(None),
-                Err(error) => Err(error),
-            };
-            future::try_join_all(objects.iter().map(read)).await
-        })
+        let read = async |object: &Object| self.request(bytes, async || self.get(&object.name).await).await;
+        self.block_on(future::try_join_all(objects.iter().map(read)))
     }
 
     fn list(&self, folder: &str) -> Result<Listing, BucketError> {
         let path = self.path(folder);
-        let listed = self.call(LISTING_BYTES, None, async |client| {
-            client.list_with_delimiter(Some(&path)).await
-        })?;
+        let list = async || {
+            self.call(async |client| client.list_with_delimiter(Some(&path)).await)
+                .await
+        };
+        let listed = self.block_on(self.request(LISTING_BYTES, list))?;
         let object = |found: &object_store::ObjectMeta| {
             let (name, bytes) = (self.name(&found.location)?, found.size);
             Some(Object { name, bytes })
@@ -190,8 +273,8 @@ impl Bucket for Store {
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         names.chunks(DELETED_AT_ONCE).try_for_each(|names| {
-            let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
-            self.call(LISTING_BYTES, None, async |client| {
+            let delete = async |client: &dyn ObjectStore| {
+                let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
                 let mut outcomes = client.delete_stream(stream::iter(paths).boxed());
                 while let Some(outcome) = outcomes.next().await {
                     match outcome {
@@ -200,8 +283,25 @@ impl Bucket for Store {
                     }
                 }
                 Ok(())
-            })
+            };
+            self.block_on(self.request(LISTING_BYTES, async || self.call(delete).await))
         })
+    }
+
+    fn is_file_system(&self) -> bool {
+        self.client.is_none()
+    }
+
+    fn create_folder(&self, name: &str) -> Result<(), BucketError> {
+        let create = async || {
+            let name = name.to_owned();
+            self.in_folder(move |root| folder::create_folder(root, &root.join(name)))
+                .await
+        };
+        match self.is_file_system() {
+            true => self.block_on(self.request(0, create)),
+            false => Ok(()),
+        }
     }
 }
 
@@ -228,6 +328,9 @@ const LONGEST: Duration = Duration::from_secs(3600);
 /// The size of a few pages of a listing.
 const LISTING_BYTES: u64 = 1 << 20;
 const DELETED_AT_ONCE: usize = 250;
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const REPEATED_FOR: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
@@ -243,6 +346,9 @@ mod tests {
     fn a_folder_creates_once_keeps_others_out_and_is_empty_again_after_deleting() {
         let folder = tempfile::tempdir().unwrap();
         let store = store(folder.path());
+        std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();
+        assert!(store.create("a/b/c", "beneath a mount".into()).is_err());
+        store.create_folder("a").unwrap();
         assert_eq!(store.create("a/b/c", "first".into()), Ok(Creation::Created));
         assert_eq!(store.create("a/b/c", "second".into()), Ok(Creation::Exists));
         assert_eq!(
@@ -278,6 +384,10 @@ mod tests {
             );
         }
         std::fs::create_dir(&folder).unwrap();
+        std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o775)).unwrap();
+        store.create_folder("a").unwrap();
         assert_eq!(store.create("a/b", Bytes::new()), Ok(Creation::Created));
+        let mode = |name| folder.join(name).metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!([mode("a"), mode("a/b")], [0o770, 0o660]);
     }
 }

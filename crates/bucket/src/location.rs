@@ -10,7 +10,7 @@ use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use quorate_archive::BucketError;
 
 use crate::problem;
@@ -34,6 +34,13 @@ pub(crate) enum Cloud {
     S3,
     Gcs,
     Azure,
+}
+
+/// Whether each object is sent to S3 with its checksum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checksum {
+    With,
+    Without,
 }
 
 impl FromStr for Location {
@@ -94,7 +101,7 @@ impl fmt::Display for Location {
 
 impl Location {
     /// The client of a bucket, with the settings of the environment.
-    pub(crate) fn client(&self) -> Result<Option<Arc<dyn ObjectStore>>, BucketError> {
+    pub(crate) fn client(&self, checksum: Checksum) -> Result<Option<Arc<dyn ObjectStore>>, BucketError> {
         let Place::Bucket(cloud, bucket) = &self.place else {
             return Ok(None);
         };
@@ -107,13 +114,17 @@ impl Location {
         settings.extend(
             [("allow_http", "true"), ("timeout", "2h")].map(|(name, value)| (name.into(), value.into())),
         );
-        let client = cloud.client(bucket, &settings).or_else(|_| {
+        if checksum == Checksum::With {
+            settings.push(("aws_checksum_algorithm".into(), "sha256".into()));
+        }
+        let options = cloud.options(&settings)?;
+        let client = cloud.client(bucket, &settings, &options).or_else(|_| {
             // A machine without authorities can still reach a service without TLS.
             settings.push((
                 ClientConfigKey::NoSystemCertificates.as_ref().into(),
                 "true".into(),
             ));
-            cloud.client(bucket, &settings)
+            cloud.client(bucket, &settings, &options)
         });
         client.map(Some).map_err(|_| problem::of_settings(self, *cloud))
     }
@@ -145,10 +156,37 @@ impl Cloud {
         .collect()
     }
 
+    /// Reads the files that the settings name, as far as `object_store` does not understand them.
+    fn options(self, settings: &[(String, String)]) -> Result<ClientOptions, BucketError> {
+        let file = |wanted: &str| {
+            Some(std::fs::read(
+                &settings.iter().find(|(name, _)| name == wanted)?.1,
+            ))
+        };
+        let account = file("google_application_credentials")
+            .and_then(Result::ok)
+            .unwrap_or_default();
+        if String::from_utf8_lossy(&account).contains("\"external_account\"") {
+            return Err(problem::lasting(EXTERNAL_ACCOUNT.to_owned()));
+        }
+        let bundle = file("aws_ca_bundle").map(|pem| {
+            let authorities = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
+            let wrong = || {
+                problem::lasting(
+                    "AWS_CA_BUNDLE must be the path of a file with certificates in PEM".to_owned(),
+                )
+            };
+            authorities.filter(|all| !all.is_empty()).ok_or_else(wrong)
+        });
+        let authorities = bundle.transpose()?.into_iter().flatten();
+        Ok(authorities.fold(ClientOptions::new(), ClientOptions::with_root_certificate))
+    }
+
     fn client(
         self,
         bucket: &str,
         settings: &[(String, String)],
+        options: &ClientOptions,
     ) -> object_store::Result<Arc<dyn ObjectStore>> {
         // A few quick attempts hide a closed connection or a busy moment. The caller decides about later ones.
         let retry = RetryConfig {
@@ -159,7 +197,7 @@ impl Cloud {
         Ok(match self {
             Self::S3 => {
                 let builder = configure(
-                    AmazonS3Builder::from_env(),
+                    AmazonS3Builder::from_env().with_client_options(options.clone()),
                     settings,
                     AmazonS3Builder::with_config,
                 );
@@ -220,6 +258,7 @@ const ADDRESSES: [&str; 6] = [
     "AZURE_STORAGE_ENDPOINT",
     "GOOGLE_BASE_URL",
 ];
+const EXTERNAL_ACCOUNT: &str = "GOOGLE_APPLICATION_CREDENTIALS names an external account, which is not supported: use the key of a service account, or the identity of the machine or the pod";
 const FORM: &str = "this is no URL of a backup: write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
 const ENDPOINT: &str = "write s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER, and set the address of a service \
                         that imitates S3 in AWS_ENDPOINT_URL";

@@ -52,7 +52,7 @@ pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
     let kind = error.kind();
     if kind == NotFound {
         lasting(format!(
-            "the folder {location} does not exist: create it, or mount its disk"
+            "the folder {location} does not exist, or has lost the backup: create it, or mount its disk"
         ))
     } else if kind == NotADirectory {
         lasting(format!("{location} is not a folder: name one"))
@@ -75,7 +75,10 @@ pub(crate) fn of_call(location: &Location, error: &Error) -> BucketError {
         (Place::Folder(_), Some(system)) => of_folder(location, system),
         // The texts about a folder have nothing but paths.
         (Place::Folder(_), None) => passing(format!("{location}: {error}")),
-        (Place::Bucket(cloud, _), system) => of_request(location, *cloud, &error.to_string(), system),
+        (Place::Bucket(cloud, _), system) => {
+            let text = causes().fold(error.to_string(), |text, cause| format!("{text}\n{cause}"));
+            of_request(location, *cloud, &text, system)
+        }
     }
 }
 
@@ -84,12 +87,7 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     let status = text
         .split_once("status code: ")
         .and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
-    let code = text
-        .split_once("<Code>")
-        .and_then(|(_, rest)| rest.split_once("</Code>"));
-    let code = code
-        .map(|(code, _)| code)
-        .filter(|code| code.len() < 50 && code.bytes().all(|byte| byte.is_ascii_alphabetic()));
+    let code = code_of(text);
     let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
     // Without credentials in the environment, the machine's own identity is asked for, at one of these.
     if ["169.254.", "metadata.google.internal"]
@@ -100,18 +98,40 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "there are no credentials for {location}: set {credentials}"
         ));
     }
+    let is_meant = |(words, _): &&(&str, _)| code.is_some_and(|code| code.contains(words));
+    if let Some((_, cause)) = CAUSES.iter().find(is_meant) {
+        return lasting(format!("{location} refuses requests{said}, because {cause}"));
+    }
     match (status, system) {
-        _ if code == Some("RequestTimeTooSkewed") => lasting(format!(
-            "{location} refuses requests because this machine's clock is wrong: set the clock"
+        _ if text.contains("status code: 407") || text.contains("proxy authentication required") => {
+            lasting(format!(
+                "the proxy on the way to {location} wants a login: put it into HTTPS_PROXY, or name the service in NO_PROXY"
+            ))
+        }
+        _ if text.contains("CaUsedAsEndEntity") => lasting(format!(
+            "the certificate of {location} is marked as an authority, and cannot be a server's too: make one with CA:FALSE"
         )),
+        _ if text.contains("UnknownIssuer") => lasting(format!(
+            "the certificate of {location} is of an unknown authority: name that in SSL_CERT_FILE"
+        )),
+        (None, _) if text.contains("(code: ") && !matches!(code, Some("InternalError" | "SlowDown")) => {
+            lasting(format!(
+                "{location} refuses to delete objects{said}: allow the credentials that, and check its locks and policies"
+            ))
+        }
         (Some(401 | 403), _) => lasting(format!(
             "{location} refuses the credentials{said}: check {credentials}, and that they may list, read, create and delete objects there"
         )),
         (Some(404), _) => lasting(format!(
             "the bucket of {location} does not exist{said}: create it, or correct the URL"
         )),
-        (Some(status @ (408 | 429 | 500..)), _) => passing(format!(
-            "{location} answers with status {status}{said}: check the service"
+        (Some(status), _) if matches!(status, 408 | 429 | 500..) || code == Some("RequestTimeout") => {
+            passing(format!(
+                "{location} answers with status {status}{said}: check the service"
+            ))
+        }
+        (Some(status), _) if code.is_some_and(|code| !WRONG_PLACE.contains(&code)) => lasting(format!(
+            "{location} answers with status {status}{said}: look that code up in the service's manual"
         )),
         (Some(status), _) => lasting(format!(
             "{location} answers with status {status}{said}: check {endpoint}"
@@ -127,6 +147,59 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         )),
     }
 }
+
+/// The service's code for an error.
+fn code_of(text: &str) -> Option<&str> {
+    let between = |(before, after)| Some(text.rsplit_once(before)?.1.split_once(after)?.0);
+    // The second form is that of one key in a deletion of many, whose status is 200.
+    let code = [("<Code>", "</Code>"), ("(code: ", ")")]
+        .into_iter()
+        .find_map(between);
+    let is_word = |code: &&str| {
+        code.len() < 50
+            && code
+                .bytes()
+                .all(|byte| byte.is_ascii_alphabetic() || byte == b'.')
+    };
+    code.filter(is_word)
+}
+
+/// Parts of the clouds' codes for errors, each with its cause and its cure.
+const CAUSES: [(&str, &str); 9] = [
+    (
+        "RequestTimeTooSkewed",
+        "this machine's clock is wrong: set the clock",
+    ),
+    (
+        "ExpiredToken",
+        "the temporary credentials have expired: restart with new ones, or use an identity that is renewed",
+    ),
+    (
+        "InvalidToken",
+        "the session token is wrong: check AWS_SESSION_TOKEN",
+    ),
+    (
+        "KMS.",
+        "the bucket's key in KMS cannot be used: enable it, and allow the credentials to use it",
+    ),
+    ("InvalidObjectState", COLD),
+    ("BlobArchived", COLD),
+    ("Immutable", LOCKED),
+    ("RetentionPolicyNotMet", LOCKED),
+    (
+        "Quota",
+        "its quota is used up: raise that, or shorten the retention",
+    ),
+];
+const COLD: &str = "objects are in cold storage: bring them back, and end the lifecycle rule that moves them";
+const LOCKED: &str = "a policy locks its objects: make the backup's retention longer than that policy's";
+/// The codes for a request that has gone to another region or service.
+const WRONG_PLACE: [&str; 4] = [
+    "AuthorizationHeaderMalformed",
+    "PermanentRedirect",
+    "IllegalLocationConstraintException",
+    "InvalidUri",
+];
 
 #[cfg(test)]
 mod tests {

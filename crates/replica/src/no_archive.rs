@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_node::health::{Finding, Verdict};
+use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::managed::Backup;
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
@@ -50,15 +50,17 @@ impl ArchiveConfig {
 
     pub(crate) fn note_snapshot(&self, _: EntryId, _: u64) {}
 
-    pub(crate) fn safe(&self) -> Index {
+    pub(crate) fn report(&self) -> (Index, BackupReport) {
         match *self {}
     }
 
-    pub(crate) fn tick(&self, _: &mut Verdict, _: Option<(Duration, Instant)>) {}
+    pub(crate) fn tick(&self, _: &mut Verdict, _: &Status, _: Option<(Duration, Instant)>) {}
 
-    pub(crate) fn finding(&self, _: &Status) -> Option<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         match *self {}
     }
+
+    pub(crate) fn remember(&self, _: &Queue<()>) {}
 
     pub(crate) async fn flush(&self) {}
 

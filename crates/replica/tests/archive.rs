@@ -14,7 +14,10 @@ use crate::backup::{Texts, alone};
 use crate::common::{Cluster, Journal, Scratch, eventually, until};
 
 pub(crate) fn archive_in(folder: &Path) -> ArchiveConfig {
-    ArchiveConfig::new(folder.to_str().unwrap()).unwrap()
+    // With this retention, a successor waits 12 seconds for its predecessor.
+    ArchiveConfig::new(folder.to_str().unwrap())
+        .unwrap()
+        .retention(Duration::from_secs(60))
 }
 
 async fn spans(archive: &ArchiveConfig) -> Vec<Span> {

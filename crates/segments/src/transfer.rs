@@ -59,15 +59,15 @@ impl Segments {
         &self,
         list: &SegmentList,
         budget: usize,
-    ) -> impl Iterator<Item = Result<Packed, ReadError>> + use<'_> {
-        let mut living = list.living();
+    ) -> impl Iterator<Item = Result<Packed, ReadError>> + use<> {
+        let (own, mut living) = (self.clone(), list.living());
         std::iter::from_fn(move || {
             let gap = Gap {
                 from: living.next()?,
                 before: None,
                 can_unpack: true,
             };
-            Some(self.packed(gap, budget).inspect(|packed| {
+            Some(own.packed(gap, budget).inspect(|packed| {
                 let further = count_records(&packed.records).saturating_sub(1);
                 living.by_ref().take(further).for_each(drop);
             }))

@@ -40,7 +40,7 @@ pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
 pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};
-pub use report::{Hearing, Report};
+pub use report::{BackupReport, Hearing, Report};
 pub use verdict::{MemberHealth, State, Verdict};
 
 /// The interval between two verdicts, and between two reports.

@@ -9,7 +9,7 @@ use super::disk_waits::DiskFigures;
 use super::finding::{Cause, Effect, Finding, Span};
 use super::links::Reports;
 use super::own::Timers;
-use super::report::{Hearing, Report};
+use super::report::{BackupReport, Hearing, Report};
 use super::verdict::{MemberHealth, State, Verdict};
 use crate::roster::shares_address;
 use crate::supervisor::Program;
@@ -55,6 +55,8 @@ pub struct Sample<'a> {
     pub program: Option<Program>,
     /// The highest index that it knows to be in the continuous backup.
     pub archived_index: Index,
+    /// What else it knows of that backup.
+    pub backup: BackupReport,
 }
 
 impl<'a> Sample<'a> {
@@ -73,6 +75,7 @@ impl<'a> Sample<'a> {
             findings: &[],
             program: None,
             archived_index: Index::ZERO,
+            backup: BackupReport::default(),
         }
     }
 }
@@ -239,6 +242,7 @@ impl Monitor {
             findings,
             program: sample.program,
             archived_index: sample.archived_index,
+            backup: sample.backup,
             hearing: peers()
                 .filter_map(|(node, peer)| Some((*node, self.hearing(*node, peer, status, now)?)))
                 .collect(),

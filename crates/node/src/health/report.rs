@@ -14,6 +14,8 @@ use quorate_raft::{Index, NodeId};
 use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
 use crate::codec::DecodeError;
+use crate::codec::frame::ClusterId;
+use crate::storage::predecessor::Predecessor;
 use crate::supervisor::Program;
 
 /// A member's account of itself, and of what it hears.
@@ -45,6 +47,19 @@ pub struct Report {
     pub program: Option<Program>,
     /// The highest index that it knows to be in the continuous backup.
     pub archived_index: Index,
+    /// What else it knows of that backup.
+    pub backup: BackupReport,
+}
+
+/// What the members tell each other of their continuous backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupReport {
+    /// The checksum of its URL. Release 0.2.0 reports none.
+    pub place: Option<u32>,
+    /// The age of the oldest write that is not in it.
+    pub lag: Duration,
+    /// The cluster whose place in it this one may take.
+    pub predecessor: Option<Predecessor>,
 }
 
 /// What a member hears of another.
@@ -83,6 +98,12 @@ impl Report {
             state: self.program.map_or(0, |program| program.state),
             archived_index: self.archived_index.0,
             can_rewind: self.program.is_some_and(|program| program.can_rewind),
+            backup_place: self.backup.place,
+            backup_lag: micros(self.backup.lag),
+            predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
+                let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
+                std::iter::once(it.cluster.0).chain(end).collect()
+            }),
         };
         while wire.encoded_len() >= MAX_BYTES && wire.findings.pop().is_some() {}
         [&[VERSION][..], &wire.encode_to_vec()].concat().into()
@@ -135,6 +156,14 @@ impl Report {
                 can_rewind: wire.can_rewind,
             }),
             archived_index: Index(wire.archived_index),
+            backup: BackupReport {
+                place: wire.backup_place,
+                lag: Duration::from_micros(wire.backup_lag),
+                predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
+                    cluster: ClusterId(*cluster),
+                    end: end.first_chunk().map(|[lineage, last]| (*lineage, *last)),
+                }),
+            },
         })
     }
 }
@@ -176,6 +205,13 @@ struct WireReport {
     archived_index: u64,
     #[prost(bool, tag = "17")]
     can_rewind: bool,
+    #[prost(fixed32, optional, tag = "18")]
+    backup_place: Option<u32>,
+    #[prost(uint64, tag = "19")]
+    backup_lag: u64,
+    /// The id of the cluster, and the two numbers of its end if it has one.
+    #[prost(uint64, repeated, tag = "20")]
+    predecessor: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -500,7 +500,7 @@ fn example() -> Report {
             state: 78,
             can_rewind: false,
         }),
-        archived_index: Index::ZERO,
+        ..Report::default()
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_raft::{Index, NodeId};
 
 use super::finding::{Effect, Finding};
-use super::report::Report;
+use super::report::{BackupReport, Report};
 
 /// The health of a cluster, as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +53,8 @@ pub struct MemberHealth {
     pub applied_index: Index,
     /// The highest index that it knows to be in the continuous backup.
     pub archived_index: Index,
+    #[doc(hidden)]
+    pub backup: BackupReport,
     /// The age of its oldest unfinished disk operation.
     pub disk_wait: Duration,
     /// The time that a sync of its log usually takes at present.
@@ -135,6 +137,7 @@ impl MemberHealth {
             uptime: figures.uptime,
             applied_index: figures.applied_index,
             archived_index: figures.archived_index,
+            backup: figures.backup,
             disk_wait: figures.disk_wait,
             sync: figures.sync,
             commit_wait: figures.commit_wait,

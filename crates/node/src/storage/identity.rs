@@ -135,6 +135,7 @@ pub fn is_data(name: &str) -> bool {
         super::starts::FILE,
         super::kind::FILE,
         super::predecessor::FILE,
+        super::archived::FILE,
     ];
     let name = name.strip_suffix(".tmp").unwrap_or(name);
     OWN.contains(&name) || small.contains(&name)

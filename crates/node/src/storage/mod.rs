@@ -1,6 +1,7 @@
 //! The data of a node on its disk: its identity, its log, its snapshots.
 //!
 //! ```text
+//! ARCHIVED       how far the continuous backup has come, and the times of the later entries
 //! IDENTITY       the owner of the directory, written once
 //! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with
@@ -21,6 +22,7 @@
 //!
 //! If the log and the newest snapshot do not fit together at a start, a table in `recovery` decides what happens.
 
+pub mod archived;
 mod backlog;
 mod bootstrap;
 mod damage;

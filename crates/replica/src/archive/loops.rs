@@ -1,58 +1,66 @@
-//! The two threads that run the [`Shipper`] and the [`Upkeep`] while the node leads. A base can take minutes, and the
-//! log must not wait for it.
+//! The threads of a continuous backup. Two run the [`Shipper`] and the [`Upkeep`] while the node leads: a base can take
+//! minutes, and the log must not wait for it. The third saves the timeline, which must not wait for the bucket.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use quorate_archive::{
-    ArchiveError, HeadState, Member, Point, Shipment, Shipper, Snapshot, Source, Upkeep, Writer,
+    ArchiveError, Member, Point, Shipment, Shipper, Snapshot, Source, Task, Tracker, Upkeep, Work, Writer,
 };
 use quorate_node::health::TICK;
-use quorate_node::storage::predecessor::Predecessor;
-use quorate_raft::{Index, Status, Term};
+use quorate_raft::{Index, MemberKind, RoleKind, Status};
 use tokio::sync::watch;
 
 use super::Archiving;
 use crate::queue::{Queue, Taken};
+use crate::storage::archived::Archived;
 use crate::storage::{Identity, KnownPeers, StorageError};
 
 impl Archiving {
     /// Ships the log until `stop` is closed.
     pub(crate) fn ship(&self, identity: Identity, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
-        let mut shipper = Shipper::new(self.archive.clone(), self.policy.object_bytes);
+        let (mut shipper, origin) = (Shipper::new(self.archive.clone(), self.policy), Instant::now());
         let (mut pace, mut pause, mut led) = (Pace::new(), Duration::ZERO, None);
-        while stop.take(&mut Vec::new(), Some(Instant::now() + pause)) == Taken::Open {
+        while goes_on(stop, pause) {
             let (status, begun) = (Arc::clone(&status.borrow()), Instant::now());
             pause = TICK;
-            let mut shared = self.shared.lock();
-            shared.follow(&status);
-            let Some(leading) = &mut shared.leading else {
+            let is_witness = status.configuration.kind(status.id) == MemberKind::Witness;
+            let mut tracker = self.tracker.lock();
+            tracker.lead((status.role == RoleKind::Leader && !is_witness).then_some(status.term));
+            let (Some(term), Some(present)) = (tracker.term(), self.present()) else {
                 continue;
             };
-            let term = leading.term;
-            if led.replace(term) != Some(term) || std::mem::take(&mut leading.is_outdated) {
-                shipper.forget();
+            if led.replace(term) != Some(term) {
+                shipper.lead();
                 pace = Pace::new();
             }
-            let Some(present) = self.present() else { continue };
-            let is_idle = shipper.head().is_some_and(|head| head.last() >= present.index);
-            if is_idle || !(pace.is_due() || shared.is_urgent) {
+            let (before, now) = (tracker.head(), origin.elapsed());
+            if before.is_none() {
+                shipper.forget();
+            }
+            if shipper.is_idle(present.index, now)
+                || !(pace.is_due() || self.is_urgent.load(Ordering::Relaxed))
+            {
                 continue;
             }
-            let points = Vec::from_iter(shared.timeline.points().chain([present]));
-            drop(shared);
-            let before = shipper.head().map(|head| head.lineage());
+            let points = tracker
+                .timeline
+                .points(before.map(|head| head.reached().index), present);
+            let (predecessor, had_backup) = (tracker.predecessor, tracker.timeline.had_backup());
+            drop(tracker);
             let outcome = shipper.step(&Source {
                 writer: &self.writer(identity, &status),
-                // Without this file the shipper only recognizes less as its own.
-                predecessor: Predecessor::read(self.disk.as_ref()).ok().flatten(),
+                predecessor,
                 log: &self.log,
                 // Entries that only the others have stored may still be different in this log.
                 stored: status.commit_index.min(status.durable_index),
                 points: &points,
+                had_backup,
+                now,
             });
             match (&outcome, shipper.head()) {
-                (Err(_), _) => pace.fail(LONGEST_PAUSE),
+                (Err(_), _) => pace.fail(),
                 (Ok(Shipment::All), _) => pace.succeed(begun + SHIP_EVERY),
                 (Ok(Shipment::Partial), Some(_)) => pause = Duration::ZERO,
                 (Ok(Shipment::Partial | Shipment::Nothing), _) => {}
@@ -60,9 +68,9 @@ impl Archiving {
             if let Some(head) = shipper.head().filter(|_| before.is_none()) {
                 tracing::info!(url = %self.url, lineage = head.lineage(), "this member writes the backup");
             }
-            self.shared.lock().record(term, |leading| {
-                (leading.head, leading.log_error) = (shipper.head(), outcome.err());
-            });
+            self.tracker
+                .lock()
+                .record(term, Task::Ship(shipper.head()), outcome.err(), self.now());
         }
     }
 
@@ -83,115 +91,112 @@ impl Archiving {
         }
     }
 
-    /// Writes, checks and expires bases until `stop` is closed. `save` asks the machine for a snapshot.
+    /// Checks the bucket, and writes and expires bases, until `stop` is closed. `save` asks the machine for a snapshot.
     pub(crate) fn keep_up(&self, identity: Identity, kind: Option<&str>, save: &dyn Fn(), stop: &Queue<()>) {
         let mut upkeep = Upkeep::new(self.archive.clone(), self.policy);
-        let (mut pace, mut led) = (Pace::new(), None);
-        while stop.take(&mut Vec::new(), Some(Instant::now() + TICK)) == Taken::Open {
-            let leading = self
-                .shared
-                .lock()
-                .leading
-                .as_ref()
-                .map(|it| (it.term, it.head, it.is_outdated));
-            let (Some((term, Some(head), false)), Some(time)) = (leading, self.time.now()) else {
-                continue;
+        let mut member = Leader {
+            archiving: self,
+            identity,
+            kind,
+            save,
+        };
+        let (mut checking, mut pause, mut led) = (Pace::new(), TICK, None);
+        while goes_on(stop, std::mem::replace(&mut pause, TICK)) {
+            let (term, head) = {
+                let tracker = self.tracker.lock();
+                (tracker.term(), tracker.head())
             };
-            if led.replace((term, head.lineage())) != Some((term, head.lineage())) {
+            if std::mem::replace(&mut led, term) != term {
                 upkeep.forget();
-                pace = Pace::new();
+                checking = Pace::new();
             }
-            if !pace.is_due() {
+            let (Some(term), Some(head), Some(_)) = (term, head, self.time.now()) else {
+                upkeep.spare_disk(self.now(), &member);
                 continue;
-            }
-            let begun = Instant::now();
-            let mut member = Leader {
-                archiving: self,
-                identity,
-                kind,
-                save,
-                stop,
-                term,
-                begun,
             };
-            let outcome = match upkeep.step(&head, SystemTime::UNIX_EPOCH + time, &mut member) {
-                // Nobody sees the error if the reason is that the node no longer leads.
-                Err(ArchiveError::Stopped) if !member.goes_on() => {
-                    Err(ArchiveError::Local(SCARCE.to_owned()))
+            let record = |task, error| self.tracker.lock().record(term, task, error, self.now());
+            if checking.is_due() {
+                let error = upkeep.check(&head, self.now()).err();
+                match error {
+                    Some(_) => checking.fail(),
+                    None => checking = Pace::new(),
                 }
-                outcome => outcome,
-            };
-            match (&outcome, upkeep.covered()) {
-                (Ok(_), _) => pace.succeed(begun),
-                // Each attempt may move a whole base, and nothing is lost meanwhile.
-                (Err(_), Some(_)) => pace.fail(self.policy.check_every),
-                (Err(_), None) => pace.fail(LONGEST_PAUSE.max(begun.elapsed())),
+                record(Task::Check(upkeep.last_check()), error);
             }
-            self.shared.lock().record(term, |leading| {
-                leading.is_outdated = outcome == Ok(HeadState::Outdated);
-                (leading.covered, leading.upkeep_error) = (upkeep.covered(), outcome.err());
-            });
+            if upkeep.work(&head, self.now(), &mut member) == Work::More {
+                pause = Duration::ZERO;
+            }
+            record(Task::Work(upkeep.last_check()), upkeep.error());
+        }
+    }
+
+    /// Saves the timeline when it has changed, until `stop` is closed, and once more then.
+    pub(crate) fn remember(&self, stop: &Queue<()>) {
+        let (place, mut saved, mut pause) = (Tracker::place(&self.url), None::<Archived>, TICK);
+        loop {
+            let is_last = !goes_on(stop, std::mem::replace(&mut pause, TICK));
+            let present = self.tracker.lock().timeline.save(place);
+            // The time alone is saved only at the end, so that an idle member writes nothing.
+            saved
+                .iter_mut()
+                .filter(|_| !is_last)
+                .for_each(|saved| saved.current = present.current);
+            if saved.as_ref() != Some(&present) {
+                // Health reports a disk that fails. What is not saved is vague after a restart.
+                (saved, pause) = (
+                    present.write(self.disk.as_ref()).ok().map(|()| present),
+                    SHIP_EVERY,
+                );
+            }
+            if is_last {
+                return;
+            }
         }
     }
 }
 
-/// The node, as one step of the upkeep sees it.
+/// Pauses, and returns false if the thread is to end.
+fn goes_on(stop: &Queue<()>, pause: Duration) -> bool {
+    stop.take(&mut Vec::new(), Some(Instant::now() + pause)) == Taken::Open
+}
+
+/// The node, as the upkeep sees it.
 struct Leader<'a> {
     archiving: &'a Archiving,
     identity: Identity,
     kind: Option<&'a str>,
     save: &'a dyn Fn(),
-    stop: &'a Queue<()>,
-    term: Term,
-    begun: Instant,
 }
 
 impl Member for Leader<'_> {
-    fn snapshot(&mut self, index: Index) -> Result<Snapshot, ArchiveError> {
+    fn snapshot(&mut self, index: Index) -> Result<Option<Snapshot>, ArchiveError> {
         let local = |error: &dyn std::fmt::Display| ArchiveError::Local(error.to_string());
-        while self.goes_on() && self.begun.elapsed() < SNAPSHOT_PATIENCE {
-            let (snapshots, begun) = (
-                &self.archiving.snapshots,
-                self.archiving.shared.lock().snapshots.clone(),
-            );
-            for (id, revision, at) in begun.into_iter().filter(|(id, ..)| id.index >= index) {
-                // The age is read first, so that no state is dated too early.
-                let age = at.elapsed();
-                let now = self.archiving.time.now().ok_or(ArchiveError::Stopped)?;
-                let files = match snapshots.send(id) {
-                    Err(StorageError::NoSnapshot { .. }) => continue,
-                    opened => opened.map_err(|error| local(&error))?,
-                };
-                return Ok(Snapshot {
-                    cluster: self.identity.cluster,
-                    kind: self.kind.map(str::to_owned),
-                    meta: snapshots.meta(id).map_err(|error| local(&error))?,
-                    point: Point::new(id.index, revision, now.saturating_sub(age)),
-                    files,
-                    id: getrandom::u64().map_err(|error| local(&error))?,
-                });
-            }
-            // This has no effect while a snapshot is being saved.
-            (self.save)();
-            if self.stop.take(&mut Vec::new(), Some(Instant::now() + TICK)) != Taken::Open {
-                return Err(ArchiveError::Stopped);
-            }
+        let (snapshots, begun) = (&self.archiving.snapshots, self.archiving.begun.lock().clone());
+        for (id, revision, at) in begun.into_iter().filter(|(id, ..)| id.index >= index) {
+            // The age is read first, so that no state is dated too early.
+            let age = at.elapsed();
+            let now = self.archiving.time.now().ok_or(ArchiveError::Stopped)?;
+            let files = match snapshots.send(id) {
+                Err(StorageError::NoSnapshot { .. }) => continue,
+                opened => opened.map_err(|error| local(&error))?,
+            };
+            return Ok(Some(Snapshot {
+                cluster: self.identity.cluster,
+                kind: self.kind.map(str::to_owned),
+                meta: snapshots.meta(id).map_err(|error| local(&error))?,
+                point: Point::new(id.index, revision, now.saturating_sub(age)),
+                files,
+                id: getrandom::u64().map_err(|error| local(&error))?,
+            }));
         }
-        Err(local(
-            &"it has not saved a snapshot for a full copy: check its disk",
-        ))
+        // This has no effect while a snapshot is being saved.
+        (self.save)();
+        Ok(None)
     }
 
-    fn goes_on(&mut self) -> bool {
-        // The snapshot keeps files that the node would delete otherwise.
-        let is_scarce = self
-            .archiving
-            .snapshots
-            .records()
-            .is_some_and(|records| records.is_scarce());
-        let leading = &self.archiving.shared.lock().leading;
-        leading.as_ref().is_some_and(|leading| leading.term == self.term)
-            && !(is_scarce && self.begun.elapsed() > SNAPSHOT_PATIENCE)
+    fn is_short_of_space(&self) -> bool {
+        let records = self.archiving.snapshots.records();
+        records.is_some_and(|records| records.is_scarce())
     }
 }
 
@@ -215,15 +220,13 @@ impl Pace {
         (self.due, self.pause) = (next, TICK);
     }
 
-    fn fail(&mut self, longest: Duration) {
-        (self.due, self.pause) = (Instant::now() + self.pause, (self.pause * 2).min(longest));
+    fn fail(&mut self) {
+        (self.due, self.pause) = (Instant::now() + self.pause, (self.pause * 2).min(LONGEST_PAUSE));
     }
 }
 
 /// With a tick, an election and an upload this stays below 5 seconds. Each request costs money.
 const SHIP_EVERY: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(4);
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(120);
 /// A bound on the names of data directories in each object.
 const MOST_DIRECTORIES: usize = 128;
-const SCARCE: &str = "it has given up a slow full copy, because its own disk is short of space: free some";

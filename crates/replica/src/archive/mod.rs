@@ -28,12 +28,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_archive::Keys;
 #[doc(hidden)]
 pub use quorate_archive::Replayed;
+#[doc(hidden)]
+pub use quorate_archive::rfc3339;
 pub use quorate_archive::{
     Archive, ArchiveError, BucketError, Damage, Goal, Loss, Moment, Point, Progress, Span, Survey, Watch,
 };
+use quorate_archive::{Keys, KeysError};
 use quorate_bucket::{Location, Store};
 use quorate_node::managed::Backup;
 
@@ -69,7 +71,7 @@ impl ArchiveConfig {
         })
     }
 
-    /// Encrypts the backup with the key in the first line of this file. The keys in further lines only decrypt.
+    /// Encrypts the backup with the first key in this file. The keys in further lines only decrypt.
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.key_file = Some(file.into());
@@ -97,26 +99,38 @@ impl ArchiveConfig {
         self.location.to_string()
     }
 
-    /// Opens the backup for listing and verifying. No request is made yet.
+    /// Opens the backup for listing and verifying. No request is made yet. Once the bucket has answered, a request that
+    /// fails is repeated for ten minutes.
     ///
     /// # Errors
     /// If the key file or the settings in the environment cannot be used.
     pub fn open(&self) -> Result<Archive, ArchiveError> {
-        Ok(self.connect()?.0)
+        let store = Store::open(self.location.clone())?.repeating();
+        Ok(Archive::new(Arc::new(store), self.keys(Keys::parse)?))
     }
 
-    fn connect(&self) -> Result<(Archive, Arc<Store>), ArchiveError> {
-        let keys = self.key_file.as_deref().map(read_keys).transpose()?;
-        let store = Arc::new(Store::open(self.location.clone())?);
-        Ok((
-            Archive::new(Arc::clone(&store) as _, keys.unwrap_or_default()),
-            store,
-        ))
+    /// Checks the settings as a member does when it starts. No request is made.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if the key file has nothing that is fit to encrypt.
+    pub fn check(&self) -> Result<(), ArchiveError> {
+        self.keys_for_writing().and(self.open()).map(drop)
+    }
+
+    fn keys_for_writing(&self) -> Result<Keys, ArchiveError> {
+        self.keys(Keys::for_writing)
+    }
+
+    fn keys(&self, parse: ParseKeys) -> Result<Keys, ArchiveError> {
+        self.key_file
+            .as_deref()
+            .map_or(Ok(Keys::default()), |file| read_keys(file, parse))
     }
 
     /// Returns the function by which a process without data looks at the backup. That function blocks.
     pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
-        let (archive, may_restore) = (self.open()?, self.auto_restore);
+        let store = Arc::new(Store::open(self.location.clone())?);
+        let (archive, may_restore) = (Archive::new(store, self.keys_for_writing()?), self.auto_restore);
         Ok(move || match archive.is_empty() {
             Ok(true) => Backup::Absent,
             Ok(false) if may_restore => Backup::Restorable,
@@ -135,14 +149,16 @@ impl Config {
     }
 }
 
-fn read_keys(file: &Path) -> Result<Keys, ArchiveError> {
+type ParseKeys = fn(&[u8]) -> Result<Keys, KeysError>;
+
+fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|opened| opened.take(MOST_KEY_BYTES).read_to_end(&mut bytes));
     let keys = match read {
         Ok(length) if length as u64 == MOST_KEY_BYTES => {
             Err("it is too long for a file with keys".to_owned())
         }
-        Ok(_) => Keys::parse(&bytes).map_err(|error| error.to_string()),
+        Ok(_) => parse(&bytes).map_err(|error| error.to_string()),
         Err(error) => Err(format!("{error}; give the path of a file with the key")),
     };
     // The name is not told if it may be the key itself.

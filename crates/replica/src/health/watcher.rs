@@ -115,7 +115,7 @@ impl<W> Watcher<W> {
                 }
             }
             if let Some(archiving) = &self.sources.archiving {
-                archiving.tick(&mut verdict, time);
+                archiving.tick(&mut verdict, &status, time);
             }
             if let Some(successor) = self.monitor.successor() {
                 (self.sources.hand_over)(successor);
@@ -191,6 +191,12 @@ impl<W> Watcher<W> {
             .apply
             .since(batch.map(|batch| (batch, status.applied_index)), now);
         let disk_error = self.sources.disk.probe_error.lock().clone();
+        let (archived_index, backup) = self
+            .sources
+            .archiving
+            .as_ref()
+            .map(|it| it.report())
+            .unwrap_or_default();
         let sample = Sample {
             disk: self.sources.disk.figures(),
             is_disk_full: !self.sources.has_log_reserve.load(Ordering::Relaxed),
@@ -199,11 +205,8 @@ impl<W> Watcher<W> {
             loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
             lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
             findings: &self.findings(status, clocks.real),
-            archived_index: self
-                .sources
-                .archiving
-                .as_ref()
-                .map_or(Index::ZERO, |it| it.safe()),
+            archived_index,
+            backup,
             program: self.sources.supervision.as_ref().map(|own| own.notices.program()),
             ..Sample::new(status, clocks.real)
         };
@@ -213,7 +216,7 @@ impl<W> Watcher<W> {
     /// The troubles that are not waits.
     fn findings(&self, status: &Status, time_of_day: Duration) -> Vec<Finding> {
         let (node, mut findings) = (status.id, self.board.given());
-        findings.extend(self.sources.archiving.iter().filter_map(|it| it.finding(status)));
+        findings.extend(self.sources.archiving.iter().flat_map(|it| it.findings()));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
         if let Peers::Sockets(links) = &self.sources.peers {
             for (old, new) in links.outdated() {

@@ -1,12 +1,15 @@
 //! The threads of health: one makes the verdict, one probes the disk, and one is the [`Caretaker`].
-//! The two threads of a continuous backup begin and end with them.
+//! The threads of a continuous backup begin and end with them.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
+use quorate_node::storage::archived::{self, Archived};
 use quorate_node::storage::identity;
 use quorate_raft::NodeId;
-use quorate_wal::{DirId, Disk, OsDisk};
+use quorate_wal::{DirId, Disk, OpenMode, OsDisk};
 
 use super::caretaker::Caretaker;
 use super::ports::ApplyWork;
@@ -44,7 +47,16 @@ impl HealthThreads {
             let (directory, id) = (node.directory.clone(), node.node);
             let (board, signal) = (Arc::clone(&node.health), Arc::clone(&node.stop_signal));
             let progress = node.progress();
+            let lost_backup =
+                node.archiving.is_none() && Archived::read(disk.as_ref()).is_some_and(|it| it.began > 0);
+            let (own, started) = (Arc::clone(&disk), Instant::now());
             let check = move || {
+                if lost_backup {
+                    board.set(
+                        "backup",
+                        Vec::from_iter(without_backup(own.as_ref(), id, started)),
+                    );
+                }
                 check_path(directory.as_deref(), id, &board, &signal);
                 let detail =
                     |index| format!("keeps committed entries up to {index} that a leader has lacked");
@@ -81,6 +93,8 @@ impl HealthThreads {
         self.add(config, "ship", &node.stop_signal, move |stop| {
             own.ship(identity, &status, stop)
         })?;
+        let own = Arc::clone(archiving);
+        self.add(config, "times", &node.stop_signal, move |stop| own.remember(stop))?;
         let (own, kind, apply) = (Arc::clone(archiving), node.kind.clone(), Arc::clone(&node.apply));
         // The queue is closed only when the node ends.
         let save = move || drop(apply.push(ApplyWork::BeginSnapshot(tokio::sync::oneshot::channel().0)));
@@ -103,6 +117,18 @@ impl HealthThreads {
         })?);
         Ok(())
     }
+}
+
+/// The finding of a node that has had a continuous backup, and was started without one. After a day that counts as meant.
+fn without_backup(disk: &dyn Disk, node: NodeId, started: Instant) -> Option<Finding> {
+    let file = Path::new(archived::FILE);
+    if started.elapsed() > Duration::from_secs(86_400) {
+        // The next look tries again.
+        let _ = disk.remove(file);
+    }
+    disk.open(file, OpenMode::Read).ok()?;
+    let detail = "has had a continuous backup, and was started without its URL: set that again, or else wait a day or delete the file ARCHIVED in its data directory";
+    Some(Finding::new(node, Cause::BackupBehind, Effect::Warning, detail))
 }
 
 /// Stops the node if its path leads to other data. If the path leads to no data, the node goes on with a warning:

@@ -25,7 +25,8 @@ pub struct ArchiveRestore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bump {
-    /// The revision is raised as by [`Restore::bump_revision`] and [`Restore::mark_compacted`].
+    /// The revision is raised as by [`Restore::bump_revision`] and [`Restore::mark_compacted`], and again by the same
+    /// number until it is at least half of that above all that the backup has ever held.
     By {
         /// The number to add.
         revisions: u64,
@@ -64,16 +65,22 @@ impl ArchiveRestore {
         let file = scratch.path().join("backup.db");
         let written = File::create(&file).and_then(|out| archived.state.write(BufWriter::new(out)));
         written.map_err(at(&file))?;
+        let ahead = archived
+            .highest_revision
+            .saturating_sub(archived.state.revision().unsigned_abs());
         // The index and the disk are needed for the next copy.
         drop((archived.state, values));
-        let (bump_revision, mark_compacted) = match self.bump {
+        let (step, mark_compacted) = match self.bump {
             Bump::By {
                 revisions,
                 mark_compacted,
             } => (revisions, mark_compacted),
-            // Each later lineage may have begun with such a jump.
+            // Each later lineage may have begun with such a jump, and its end may be damaged.
             Bump::BeyondClients => (REVISION_BUMP.saturating_mul(archived.later_lineages + 1), true),
         };
+        // Whole multiples give all members the same result, even if the old cluster writes between their restores.
+        let needed = ahead.saturating_add(step / 2).max(1);
+        let bump_revision = needed.checked_next_multiple_of(step).unwrap_or(step);
         let restore = Restore {
             file,
             check: HashCheck::Required,

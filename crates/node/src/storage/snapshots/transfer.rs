@@ -137,11 +137,10 @@ impl Outgoing {
 
     /// Everything that a receiver without any data asks for, as answers of about `budget` bytes in the order of its
     /// questions. Of a snapshot without a list, each answer is one chunk.
-    pub fn all_answers(&self, budget: usize) -> impl Iterator<Item = io::Result<Vec<Bytes>>> {
+    pub fn into_answers(self, budget: usize) -> impl Iterator<Item = io::Result<Vec<Bytes>>> {
         // The last chunk of a listed snapshot only counts those of the machine.
-        let chunks = 0..self.reader.chunks().saturating_sub(self.is_listed().into());
-        let chunks = chunks.map(|number| Ok(vec![self.chunk(number)?]));
-        let records = self.segments.iter().flat_map(move |segments| {
+        let mut chunks = 0..self.reader.chunks().saturating_sub(self.is_listed().into());
+        let records = self.segments.clone().map(|segments| {
             let (list, end_of_list) = match read_list(self.pin.id, &self.reader) {
                 Ok(list) => (list, Ok(Vec::new())),
                 Err(error) => (None, Err(io::Error::other(error))),
@@ -155,7 +154,12 @@ impl Outgoing {
             });
             std::iter::once(end_of_list).chain(answers)
         });
-        chunks.chain(records)
+        // A chain would drop its first part early, and with it the pin on the files.
+        let mut records = records.into_iter().flatten();
+        std::iter::from_fn(move || match chunks.next() {
+            Some(number) => Some(self.chunk(number).map(|chunk| vec![chunk])),
+            None => records.next(),
+        })
     }
 
     /// As [`Self::answer`], for a receiver that takes lost records. `lost` counts them over the whole transfer.

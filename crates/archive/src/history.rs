@@ -1,0 +1,99 @@
+//! Tells from the ends of a lineage whether it has the moment of a restore, and names the nearest states if none has.
+
+use std::fmt;
+
+use quorate_raft::Index;
+
+use crate::archive::{Base, Tip};
+use crate::error::ArchiveError;
+use crate::names::Lineage;
+use crate::objects::{LogObject, Point};
+use crate::replay::{Goal, Moment};
+
+/// A lineage, as a restore finds it.
+pub(crate) struct History<'a> {
+    pub(crate) lineage: Lineage,
+    /// The finished bases, the oldest first.
+    pub(crate) bases: Vec<Base>,
+    pub(crate) tip: Option<&'a Tip>,
+    /// True if it is open, or if there is no later one.
+    pub(crate) is_current: bool,
+}
+
+impl History<'_> {
+    fn first(&self) -> Option<Point> {
+        self.bases.first().map(|base| base.name.point)
+    }
+
+    fn end(&self) -> Option<&LogObject> {
+        self.tip?.object()
+    }
+
+    /// True if a person who asks for this moment may mean this lineage.
+    pub(crate) fn may_be_meant(&self, moment: Moment) -> bool {
+        match (moment, self.first().zip(self.end())) {
+            (Moment::Latest, _) => self.is_current,
+            (Moment::Time(time), Some((first, end))) => {
+                first.time <= time && (self.is_current || time <= end.as_of)
+            }
+            (Moment::Revision(revision), Some((first, end))) => {
+                (first.revision..=end.reached().revision.max(first.revision)).contains(&revision)
+            }
+            (_, None) => false,
+        }
+    }
+
+    /// True if it is certain without a restore that the log after the last base does not reach this moment.
+    pub(crate) fn ends_before(&self, moment: Moment, base: Point) -> bool {
+        let whole = self
+            .tip
+            .and_then(|tip| tip.sound.as_ref().ok().filter(|(it, _)| *it == tip.last));
+        whole.is_some_and(|(_, end)| match moment {
+            // A full object can end between two points.
+            Moment::Revision(revision) => {
+                end.reached().index == end.last() && end.reached().revision.max(base.revision) < revision
+            }
+            Moment::Latest | Moment::Time(_) => moment.is_after(base.time) && !self.lasts(end.last(), moment),
+        })
+    }
+
+    /// True if a later base or the end of the log shows that `last` was still the last entry at this time.
+    pub(crate) fn lasts(&self, last: Index, moment: Moment) -> bool {
+        let is_saved_later =
+            |base: &Base| base.name.point.index == last && !moment.is_after(base.name.point.time);
+        let is_the_end = self.end().is_some_and(|end| {
+            // An idle cluster of release 0.2.0 leaves no sign of the time that passes.
+            let is_unbounded = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
+            end.last() == last && (is_unbounded || !moment.is_after(end.as_of))
+        });
+        matches!(moment, Moment::Time(_)) && (is_the_end || self.bases.iter().any(is_saved_later))
+    }
+}
+
+impl fmt::Display for History<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "lineage {}", self.lineage.0)?;
+        self.end().map_or(Ok(()), |end| {
+            write!(f, " of cluster {} up to {}", end.writer.cluster, end.reached())
+        })
+    }
+}
+
+/// The refusal of a moment that no lineage has. It names the nearest states.
+pub(crate) fn not_kept(goal: Goal, histories: &[History<'_>]) -> ArchiveError {
+    let spans = histories
+        .iter()
+        .filter_map(|it| Some([it.first()?, it.first()?.max(it.end()?.reached())]));
+    let mut ends = Vec::from_iter(spans.flatten());
+    match goal.moment {
+        Moment::Time(_) => ends.sort_by_key(|point| point.time),
+        Moment::Latest | Moment::Revision(_) => ends.sort_by_key(|point| point.revision),
+    }
+    let (before, after) = ends.split_at(ends.partition_point(|point| goal.moment.follows(point)));
+    ArchiveError::NotKept(match (before.last(), after.first()) {
+        (Some(before), Some(after)) => format!("{goal}, but {before} and {after}"),
+        (Some(before), None) => format!("{goal}, and its latest state is {before}"),
+        (None, Some(after)) => format!("{goal}, and its earliest state is {after}"),
+        (None, None) => goal.to_string(),
+    })
+}

@@ -1,0 +1,262 @@
+//! What one member knows of the backup: which writes are safe, the lag, and the findings of health.
+//!
+//! - Only a leader finds out that a write is safe: it is shipped, and a recent [`Check`] has found all that a restore
+//!   needs before it. The others learn that from its reports of health, if they have the same URL.
+//! - A write that was safe stops being so when a check no longer finds what it needs.
+//! - An error is a finding at once if only a person can mend it, and otherwise once it has lasted.
+
+use std::time::{Duration, SystemTime};
+
+use quorate_node::health::{BackupReport, Cause, Effect, Finding, Span, Verdict};
+use quorate_node::storage::predecessor::Predecessor;
+use quorate_raft::{Index, NodeId, Term};
+
+use crate::check::Check;
+use crate::error::ArchiveError;
+use crate::objects::distance;
+use crate::shipper::{Head, Shipper};
+use crate::timeline::Timeline;
+
+/// One member's knowledge of the backup.
+#[derive(Debug)]
+pub struct Tracker {
+    /// The writes that are not safe.
+    pub timeline: Timeline,
+    /// The cluster whose place this one may take. After a restore only one member may have that in its directory.
+    pub predecessor: Option<Predecessor>,
+    url: String,
+    leading: Option<Leading>,
+    /// The last time at which this member has found that the backup lacks a part of the history.
+    gap: Option<SystemTime>,
+}
+
+/// The work of a member as the leader of a term.
+#[derive(Debug)]
+struct Leading {
+    term: Term,
+    head: Option<Head>,
+    check: Option<Check>,
+    /// The error of each [`Task`], and the time since which that task has been failing.
+    errors: [Option<(ArchiveError, SystemTime)>; 3],
+}
+
+/// The kinds of a leader's steps. Each fails and recovers by itself.
+#[derive(Clone, Debug)]
+pub enum Task {
+    /// A step of the shipper, with its head afterwards.
+    Ship(Option<Head>),
+    /// A check of the upkeep, with what that knows afterwards.
+    Check(Option<Check>),
+    /// A step of its work, with the same.
+    Work(Option<Check>),
+}
+
+impl Tracker {
+    /// The tracker of a member that does not lead.
+    #[must_use]
+    pub fn new(url: String, timeline: Timeline, predecessor: Option<Predecessor>) -> Self {
+        Self {
+            timeline,
+            predecessor,
+            url,
+            leading: None,
+            gap: None,
+        }
+    }
+
+    /// The number by which members tell whether they have the same URL.
+    #[must_use]
+    pub fn place(url: &str) -> u32 {
+        crc32c::crc32c(url.trim_end_matches('/').as_bytes())
+    }
+
+    /// Begins the work as the leader of a term, or ends it.
+    pub fn lead(&mut self, term: Option<Term>) {
+        if self.term() != term {
+            self.leading = term.map(|term| Leading {
+                term,
+                head: None,
+                check: None,
+                errors: Default::default(),
+            });
+        }
+    }
+
+    /// The term in which this member leads.
+    #[must_use]
+    pub fn term(&self) -> Option<Term> {
+        self.leading.as_ref().map(|leading| leading.term)
+    }
+
+    /// The end of the lineage that this member writes. The shipper must forget its own if this is `None`.
+    #[must_use]
+    pub fn head(&self) -> Option<Head> {
+        self.leading.as_ref()?.head
+    }
+
+    /// The index after which this member should keep its log.
+    #[must_use]
+    pub fn needs_after(&self) -> Index {
+        Shipper::needs_after(self.head().map_or(self.timeline.safe(), |head| head.last()))
+    }
+
+    /// True if this member can be expected to make more writes safe within moments.
+    #[must_use]
+    pub fn is_shipping(&self, now: SystemTime) -> bool {
+        let leading = self.leading.as_ref().filter(|_| self.timeline.lag(now) < LATE);
+        leading.is_some_and(|leading| {
+            let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
+            leading.errors[SHIP].is_none() && (has_base || leading.errors.iter().all(Option::is_none))
+        })
+    }
+
+    /// Records the outcome of a step in `term`, unless that is over.
+    pub fn record(&mut self, term: Term, task: Task, error: Option<ArchiveError>, now: SystemTime) {
+        let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else {
+            return;
+        };
+        if matches!(
+            error,
+            Some(ArchiveError::Vanished | ArchiveError::OtherCluster(_))
+        ) {
+            self.timeline.note_limit(None);
+        }
+        let number = match task {
+            Task::Ship(head) => {
+                leading.head = head;
+                SHIP
+            }
+            Task::Check(check) => {
+                // A check that ends without a result has found the head outdated.
+                leading.head.take_if(|_| check.is_none() && error.is_none());
+                leading.check = check;
+                CHECK
+            }
+            Task::Work(check) => {
+                leading.check = check;
+                WORK
+            }
+        };
+        let since = leading.errors[number].take().map_or(now, |(_, since)| since);
+        leading.errors[number] = error.map(|error| (error, since));
+        match (&leading.check, leading.head) {
+            (Some(check), Some(head)) if check.covers(&head, now) => {
+                self.timeline.note_safe(head.last(), now)
+            }
+            (Some(check), _) if check.base.is_none() => {
+                self.timeline.note_limit(check.limit);
+                self.gap = self.timeline.had_backup().then_some(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// What this member tells the others.
+    #[must_use]
+    pub fn report(&self, now: SystemTime) -> BackupReport {
+        BackupReport {
+            place: Some(Self::place(&self.url)),
+            lag: self.timeline.lag(now),
+            predecessor: self.predecessor,
+        }
+    }
+
+    /// Takes what the members report, adds the lag to their verdict, and returns this member's findings.
+    pub fn tick(&mut self, verdict: &mut Verdict, leader: Option<NodeId>, now: SystemTime) -> Vec<Finding> {
+        let (place, mut lag) = (Self::place(&self.url), Duration::ZERO);
+        let others = verdict.members.iter().filter(|(node, _)| **node != verdict.node);
+        for (node, member) in others.filter(|(_, it)| it.backup.place.is_none_or(|its| its == place)) {
+            self.predecessor = self.predecessor.or(member.backup.predecessor);
+            if leader == Some(*node) {
+                self.timeline.note_safe(member.archived_index, now);
+            }
+            // A member that is new, or that was down, has not seen the oldest of the writes.
+            if leader == Some(*node) || member.archived_index == self.timeline.safe() {
+                lag = lag.max(member.backup.lag);
+            }
+        }
+        lag = lag.max(self.timeline.lag(now));
+        verdict.backup_lag = Some(lag);
+
+        let url = &self.url;
+        let gap = self.gap.filter(|at| distance(now, *at) < GAP_SHOWN_FOR);
+        let rivals = self.leading.as_ref().and_then(|it| it.check.as_ref());
+        let rivals = rivals.and_then(|check| Some((check.lineage.0, check.rival?.0)));
+        let details = [
+            (Cause::BackupBehind, self.behind(verdict, leader, lag, now)),
+            (
+                Cause::BackupGap,
+                gap.map(|_| format!("has found that {url} lacks a part of the history")),
+            ),
+            (
+                Cause::BackupShared,
+                rivals.map(|(own, other)| {
+                    format!(
+                        "writes lineage {own} of {url}, where another cluster has written lineage {other}"
+                    )
+                }),
+            ),
+        ];
+        let finding = |(cause, detail): (_, Option<String>)| {
+            Some(Finding::new(verdict.node, cause, Effect::Warning, detail?))
+        };
+        details.into_iter().filter_map(finding).collect()
+    }
+
+    /// The reason why writes do not reach the backup, if they do not.
+    fn behind(
+        &self,
+        verdict: &Verdict,
+        leader: Option<NodeId>,
+        lag: Duration,
+        now: SystemTime,
+    ) -> Option<String> {
+        // After a start, the saved writes may have been shipped long ago.
+        let is_late = lag >= LATE
+            && verdict
+                .members
+                .get(&verdict.node)
+                .is_some_and(|own| own.uptime >= LATE);
+        let late = is_late.then(|| {
+            format!(
+                "reports that the writes of the last {} are not in the backup",
+                Span(lag)
+            )
+        });
+        let Some(leading) = &self.leading else {
+            let mut of_leader = verdict.findings.iter().filter(|it| it.member == leader);
+            // A follower waits longer, so that the leader's report comes first.
+            let is_unexplained =
+                lag >= LATE + LATE / 2 && !of_leader.any(|it| it.cause == Cause::BackupBehind);
+            let late = late.filter(|_| is_unexplained && leader.is_some())?;
+            return Some(format!(
+                "{late}: check that the leader has the same settings for it"
+            ));
+        };
+        let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
+        let failure = leading
+            .errors
+            .iter()
+            .enumerate()
+            .find_map(|(task, it)| Some((task, it.as_ref()?)));
+        match (failure, late) {
+            (Some((_, (error, _))), Some(late)) => Some(format!("{late}: {error}")),
+            (Some((task, (error, since))), None) if error.is_lasting() || distance(now, *since) >= LATE => {
+                let verb = ["write", "check", "renew or expire"][if has_base { task } else { SHIP }];
+                Some(format!("cannot {verb} the backup: {error}"))
+            }
+            (None, Some(late)) if has_base => Some(format!("{late}: {} is too slow", self.url)),
+            (None, Some(late)) => Some(format!("{late}: it is still writing a full copy to {}", self.url)),
+            (_, None) => None,
+        }
+    }
+}
+
+/// The places of the tasks' errors, the gravest first.
+const SHIP: usize = 0;
+const CHECK: usize = 1;
+const WORK: usize = 2;
+/// The lag, and the duration of an error, from which health has a finding.
+const LATE: Duration = Duration::from_secs(10);
+/// Long enough for an alert. The gap itself stays until it expires.
+const GAP_SHOWN_FOR: Duration = Duration::from_secs(3600);
