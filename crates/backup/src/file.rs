@@ -1,7 +1,9 @@
 //! A backup file: its integrity check, its database and its summary.
 
 use std::fs::File;
+use std::io::Seek;
 use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use quorate_bbolt::{Database, ReadError};
@@ -135,7 +137,7 @@ pub struct Status {
 }
 
 impl Backup {
-    /// Opens a backup of etcd or Quorate, and reads it once to compute its hash.
+    /// Opens a backup of etcd or Quorate, and reads it once to compute its hash. `-` is the standard input.
     ///
     /// # Errors
     /// If the file cannot be read, its hash is missing or wrong and `check` does not allow that, or it is not
@@ -145,7 +147,7 @@ impl Backup {
             path: path.to_owned(),
             source,
         };
-        let mut file = File::open(path).map_err(failed)?;
+        let mut file = open_seekable(path).map_err(failed)?;
         let found = file.metadata().map_err(failed)?;
         if found.is_dir() {
             let path = path.to_owned();
@@ -263,6 +265,24 @@ impl Backup {
             what: what.to_string(),
         }
     }
+}
+
+/// Opens a file. What comes from a pipe is copied to a temporary file without a name, because it is not read in order.
+fn open_seekable(path: &Path) -> io::Result<File> {
+    let mut file = match path == Path::new("-") {
+        true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
+        false => File::open(path)?,
+    };
+    if file.stream_position().is_ok_and(|position| position == 0) {
+        return Ok(file);
+    }
+    let copy = tempfile::tempfile()
+        .and_then(|mut copy| io::copy(&mut file, &mut copy).and(copy.rewind()).map(|()| copy));
+    copy.map_err(|error| {
+        io::Error::other(format!(
+            "cannot copy it to a temporary file ({error}): name a folder with room in TMPDIR"
+        ))
+    })
 }
 
 fn digest(input: &mut impl Read) -> io::Result<[u8; 32]> {

@@ -12,7 +12,11 @@ use std::sync::Arc;
 
 use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
 use quorate::{Configuration, Entry, EntryId, Index, MemberContext, NodeId, Payload};
-use quorate_kv::{Backup, BackupLimits, Keyspace, LogEntry, Member, MemberId, Storage, Version};
+use quorate_etcd_api::etcdserverpb::RangeRequest;
+use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::{
+    Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range, Storage, Version,
+};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
@@ -170,6 +174,40 @@ impl OfflineState {
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes
+    }
+
+    /// The keys of a range that `is_wanted` chooses, with their values, in their order.
+    ///
+    /// # Errors
+    /// If a value cannot be read.
+    pub fn keys(&self, range: RangeRequest, is_wanted: &dyn Fn(&[u8]) -> bool) -> io::Result<Vec<KeyValue>> {
+        let read = |range: Range| {
+            self.keyspace
+                .range(&range)
+                .map(|it| it.kvs)
+                .map_err(io::Error::other)
+        };
+        let all = Range::new(KeyRange::parse(range.key, range.range_end).map_err(io::Error::other)?);
+        let (names, mut keys) = (
+            read(Range {
+                projection: Projection::KeysOnly,
+                ..all
+            })?,
+            Vec::new(),
+        );
+        for name in names.into_iter().filter(|kv| is_wanted(&kv.key)) {
+            keys.extend(
+                read(Range::new(KeyRange::Single(name.key)))?
+                    .into_iter()
+                    .map(|kv| KeyValue {
+                        key: kv.key,
+                        value: kv.value,
+                        lease: kv.lease.map_or(0, |lease| lease.0),
+                        ..KeyValue::default()
+                    }),
+            );
+        }
+        Ok(keys)
     }
 
     /// Writes the state as a backup that etcd's tools can read.

@@ -2,6 +2,7 @@
 
 use crate::{args, called, snapshot};
 use quorate_ctl::{Program, StatusOutput};
+use quorate_etcd_api::mvccpb::KeyValue;
 use std::path::PathBuf;
 
 /// The `quorate` program.
@@ -28,5 +29,9 @@ impl Program for Quorate {
 
     async fn print_status(file: PathBuf, output: StatusOutput) -> anyhow::Result<()> {
         snapshot::print_status(file, output).await
+    }
+
+    async fn read_backup(query: quorate_ctl::BackupQuery) -> anyhow::Result<(i64, Vec<KeyValue>)> {
+        crate::backup::read_keys(query).await
     }
 }

@@ -35,6 +35,7 @@ mod help;
 pub mod interrupt;
 pub mod list;
 pub mod login;
+pub mod moment;
 pub mod output;
 mod print;
 mod reports;
@@ -45,13 +46,14 @@ pub mod usage_error;
 mod words;
 
 pub use cluster_flags::ClusterFlags;
-pub use commands::{Options, StatusOutput};
+pub use commands::{BackupQuery, Options, StatusOutput, UndoTarget};
 pub use flags::{conflict, variable};
 pub use help::long_help;
 pub use print::table::Table;
 
 use clap::Args;
 use failure::{Failure, code};
+use quorate_etcd_api::mvccpb::KeyValue;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -79,6 +81,15 @@ pub trait Program {
     ///
     /// If it is not a snapshot, or cannot be read.
     fn print_status(file: PathBuf, output: StatusOutput) -> impl Future<Output = anyhow::Result<()>>;
+
+    /// Reads some keys of a state in a continuous backup. Returns its revision, and the keys in their order.
+    ///
+    /// # Errors
+    ///
+    /// If the backup does not have that state, or cannot be read.
+    fn read_backup(_query: BackupQuery) -> impl Future<Output = anyhow::Result<(i64, Vec<KeyValue>)>> {
+        async { anyhow::bail!("this program reads no continuous backup") }
+    }
 }
 
 /// Runs a command, and returns the exit code of the process.

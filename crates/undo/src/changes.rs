@@ -127,7 +127,10 @@ impl<'a, S: Store> Changes<'a, S> {
             store,
             undo,
             new: Cursor::new(store.scan(at(undo.revisions.current)).await?),
-            old: Cursor::new(store.scan(at(undo.revisions.target)).await?),
+            old: match &undo.past {
+                Some(keys) => Cursor::over(keys),
+                None => Cursor::new(store.scan(at(undo.revisions.target)).await?),
+            },
             is_alive: BTreeMap::new(),
             lease_ended: 0,
         })
@@ -141,13 +144,17 @@ impl<'a, S: Store> Changes<'a, S> {
                 return Ok(None);
             };
             let (now, then) = (self.new.take(&key), self.old.take(&key));
-            let is_unwritten =
-                now.as_ref().map(|kv| kv.mod_revision) == then.as_ref().map(|kv| kv.mod_revision);
+            // A backup may have another history, in which the same revision means another write.
+            let is_unwritten = self.undo.past.is_none()
+                && now.as_ref().map(|kv| kv.mod_revision) == then.as_ref().map(|kv| kv.mod_revision);
             if is_unwritten || !self.undo.selection.contains(&key) || self.undo.except.contains(&key) {
                 continue;
             }
             let now = self.with_value(now, self.undo.revisions.current).await?;
-            let then = self.with_value(then, self.undo.revisions.target).await?;
+            let then = match self.undo.past {
+                Some(_) => then,
+                None => self.with_value(then, self.undo.revisions.target).await?,
+            };
             if let Some(change) = self.if_wanted(Change::new(&key, now, then)).await? {
                 return Ok(Some(change));
             }

@@ -35,6 +35,8 @@ pub struct Undo {
     pub except: Exceptions,
     /// The two revisions that are compared.
     pub revisions: Revisions,
+    /// The selected keys at the target, in their order, if they come from a backup and not from the cluster's history.
+    pub past: Option<Vec<quorate_etcd_api::mvccpb::KeyValue>>,
     /// True if only deleted keys come back, and no key that exists is changed or deleted. An object that Kubernetes
     /// has begun to delete counts as deleted.
     pub deleted_only: bool,

@@ -27,6 +27,7 @@ pub struct Plan {
     pub(crate) objects: Vec<Change>,
     /// The namespaces that Kubernetes is deleting now.
     terminating: Vec<String>,
+    is_from_backup: bool,
 }
 
 /// The numbers of keys by their change.
@@ -70,7 +71,7 @@ impl Undo {
         }
         plan.last = batch.finish();
         plan.transactions += usize::from(!plan.last.is_empty());
-        plan.lease_ended = changes.lease_ended;
+        (plan.lease_ended, plan.is_from_backup) = (changes.lease_ended, self.past.is_some());
         Ok(plan)
     }
 }
@@ -90,7 +91,8 @@ impl Plan {
             ("Volumes", self.about_volumes()),
             (
                 "Compaction",
-                Some(format!("{} Write this undo soon.", target::KUBERNETES_COMPACTS)),
+                (!self.is_from_backup)
+                    .then(|| format!("{} Write this undo soon.", target::KUBERNETES_COMPACTS)),
             ),
         ];
         let warnings = warnings.into_iter().filter(|_| !self.objects.is_empty());

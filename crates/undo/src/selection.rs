@@ -54,7 +54,7 @@ impl Selection {
     }
 
     /// A range that has all selected keys.
-    pub(crate) fn range(&self) -> RangeRequest {
+    pub fn range(&self) -> RangeRequest {
         let (key, range_end) = match self {
             Selection::Key(key) => (key.clone(), Bytes::new()),
             Selection::Prefix(prefix) => prefixed(prefix),
@@ -74,7 +74,7 @@ impl Selection {
     }
 
     /// True if a key of the range is selected.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Selection::Key(_) | Selection::Prefix(_) => true,
             Selection::Pattern(pattern) => pattern.matches(key),

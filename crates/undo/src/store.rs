@@ -44,6 +44,11 @@ impl<S: Scan> Cursor<S> {
         Cursor { scan, part }
     }
 
+    pub(crate) fn over(keys: &[KeyValue]) -> Self {
+        let (scan, part) = (None, keys.iter().cloned().collect());
+        Cursor { scan, part }
+    }
+
     /// The next key, or `None` at the end.
     pub(crate) async fn peek(&mut self) -> Result<Option<Bytes>, Status> {
         while self.part.is_empty()

@@ -34,7 +34,7 @@ impl Target {
     /// If the history does not have the target.
     pub async fn resolve(self, store: &impl Store, selection: &Selection) -> Result<Revisions, Status> {
         let key = selection.range().key;
-        let current = read_at(store, &key, 0).await?;
+        let current = selection.current_revision(store).await?;
         let target = match (self, selection) {
             (Target::Revision(target), _) => target,
             (Target::BeforeDeletion, Selection::Namespace(name)) => {
@@ -58,6 +58,16 @@ impl Target {
                 note_on_kubernetes(selection)
             ))),
         }
+    }
+}
+
+impl Selection {
+    /// The cluster's revision.
+    ///
+    /// # Errors
+    /// If these keys cannot be read.
+    pub async fn current_revision(&self, store: &impl Store) -> Result<i64, Status> {
+        read_at(store, &self.range().key, 0).await
     }
 }
 

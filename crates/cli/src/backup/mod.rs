@@ -4,13 +4,20 @@
 mod restore;
 mod show;
 
-use crate::snapshot::{Output, progress};
+use crate::snapshot::{Output, interruptible, progress};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use quorate_ctl::output;
-use quorate_server::archive::{Archive, ArchiveConfig, ArchiveError, Progress, Survey};
+use quorate_ctl::moment::with_days;
+use quorate_ctl::{BackupQuery, UndoTarget, output};
+use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_server::Archived;
+use quorate_server::archive::{
+    Archive, ArchiveConfig, ArchiveError, Goal, Moment, Progress, Scratch, Survey, rfc3339,
+};
+use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The arguments of `quorate backup`.
@@ -33,9 +40,15 @@ enum Action {
     /// Show the revisions and times that can be restored
     #[command(after_help = "Example:\n  quorate backup list s3://bucket/folder")]
     List(Source),
-    /// Read and check every object, and name what damage has cost; the exit code is 1 if there is any
-    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/folder")]
-    Verify(Source),
+    /// Read and check every object, and name gaps and what damage has cost; the exit code is 1 if there is damage
+    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/folder --max-age 5m")]
+    Verify {
+        #[command(flatten)]
+        source: Source,
+        /// Also fail if the backup was last known to be current longer ago than this; an idle cluster shows that every 40s
+        #[arg(long, value_name = "DURATION", value_parser = |text: &str| with_days(text).ok_or("write it as in 5m or 1d"))]
+        max_age: Option<Duration>,
+    },
     /// Create the data directory of a member of a new cluster, or a file in etcd's format, at any kept revision or time
     #[command(after_help = restore::EXAMPLES)]
     Restore(Box<restore::Options>),
@@ -67,9 +80,10 @@ struct Source {
 ///
 /// If it cannot be read, does not have what was asked for, or `verify` finds damage.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    show_warnings();
     match options.action {
         Action::List(source) => source.show(Archive::list).await.map(drop),
-        Action::Verify(source) => {
+        Action::Verify { source, max_age } => {
             let survey = source
                 .show(|archive| archive.verify(&mut watch(|| false)))
                 .await?;
@@ -78,7 +92,17 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 "the backup is damaged, and only what is listed above can be restored: if the latest state is not, give the \
                  cluster another folder"
             );
-            ensure!(!survey.spans.is_empty(), ArchiveError::Empty);
+            let until = survey.spans.last().ok_or(ArchiveError::Empty)?.until;
+            ensure!(
+                survey.open.len() < 2,
+                "more than one cluster writes to this folder, so a restore needs --lineage: stop those that do not \
+                 belong here, and delete the folders of their lineages"
+            );
+            ensure!(
+                max_age.is_none_or(|most| until.elapsed().unwrap_or_default() <= most),
+                "the backup is older than --max-age, and ends at {}: check that the cluster runs, and ask for its health",
+                rfc3339(until)
+            );
             Ok(())
         }
         Action::Restore(options) => restore::run(*options).await,
@@ -89,6 +113,49 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 pub(crate) fn archive(url: &str, key_file: Option<&Path>) -> Result<ArchiveConfig, ArchiveError> {
     let archive = ArchiveConfig::new(url)?;
     Ok(key_file.into_iter().fold(archive, ArchiveConfig::key_file))
+}
+
+/// Reads the keys for an undo.
+///
+/// # Errors
+///
+/// If the backup does not have the state, or cannot be read.
+pub(crate) async fn read_keys(query: BackupQuery) -> anyhow::Result<(i64, Vec<KeyValue>)> {
+    show_warnings();
+    let archive = archive(&query.url, query.key_file.as_deref())?.open()?;
+    let mut goal = Goal::from(match query.target {
+        UndoTarget::Revision(revision) => Moment::Revision(revision.unsigned_abs()),
+        UndoTarget::Time(time) => Moment::Time(time.time()),
+    });
+    goal.lineage = query.lineage;
+    interruptible(move |stop| {
+        let scratch = temporary_scratch()?;
+        let state = Archived::read(
+            &archive,
+            goal,
+            &scratch,
+            &mut watch(|| stop.load(Ordering::Relaxed)),
+        )?
+        .state;
+        let keys = state.keys(query.selection.range(), &|key| query.selection.contains(key))?;
+        Ok((state.revision(), keys))
+    })
+    .await
+}
+
+fn temporary_scratch() -> anyhow::Result<Scratch> {
+    let name = format!("quorate-restore-{:016x}", RandomState::new().hash_one(()));
+    Scratch::at(std::env::temp_dir().join(name))
+        .context("cannot create a temporary folder: name a place for it in TMPDIR")
+}
+
+/// Shows the requests that are repeated, and that a restored state is not the last one that was written.
+fn show_warnings() {
+    let warnings = tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::WARN)
+        .with_writer(std::io::stderr);
+    // This fails if the process has a log already.
+    let _ = warnings.with_ansi(false).with_target(false).try_init();
 }
 
 impl Source {

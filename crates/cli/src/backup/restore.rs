@@ -1,16 +1,16 @@
 //! `quorate backup restore`: a data directory, or a file in etcd's format, from a continuous backup.
 
 use super::{Source, watch};
-use crate::snapshot::{NewMember, Output, TemporaryFile, interruptible, shown, size};
-use anyhow::{Context, ensure};
+use crate::snapshot::{NewMember, Output, Pipe, TemporaryFile, interruptible, shown, size};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
+use quorate_ctl::moment::Moment as Time;
 use quorate_ctl::output;
-use quorate_server::archive::{ArchiveConfig, Goal, Moment, SKIPS_WRITES, Scratch};
+use quorate_server::archive::{ArchiveConfig, Goal, Moment, Scratch, rfc3339};
 use quorate_server::{ArchiveRestore, Archived, Bump, Origin};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -34,12 +34,12 @@ pub(super) struct Options {
     #[arg(long, value_name = "REVISION", conflicts_with = "time")]
     revision: Option<u64>,
     /// Restore the state at this time, as in 2026-01-31T12:00:00Z, or this long ago, as in 15m
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    time: Option<SystemTime>,
-    /// Use this lineage of `quorate backup list` [default: the newest that has the revision or the time]
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    time: Option<Time>,
+    /// Use this lineage of `quorate backup list` [default: the only one that has the revision or the time]
     #[arg(long, value_name = "NUMBER")]
     lineage: Option<u64>,
-    /// Write a file in etcd's format, and no data directory; an existing one is replaced once the new one is complete
+    /// Write a file in etcd's format, or - for the standard output, and no data directory; an existing one is replaced once the new one is complete
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision"])]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let moment = options
         .revision
         .map(Moment::Revision)
-        .or(options.time.map(Moment::Time));
+        .or(options.time.map(|time| Moment::Time(time.time())));
     let mut goal = Goal::from(moment.unwrap_or_default());
     goal.lineage = options.lineage;
     if let Some(file) = options.file {
@@ -67,6 +67,15 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         mark_compacted: options.member.mark_compacted,
     };
     let member = options.member.into_config();
+    if let Some(time) = options
+        .time
+        .filter(|time| matches!(time, Time::Ago(_)) && member.initial_cluster.iter().count() > 1)
+    {
+        let time = rfc3339(time.time());
+        bail!(
+            "a duration means another time on each member, which would make several clusters: give all of them --time {time}"
+        );
+    }
     let restore = ArchiveRestore::new(archive, goal, bump, member.clone());
     let restoring =
         interruptible(move |stop| Ok(restore.run(&mut watch(|| stop.load(Ordering::Relaxed)), stop)?));
@@ -83,17 +92,24 @@ fn save(
     stop: &AtomicBool,
 ) -> anyhow::Result<String> {
     let archive = archive.open()?;
+    let read = |scratch: &Scratch| {
+        Archived::read(
+            &archive,
+            goal,
+            scratch,
+            &mut watch(|| stop.load(Ordering::Relaxed)),
+        )
+    };
+    if let Some(pipe) = Pipe::at(file)? {
+        let scratch = super::temporary_scratch()?;
+        return pipe.send(&read(&scratch)?.state).map(|()| String::new());
+    }
     let mut partial = TemporaryFile::begin(file)?.unguarded();
     // The lock on that file keeps other processes out of this folder.
     let folder = file.with_added_extension("part-work");
     let scratch =
         Scratch::at(folder).with_context(|| format!("cannot create a folder beside {}", file.display()))?;
-    let archived = Archived::read(
-        &archive,
-        goal,
-        &scratch,
-        &mut watch(|| stop.load(Ordering::Relaxed)),
-    )?;
+    let archived = read(&scratch)?;
     partial.write_with(|out| archived.state.write(out))?;
     ensure!(!stop.load(Ordering::Relaxed), "the restore was stopped");
     let (status, revision, file) = (partial.finish()?, archived.state.revision(), file.display());
@@ -113,11 +129,8 @@ fn save(
     Ok(dated(text, archived.origin, output))
 }
 
-/// Adds the time of the state to the text about a restore, and warns if later writes are missing.
+/// Adds the time of the state to the text about a restore.
 fn dated(text: String, origin: Origin, output: Output) -> String {
-    if origin.skips_writes {
-        output::print_error(SKIPS_WRITES);
-    }
     let point = origin.point;
     match (output, serde_json::from_str::<Value>(&text)) {
         (Output::Json, Ok(mut value)) => {
@@ -129,16 +142,4 @@ fn dated(text: String, origin: Origin, output: Output) -> String {
             first.unwrap_or_default() + &text
         }
     }
-}
-
-/// Parses a time with its offset from UTC, or the duration since that time.
-fn time(text: &str) -> Result<SystemTime, &'static str> {
-    let absolute = chrono::DateTime::parse_from_rfc3339(text)
-        .ok()
-        .map(SystemTime::from);
-    if absolute.is_some_and(|time| time > SystemTime::now() + Duration::from_secs(60)) {
-        return Err("that is in the future: check the zone, or leave --time out for the latest state");
-    }
-    let ago = || SystemTime::now().checked_sub(quorate_ctl::duration::parse(text).ok()?);
-    absolute.or_else(ago).ok_or("write a time with its zone, as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00, or a duration, as in 15m")
 }

@@ -2,7 +2,7 @@
 
 use crate::snapshot::{Output, size};
 use quorate_ctl::Table;
-use quorate_server::archive::{Loss, Point, Span, Survey};
+use quorate_server::archive::{Loss, Point, Span, Survey, rfc3339};
 use serde_json::{Value, json};
 
 pub(super) fn survey(survey: &Survey, output: Output) -> String {
@@ -58,6 +58,10 @@ fn text(survey: &Survey) -> String {
             .map(|damage| format!("The object {damage}.\n")),
     );
     text.extend(survey.losses.iter().map(|loss| format!("Lost: {loss}.\n")));
+    text.extend(survey.gaps.iter().map(|gap| format!("Gap: {gap}.\n")));
+    if let Some(span) = survey.spans.last() {
+        text += &format!("It was last known to be current at {}.\n", rfc3339(span.until));
+    }
     if !survey.damage.is_empty() && survey.losses.is_empty() {
         text += "No revision is lost, because other objects cover the damaged ones.\n";
     }
@@ -73,6 +77,8 @@ fn as_json(survey: &Survey) -> Value {
             "clusterId": format!("{:016x}", span.cluster),
             "first": point(span.first),
             "last": point(span.last),
+            "until": rfc3339(span.until),
+            "open": survey.open.contains(&span.lineage),
             "fullCopies": span.bases,
         })
     };
@@ -85,6 +91,7 @@ fn as_json(survey: &Survey) -> Value {
         "spans": survey.spans.iter().map(span).collect::<Value>(),
         "damage": damage.collect::<Value>(),
         "losses": survey.losses.iter().map(loss).collect::<Value>(),
+        "gaps": survey.gaps.iter().map(loss).collect::<Value>(),
         "objects": survey.objects,
         "bytes": survey.bytes,
     })

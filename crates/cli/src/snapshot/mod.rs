@@ -5,10 +5,12 @@
 //! - The state of a member that cannot run any more is read from its data directory.
 
 mod offline;
+mod pipe;
 mod restore;
 mod save;
 mod show;
 
+pub(crate) use pipe::Pipe;
 pub(crate) use restore::{NewMember, Options as RestoreOptions, interruptible, run as restore, shown};
 pub(crate) use save::{TemporaryFile, progress};
 pub(crate) use show::size;

@@ -53,6 +53,9 @@ impl Flags {
 /// If the directory cannot be read, or the file cannot be written.
 pub(super) async fn save(options: save::Options) -> anyhow::Result<()> {
     let (directory, state) = options.offline.read().await?;
+    if let Some(pipe) = super::Pipe::at(&options.file)? {
+        return pipe.send(&state);
+    }
     let file = options.file.clone();
     let saving = tokio::task::spawn_blocking(move || {
         let mut partial = TemporaryFile::begin(&file)?;

@@ -26,7 +26,7 @@ the old cluster cannot join.";
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Options {
-    /// The backup, of Quorate or etcd
+    /// The backup, of Quorate or etcd, or - for the standard input
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,

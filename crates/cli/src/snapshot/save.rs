@@ -6,7 +6,7 @@
 //! With `--data-dir` the state is read from the directory of a member that does not run: see
 //! [`super::offline`].
 
-use super::{Output, offline, show};
+use super::{Output, Pipe, offline, show};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, Args};
 use futures::StreamExt;
@@ -40,7 +40,7 @@ save the one that is furthest ahead: `quorate snapshot status --data-dir DIR` sh
 #[derive(Args)]
 #[command(mut_args(with_own_endpoints))]
 pub(super) struct Options {
-    /// File to save to; an existing one is replaced once the new one is complete
+    /// File to save to, or - for the standard output; an existing one is replaced once the new one is complete
     pub(super) file: PathBuf,
     #[command(flatten)]
     pub(super) offline: offline::Flags,
@@ -78,8 +78,11 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         .snapshot(SnapshotRequest {})
         .await;
     let stream = asked.map_err(|status| refused(&status, &address))?.into_inner();
-    let partial = TemporaryFile::begin(&options.file)?;
-    let partial = receive(stream, partial, &address).await?;
+    if let Some(mut pipe) = Pipe::at(&options.file)? {
+        return receive(stream, &mut |bytes| pipe.write(bytes), &address).await;
+    }
+    let mut partial = TemporaryFile::begin(&options.file)?;
+    receive(stream, &mut |bytes| partial.write(bytes), &address).await?;
     let finished = tokio::task::spawn_blocking(move || partial.finish());
     let status = finished.await.context("cannot wait for the file")??;
     output::print(&shown(&options, &status, &address))
@@ -108,12 +111,12 @@ fn refused(status: &Status, address: &str) -> anyhow::Error {
     }
 }
 
-/// Writes the stream to the file.
+/// Passes the stream on to `write`.
 async fn receive(
     mut stream: Streaming<SnapshotResponse>,
-    mut partial: TemporaryFile,
+    write: &mut dyn FnMut(&[u8]) -> anyhow::Result<()>,
     address: &str,
-) -> anyhow::Result<TemporaryFile> {
+) -> anyhow::Result<()> {
     let mut bar = None;
     let mut remaining = None;
     while let Some(piece) = stream
@@ -125,13 +128,13 @@ async fn receive(
         bar.get_or_insert_with(|| progress(piece.remaining_bytes + bytes))
             .inc(bytes);
         remaining = Some(piece.remaining_bytes);
-        partial.write(&piece.blob)?;
+        write(&piece.blob)?;
     }
     if let Some(bar) = bar {
         bar.finish_and_clear();
     }
     match remaining {
-        Some(0) => Ok(partial),
+        Some(0) => Ok(()),
         Some(bytes) => bail!("{address} ended the backup early, {bytes} bytes are missing: try again"),
         None => bail!("{address} sent nothing: try again, or ask another member"),
     }

@@ -1,6 +1,5 @@
 //! The flags of the continuous backup. etcd has none of them.
 
-use super::values;
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_server::archive::ArchiveConfig;
@@ -18,7 +17,7 @@ pub(super) struct Flags {
     /// Time for which every revision can be restored. The latest state never expires
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = retention)]
     backup_retention: Duration,
-    /// File with a key of at least 32 characters that encrypts the backup. Keys in further lines only decrypt
+    /// File with a random key, as from `openssl rand -hex 32`, that encrypts the backup. Keys in further lines only decrypt
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
     /// Restore the latest backup if no member of --members-file has any data. Otherwise such a cluster waits
@@ -53,7 +52,7 @@ impl Flags {
             archive.url().contains("://") || paths.is_none_or(|(backup, data)| !backup.starts_with(data)),
             "--backup-url is in --data-dir, and would be lost with it: name a folder on another disk"
         );
-        archive.open()?;
+        archive.check()?;
         Ok(Some(
             archive
                 .retention(self.backup_retention)
@@ -62,24 +61,9 @@ impl Flags {
     }
 }
 
-/// Parses a duration that may begin with days, as in `7d` or `1d12h`.
 fn retention(text: &str) -> Result<Duration, &'static str> {
-    let duration = |text: &str| values::duration(text).ok();
-    let time = match text.split_once('d') {
-        None => duration(text),
-        Some((days, rest)) => {
-            let rest = if rest.is_empty() {
-                Some(Duration::ZERO)
-            } else {
-                duration(rest)
-            };
-            duration(&format!("{days}h"))
-                .zip(rest)
-                .map(|(hours, rest)| hours * 24 + rest)
-        }
-    };
-    time.filter(|time| time.as_secs() >= 2)
-        .ok_or("it must be at least 2s, with the units d, h, m or s, as in 7d or 36h")
+    let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
+    time.ok_or("it must be at least 2s, with the units d, h, m or s, as in 7d or 36h")
 }
 
 #[cfg(test)]

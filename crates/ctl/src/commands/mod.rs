@@ -22,6 +22,7 @@ mod usage;
 mod watch;
 
 pub use snapshot::StatusOutput;
+pub use undo::{BackupQuery, Target as UndoTarget};
 
 use crate::connection::Client;
 use crate::failure::Failure;
@@ -67,7 +68,7 @@ enum Command<P: Program> {
     Txn(txn::Txn),
     /// Bring keys back to a revision or a time, after showing the changes
     #[command(
-        after_help = "Examples:\n  quorate ctl undo --prefix config/ --to 5m\n  quorate ctl undo hello --to 1200 --dry-run"
+        after_help = "Examples:\n  quorate ctl undo --prefix config/ --to 5m\n  quorate ctl undo hello --to 1200 --dry-run\n  quorate ctl undo --namespace shop --to 3h --from s3://bucket/folder"
     )]
     Undo(undo::Undo),
     /// Delete the history before a revision
@@ -179,7 +180,7 @@ impl<P: Program> Options<P> {
             Command::Get(get) => get.run(&client()?, printer).await,
             Command::Del(del) => del.run(&client()?, printer).await,
             Command::Txn(txn) => txn.run(&client()?, printer).await,
-            Command::Undo(undo) => undo.run(&client()?, printer).await,
+            Command::Undo(undo) => undo.run::<P>(&client()?, printer).await,
             Command::Compaction(compaction) => compaction.run(&client()?).await,
             Command::Watch(watch) => watch.run(&client()?, printer).await,
             Command::Lease(lease) => lease.run(&client()?, printer).await,

@@ -102,6 +102,7 @@ impl Local {
             selection,
             except,
             revisions,
+            past: None,
             deleted_only: *fields.get("deletedOnly") == true,
             detach: *fields.get("detach") == true,
             limits: Limits {

@@ -4,18 +4,19 @@ mod show;
 mod store;
 mod target;
 
-use crate::args;
 use crate::connection::Client;
 use crate::failure::Failure;
 use crate::print::Printer;
 use crate::print::text::quote;
+use crate::{Program, args};
 use crate::{output, terminal};
 use clap::{ArgGroup, Args, ValueEnum};
-use quorate_undo::{Conflicts, Exceptions, Limits, Outcome, Plan, Selection};
+use quorate_undo::{Conflicts, Exceptions, Limits, Outcome, Plan, Revisions, Selection};
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use store::{Remote, failure, status};
-use target::Target;
+pub use target::Target;
 
 /// The arguments of `undo`.
 #[derive(Args)]
@@ -33,10 +34,19 @@ pub(crate) struct Undo {
     /// Bring back a namespace of Kubernetes, with all its objects
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<OsString>,
-    /// The revision to go back to, or a time ago such as 90s, 5m or 1h30m; for a deleted namespace, the default is just before its deletion
+    /// The revision to go back to, a time ago such as 90s, 5m or 1d, or a time such as 2026-01-31T12:00:00Z; for a deleted namespace, the default is just before its deletion
     #[arg(long, value_name = "REVISION|TIME", value_parser = Target::parse)]
     #[arg(required_unless_present_any = ["pattern", "namespace"])]
     to: Option<Target>,
+    /// Take the earlier keys from this continuous backup, which also has what the cluster has compacted
+    #[arg(long, value_name = "URL", requires = "to")]
+    from: Option<String>,
+    /// File with the key of that backup, if it is encrypted
+    #[arg(long, value_name = "FILE", requires = "from")]
+    backup_key_file: Option<PathBuf>,
+    /// The lineage of that backup, if several have the revision or the time
+    #[arg(long, value_name = "NUMBER", requires = "from")]
+    lineage: Option<u64>,
     /// Bring back deleted keys only: change and delete no key that exists
     #[arg(long)]
     deleted_only: bool,
@@ -66,6 +76,21 @@ pub(crate) struct Undo {
     max_request_bytes: usize,
 }
 
+/// The keys that an undo needs from a continuous backup.
+#[non_exhaustive]
+pub struct BackupQuery {
+    /// The folder or the bucket.
+    pub url: String,
+    /// The file with its key.
+    pub key_file: Option<PathBuf>,
+    /// The lineage, if one was named.
+    pub lineage: Option<u64>,
+    /// The state.
+    pub target: Target,
+    /// The keys.
+    pub selection: Selection,
+}
+
 /// The treatment of a key whose lease has ended.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum EndedLeases {
@@ -76,11 +101,11 @@ enum EndedLeases {
 }
 
 impl Undo {
-    pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
+    pub(super) async fn run<P: Program>(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
         if !printer.is_simple() {
             return Err(Failure::arguments("undo prints text only: leave --write-out out"));
         }
-        let undo = self.resolve(client).await?;
+        let undo = self.resolve::<P>(client).await?;
         let plan = self.preview(client, &undo).await?;
         let total = plan.counts.total();
         if total == 0 || self.dry_run {
@@ -115,7 +140,7 @@ impl Undo {
         reported.map_err(|failure| failure.within(with_target))
     }
 
-    async fn resolve(&self, client: &Client) -> Result<quorate_undo::Undo, Failure> {
+    async fn resolve<P: Program>(&self, client: &Client) -> Result<quorate_undo::Undo, Failure> {
         let [key, prefix, pattern, namespace] = [&self.one_key, &self.prefix, &self.pattern, &self.namespace]
             .map(|word| word.as_ref().map(args::bytes));
         let selection = match (key, pattern, namespace) {
@@ -126,13 +151,39 @@ impl Undo {
             }
             (None, None, None) => Selection::Prefix(prefix.unwrap_or_default()),
         };
-        let target = match (self.to, &selection) {
-            (Some(to), _) => quorate_undo::Target::Revision(to.revision(client).await?),
-            (None, Selection::Namespace(_)) => quorate_undo::Target::BeforeDeletion,
-            (None, _) => {
-                return Err(Failure::arguments(
-                    "give the revision or the time to go back to, with --to",
-                ));
+        let store = Remote(client);
+        let (revisions, past) = match (self.from.clone(), self.to) {
+            (Some(url), Some(target)) => {
+                // The cluster is asked first, so that a wrong endpoint or login costs no download.
+                selection.current_revision(&store).await.map_err(failure)?;
+                let (key_file, lineage) = (self.backup_key_file.clone(), self.lineage);
+                let query = BackupQuery {
+                    url,
+                    key_file,
+                    lineage,
+                    target,
+                    selection: selection.clone(),
+                };
+                let (target, keys) = P::read_backup(query).await?;
+                let current = selection.current_revision(&store).await.map_err(failure)?;
+                (Revisions { target, current }, Some(keys))
+            }
+            (_, to) => {
+                let target = match (to, &selection) {
+                    (Some(to), _) => quorate_undo::Target::Revision(to.revision(client).await?),
+                    (None, Selection::Namespace(_)) => quorate_undo::Target::BeforeDeletion,
+                    (None, _) => {
+                        return Err(Failure::arguments(
+                            "give the revision or the time to go back to, with --to",
+                        ));
+                    }
+                };
+                let with_flag = |text: &str| text.replace("nly a backup has", "nly a backup (--from) has");
+                let revisions = target.resolve(&store, &selection).await;
+                (
+                    revisions.map_err(|status| failure(status).within(with_flag))?,
+                    None,
+                )
             }
         };
         let mut except = Exceptions::default();
@@ -140,10 +191,8 @@ impl Undo {
             .iter()
             .for_each(|pattern| except.add(&args::bytes(pattern)));
         Ok(quorate_undo::Undo {
-            revisions: target
-                .resolve(&Remote(client), &selection)
-                .await
-                .map_err(failure)?,
+            revisions,
+            past,
             selection,
             except,
             deleted_only: self.deleted_only,
@@ -156,8 +205,11 @@ impl Undo {
     }
 
     async fn preview(&self, client: &Client, undo: &quorate_undo::Undo) -> Result<Plan, Failure> {
-        let quorate_undo::Revisions { target, current } = undo.revisions;
-        say(&format!("From revision {current} back to revision {target}:"))?;
+        let Revisions { target, current } = undo.revisions;
+        let source = if undo.past.is_some() { " of the backup" } else { "" };
+        say(&format!(
+            "From revision {current} back to revision {target}{source}:"
+        ))?;
         let (shown, mut seen) = (if self.dry_run { usize::MAX } else { SHOWN }, 0);
         let store = Remote(client);
         let plan = undo.preview(&store, |change| {

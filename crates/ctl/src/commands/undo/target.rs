@@ -1,25 +1,27 @@
 //! The revision to which an undo goes back.
 
 use crate::connection::{Client, Idempotency, maintenance};
-use crate::duration;
 use crate::failure::Failure;
+use crate::moment::Moment;
 use quorate_etcd_api::etcdserverpb::StatusRequest;
 use std::time::Duration;
 use tonic::{Request, Response};
 
 /// The value of `--to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub enum Target {
+    /// That revision.
     Revision(i64),
-    Ago(Duration),
+    /// The revision at that time.
+    Time(Moment),
 }
 
 impl Target {
     pub(super) fn parse(text: &str) -> Result<Target, String> {
-        match (text.parse(), duration::parse(text)) {
+        match (text.parse(), Moment::parse(text)) {
             (Ok(revision @ 1..), _) => Ok(Target::Revision(revision)),
-            (Err(_), Ok(ago)) if !ago.is_zero() => Ok(Target::Ago(ago)),
-            _ => Err("give a revision from 1 on, or a time ago such as 90s, 5m or 1h30m".to_owned()),
+            (Err(_), Ok(time)) if time != Moment::Ago(Duration::ZERO) => Ok(Target::Time(time)),
+            _ => Err("give a revision from 1 on, a time ago such as 90s, 5m or 1h30m, or a past time such as 2026-01-31T12:00:00Z".to_owned()),
         }
     }
 
@@ -27,7 +29,10 @@ impl Target {
     pub(super) async fn revision(self, client: &Client) -> Result<i64, Failure> {
         match self {
             Target::Revision(revision) => Ok(revision),
-            Target::Ago(ago) => revision_before(client, ago).await,
+            Target::Time(Moment::Ago(ago)) => revision_before(client, ago).await,
+            Target::Time(Moment::At(time)) => {
+                revision_before(client, time.elapsed().unwrap_or_default()).await
+            }
         }
     }
 }
@@ -67,7 +72,10 @@ mod tests {
     #[test]
     fn a_number_is_a_revision_and_a_time_has_a_unit() {
         assert_eq!(Target::parse("5"), Ok(Target::Revision(5)));
-        assert_eq!(Target::parse("5m"), Ok(Target::Ago(Duration::from_secs(300))));
+        assert_eq!(
+            Target::parse("5m"),
+            Ok(Target::Time(Moment::Ago(Duration::from_secs(300))))
+        );
         for text in ["", "0", "-1", "0s", "-5m", "5 m", "99999999999999999999"] {
             assert!(Target::parse(text).is_err(), "{text}");
         }
