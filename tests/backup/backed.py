@@ -51,6 +51,10 @@ def succeed(command: list[str], environment: dict[str, str]) -> str:
     return result.stdout
 
 
+def utc(moment: float) -> str:
+    return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(moment))}.{int(moment % 1 * 1000):03}Z"
+
+
 def make_key(path: Path) -> Path:
     path.write_text(f"{secrets.token_hex(32)}\n")
     return path
@@ -144,13 +148,13 @@ class BackedCluster(Cluster):
             raise Failure(f"{node.name} has no metric quorate_backup_lag_seconds")
         return float(found[1])
 
-    def finding(self, node: Node) -> str | None:
-        """The message of the member's finding `backup_behind`."""
+    def finding(self, node: Node, cause: str = "backup_behind") -> str | None:
+        """The message of the member's finding with that cause."""
         verdict: Json = json.loads(node.request(CLIENT_PORT, "/health?verbose", None, 30)[1])["verdict"]
-        return next((each["text"] for each in verdict["findings"] if each["cause"] == "backup_behind"), None)
+        return next((each["text"] for each in verdict["findings"] if each["cause"] == cause), None)
 
-    def wait_for_finding(self, node: Node) -> str:
-        return self.wait(f"the finding backup_behind on {node.name}", partial(self.finding, node), every=0.3)
+    def wait_for_finding(self, node: Node, cause: str = "backup_behind") -> str:
+        return self.wait(f"the finding {cause} on {node.name}", partial(self.finding, node, cause), every=0.3)
 
     def wait_for_no_finding(self) -> None:
         def is_well() -> bool:

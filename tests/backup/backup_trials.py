@@ -24,9 +24,12 @@ from typing import NamedTuple
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
 
+import clouds
+import honesty
 import losses
 import mistakes
 import outages
+import owners
 import restores
 from processes import Failure, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
@@ -47,6 +50,16 @@ KINDS = {
     for kind in (
         Kind(losses.three_lost, [FOLDER]),
         Kind(losses.one_lost, [FOLDER]),
+        Kind(owners.two_histories, [FOLDER]),
+        Kind(owners.staging, [FOLDER]),
+        Kind(owners.back_twice, [FOLDER]),
+        Kind(honesty.deleted, [BUCKET], (BUCKET,)),
+        Kind(honesty.unmounted, [FOLDER], (FOLDER,)),
+        Kind(honesty.swapped, [FOLDER], (FOLDER,)),
+        Kind(honesty.restarted, [BUCKET], (BUCKET,)),
+        Kind(clouds.true_causes, [FOLDER], (FOLDER,)),
+        Kind(clouds.undeletable, [FOLDER], (FOLDER,)),
+        Kind(clouds.hiccups, [FOLDER], (FOLDER,)),
         Kind(restores.plain_history, [FOLDER]),
         Kind(restores.secret_history, [BUCKET]),
         Kind(outages.dead, [BUCKET], (BUCKET,)),
@@ -59,6 +72,7 @@ KINDS = {
         Kind(mistakes.other_cluster, [BUCKET]),
         Kind(mistakes.copied_cluster, [FOLDER]),
         Kind(mistakes.damage, [FOLDER]),
+        Kind(restores.one_prefix, [FOLDER]),
         Kind(restores.retention, [FOLDER]),
         Kind(losses.recovered, [FOLDER]),
         Kind(losses.all_killed, [BUCKET]),
@@ -112,7 +126,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--restores", type=int, metavar="N", help="restores of each history (6, or 250 with --long)")
     parser.add_argument("--trials", type=int, default=1, metavar="N", help="trials of each kind (1)")
     parser.add_argument("--seed", type=int, default=1, metavar="N", help="the first of the consecutive seeds (1)")
-    parser.add_argument("--jobs", type=int, metavar="N", help="trials to run side by side (16, or 2 with --long)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="trials to run side by side (all, or 2 with --long)")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="a folder for the whole logs of failed trials")
     options = parser.parse_intermixed_args()
     if unknown := [name for name in options.names if name not in KINDS]:
@@ -122,7 +136,7 @@ def parse_options() -> argparse.Namespace:
     if not (options.quorate.is_file() and os.access(options.quorate, os.X_OK)):
         parser.error(f"{options.quorate} is not a program")
     options.restores = options.restores or (250 if options.long else 6)
-    options.jobs = options.jobs or (2 if options.long else 16)
+    options.jobs = options.jobs or (2 if options.long else len(KINDS))
     return options
 
 

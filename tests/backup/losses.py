@@ -19,7 +19,7 @@ BILLION = 1_000_000_000
 def all_killed(trial: Trial) -> None:
     """All members are killed under load and restored by hand. The new cluster continues the backup."""
     cluster = trial.cluster()
-    nodes = cluster.begin("abc")
+    nodes = cluster.begin("abc", *trial.quick_heartbeats())
     writer = trial.writer(cluster)
     revision = lose_everything(trial, cluster, writer)
     for node in nodes:
@@ -43,7 +43,7 @@ def restore_by_itself(trial: Trial, names: str) -> None:
     cluster = trial.cluster()
     cluster.is_managed = True
     key = cluster.key = make_key(trial.folder / "key")
-    nodes = cluster.begin(names)
+    nodes = cluster.begin(names, *trial.quick_heartbeats())
     writer = trial.writer(cluster)
     lose_everything(trial, cluster, writer)
     before = cluster.store.names()
@@ -69,7 +69,7 @@ def recovered(trial: Trial) -> None:
     """A managed cluster is recovered from its last member, and continues the backup."""
     cluster = trial.cluster()
     cluster.is_managed = True
-    survivor, *lost = trial.chance.sample(cluster.begin("abc", "--backup-auto-restore"), 3)
+    survivor, *lost = trial.chance.sample(cluster.begin("abc", "--backup-auto-restore", *trial.quick_heartbeats()), 3)
     writer = trial.writer(cluster)
     writer.progress()
     writer.verify(survivor)

@@ -96,11 +96,13 @@ def overflow(trial: Trial) -> None:
     last = cluster.put("last")
     cluster.wait("a new lineage", lambda: any(span.lineage > 1 and span.last == last for span in cluster.spans()), 0.4)
     cluster.wait_for_no_finding()
+    cluster.wait_for_finding(node, "backup_gap")
+    check_text(cluster, cluster.backup("verify"), "Gap: lineage 2")
     restores(cluster, last)
 
 
 def idle(trial: Trial) -> None:
-    """An idle cluster makes next to no requests."""
+    """An idle cluster makes two requests a minute at most."""
     cluster = trial.cluster()
     relay = trial.relay(cluster)
     cluster.begin(trial.members())
@@ -113,6 +115,6 @@ def idle(trial: Trial) -> None:
         before = len(relay.requests)
         cluster.pause(seconds)
         trial.figures = [f"{len(relay.requests) - before} requests in {seconds} s, after {before} at the start"]
-        return 0 < before and len(relay.requests) - before <= seconds // 12
+        return 0 < before and len(relay.requests) - before <= seconds // 30
 
     cluster.wait("a time with next to no requests", is_quiet)

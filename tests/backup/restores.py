@@ -1,13 +1,16 @@
 """Trials of what a backup can restore."""
 
 import itertools
+import json
+import re
+import shlex
 import time
 
-from backed import BackedCluster, make_key
+from backed import BackedCluster, client_url, make_key, succeed, utc
 from history import History, read_state
-from processes import Failure
+from processes import Failure, encode
 from restored import Restorer, Way
-from trial import Trial, restore_refused
+from trial import Trial, check_text, refused, restore_refused
 
 
 def plain_history(trial: Trial) -> None:
@@ -57,8 +60,14 @@ def restore_history(trial: Trial, cluster: BackedCluster) -> None:
 
 
 def restore_moment(restorer: Restorer, history: History, way: Way, moment: float) -> float:
-    second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(moment))
-    revision = restorer.start(way, "--time", f"{second}.{int(moment % 1 * 1000):03}Z")
+    try:
+        revision = restorer.start(way, "--time", utc(moment))
+    except Failure as failure:
+        # On a slow machine, an election leaves the writes of more than a second without their times.
+        if not (nearest := re.search(r"does not know when the writes after revision (\d+)", str(failure))):
+            raise
+        restorer.check(way, int(nearest[1]), history.states[int(nearest[1])])
+        return 0
     restorer.expect(way, revision, history.states[revision])
     return history.check_moment(moment, revision)
 
@@ -85,3 +94,37 @@ def retention(trial: Trial) -> None:
     restorer = Restorer(cluster)
     for revision in (cluster.spans()[0].first, last):
         restorer.check(Way.DIRECTORY, revision, states[revision])
+
+
+def one_prefix(trial: Trial) -> None:
+    """One prefix comes back into the running cluster after a compaction, and files travel through pipes."""
+    cluster = trial.cluster()
+    (node,) = cluster.begin("a")
+    for key in ("app/changed", "app/deleted", "app/same", "other"):
+        revision = cluster.put(key, "early")
+    cluster.wait_until_safe()
+    moment = time.time()
+    cluster.call(node, "kv/deleterange", {"key": encode("app/deleted")})
+    for key in ("app/changed", "app/new", "other"):
+        last = cluster.put(key, "late")
+    cluster.call(node, "kv/compaction", {"revision": last})
+    cluster.wait_until_safe()
+    quorate, endpoints = str(cluster.binary), ["--endpoints", client_url(node)]
+    undo = [quorate, "ctl", *endpoints, "undo", "--prefix", "app/"]
+    refused(cluster, [*undo, "--to", str(revision)], "was compacted", "--from")
+    undo += ["--from", cluster.store.url]
+    refused(cluster, [*undo, "--to", "1d"], "its earliest state is revision 1 ")
+    preview = succeed([*undo, "--to", utc(moment), "--dry-run"], cluster.store.environment)
+    check_text(cluster, preview, f"revision {revision} of the backup", "1 to restore, 1 to revert, 1 to delete")
+    succeed([*undo, "--to", str(revision), "--yes"], cluster.store.environment)
+    found = succeed([quorate, "ctl", *endpoints, "get", "", "--prefix"], {}).split()
+    if found != ["app/changed", "early", "app/deleted", "early", "app/same", "early", "other", "late"]:
+        raise Failure(f"the undo has left {found}")
+
+    last = cluster.wait_until_safe()
+    sources = [[quorate, "snapshot", "save", "-", *endpoints], cluster.command("restore", "--file", "-")]
+    for number, source in enumerate(sources):
+        sink = [quorate, "snapshot", "restore", "-", "--output", "json", "--data-dir", str(trial.folder / str(number))]
+        output = succeed(["/bin/sh", "-c", f"{shlex.join(source)} | {shlex.join(sink)}"], cluster.store.environment)
+        if json.loads(output)["revision"] != last:
+            raise Failure(f"the pipe has carried {output} instead of the revision {last}")

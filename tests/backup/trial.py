@@ -38,6 +38,10 @@ class Trial:
         """The names of the members of a trial for which one is enough in the short form."""
         return "abc" if self.is_long else "a"
 
+    def quick_heartbeats(self) -> list[str]:
+        """The flags with which a successor waits 20 seconds in the short form, instead of 50."""
+        return [] if self.is_long else ["--backup-retention", "100s"]
+
     def relay(self, cluster: BackedCluster) -> BucketRelay:
         """Puts a relay between the members and the bucket. Commands still reach the bucket directly."""
         if not self.service:

@@ -20,8 +20,8 @@ RECOVER = re.compile(r"`recover (.*?)`")
 CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
 
 
-def install(release: Release) -> Load:
-    release.install(*backups.SETTINGS)
+def install(release: Release, *values: str) -> Load:
+    release.install(*backups.SETTINGS, *values)
     release.voters(3)
     status = Path(f"/proc/{release.ready(3)[0].process()}/status").read_text(encoding="utf-8")
     expect("a member runs without root", re.search(r"^Uid:\s+65532\s", status, re.MULTILINE), status)
@@ -244,7 +244,8 @@ def short() -> None:
     """A stall of the machine can fail a call or delay the backup, so this asks about neither."""
     announce("install")
     release = Release("quorate")
-    load = install(release)
+    # With this retention, the restored cluster waits 20 seconds for its predecessor, instead of 50.
+    load = install(release, "backup.retention=100s")
     for scene in (lost_volume, killed_leader, backups.comes_back, grow):
         announce(scene.__name__)
         scene(release, load)

@@ -1,0 +1,196 @@
+"""Trials with a small S3 server of our own, which answers with the errors that the clouds document."""
+
+import html
+import re
+import secrets
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from email.message import Message
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
+from urllib.parse import parse_qs, unquote, urlsplit
+
+from backed import BackedCluster
+from honesty import restored_revision
+from processes import Failure
+from stores import Store
+from trial import Trial, complains, refused
+
+Answer = tuple[int, bytes]
+
+
+class Request(NamedTuple):
+    method: str
+    name: str
+    headers: Message
+    body: bytes
+
+
+def error(status: int, code: str, message: str = "") -> Answer:
+    return status, f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode()
+
+
+def doomed(request: Request) -> list[str]:
+    return re.findall("<Key>(.*?)</Key>", request.body.decode())
+
+
+def deletion(request: Request, outcome: str) -> Answer:
+    return 200, f"<DeleteResult>{''.join(map(outcome.format, doomed(request)))}</DeleteResult>".encode()
+
+
+class Cloud(Store):
+    """`fault` sees each request first, and may answer it."""
+
+    def __init__(self, host: str) -> None:
+        self.objects: dict[str, bytes] = {}
+        self.lock = threading.Lock()
+        self.fault: Callable[[Request], Answer | None] = lambda _: None
+        cloud = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def serve(self) -> None:
+                url = urlsplit(self.path)
+                body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+                name = unquote(url.path).removeprefix("/bucket").lstrip("/")
+                request = Request(self.command, name, self.headers, body)
+                status, answer = cloud.fault(request) or cloud.answer(request, parse_qs(url.query))
+                with suppress(OSError):
+                    self.send_response(status)
+                    self.send_header("Content-Length", str(len(answer)))
+                    self.send_header("ETag", '"1"')
+                    self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+                    self.end_headers()
+                    self.wfile.write(answer)
+
+            do_GET = do_PUT = do_POST = serve
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        ThreadingHTTPServer.request_queue_size = 128
+        self.server = ThreadingHTTPServer((host, 0), Handler)
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        self.url = "s3://bucket"
+        self.environment = {
+            "AWS_ENDPOINT_URL": f"http://{host}:{self.server.server_port}",
+            "AWS_ACCESS_KEY_ID": "test",
+            "AWS_SECRET_ACCESS_KEY": secrets.token_hex(20),
+        }
+
+    def answer(self, request: Request, query: dict[str, list[str]]) -> Answer:
+        with self.lock:
+            if request.method == "PUT":
+                is_taken = request.name in self.objects
+                self.objects.setdefault(request.name, request.body)
+                return error(412, "PreconditionFailed") if is_taken else (200, b"")
+            if request.method == "POST":
+                self.objects = {name: self.objects[name] for name in self.objects if name not in doomed(request)}
+                return deletion(request, "<Deleted><Key>{}</Key></Deleted>")
+            if request.name:
+                return (200, self.objects[request.name]) if request.name in self.objects else error(404, "NoSuchKey")
+            return 200, self.listing(query.get("prefix", [""])[0]).encode()
+
+    def listing(self, prefix: str) -> str:
+        rests = [name.removeprefix(prefix) for name in self.objects if name.startswith(prefix)]
+        folders = {f"{prefix}{rest.split('/')[0]}/" for rest in rests if "/" in rest}
+        parts = [
+            f"<Contents><Key>{html.escape(prefix + rest)}</Key><Size>{len(self.objects[prefix + rest])}</Size>"
+            "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            for rest in rests
+            if "/" not in rest
+        ]
+        parts += [f"<CommonPrefixes><Prefix>{folder}</Prefix></CommonPrefixes>" for folder in folders]
+        return f"<ListBucketResult>{''.join(parts)}</ListBucketResult>"
+
+    def names(self) -> list[str]:
+        return sorted(self.objects)
+
+    def get(self, name: str) -> bytes:
+        return self.objects[name]
+
+    def put(self, name: str, content: bytes) -> None:
+        self.objects[name] = content
+
+    def delete(self, name: str) -> None:
+        del self.objects[name]
+
+    def close(self) -> None:
+        self.server.shutdown()
+        self.server.server_close()
+
+
+def in_cloud(trial: Trial) -> tuple[BackedCluster, Cloud]:
+    cluster = trial.cluster()
+    cloud = trial.cleanup.enter_context(closing(Cloud(f"{cluster.network}.1")))
+    cluster.store, cluster.url = cloud, cloud.url
+    return cluster, cloud
+
+
+def true_causes(trial: Trial) -> None:
+    """A bucket with Object Lock gets its checksums, and each documented error gets its own advice."""
+    cluster, cloud = in_cloud(trial)
+    demand = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
+
+    def locked(request: Request) -> Answer | None:
+        is_refused = request.method == "PUT" and "x-amz-checksum-sha256" not in request.headers
+        return error(400, "InvalidRequest", demand) if is_refused else None
+
+    cloud.fault = locked
+    cluster.begin("a")
+    cluster.kill_all()
+    for answer, words in (
+        (error(400, "ExpiredToken"), "credentials have expired"),
+        (error(400, "KMS.DisabledException"), "key in KMS"),
+        (error(403, "InvalidObjectState"), "cold storage"),
+        (error(400, "AuthorizationHeaderMalformed"), "AWS_REGION"),
+        (error(400, "SomethingNew"), "(SomethingNew): look that code up"),
+        ((407, b""), "HTTPS_PROXY"),
+    ):
+        cloud.fault = lambda _, answer=answer: answer  # type: ignore[misc]
+        refused(cluster, cluster.command("list"), words)
+
+
+def undeletable(trial: Trial) -> None:
+    """Deletions are denied with the status 200. That is a finding, which ends when they are allowed."""
+    cluster, cloud = in_cloud(trial)
+    requests: list[Request] = []
+    denial = "<Error><Key>{}</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
+
+    def denied(request: Request) -> Answer | None:
+        requests.append(request)
+        return deletion(request, denial) if request.method == "POST" else None
+
+    cloud.fault = denied
+    (node,) = cluster.begin("a", "--backup-retention", "4s")
+    cluster.wait("a deletion", lambda: cluster.put("next") and any(it.method == "POST" for it in requests), every=0.3)
+    complains(cluster, node, "refuses to delete objects (AccessDenied)")
+    cluster.wait_until_safe()
+    cloud.fault = lambda _: None
+    cluster.wait("old objects to go", lambda: cluster.put("next") and cluster.spans()[0].first > 1, every=0.5)
+    cluster.wait_for_no_finding()
+
+
+def hiccups(trial: Trial) -> None:
+    """A restore outlasts a bucket that fails one request in ten, fails all for a while, and never answers one."""
+    cluster, cloud = in_cloud(trial)
+    cluster.begin("a")
+    for number in range(4):
+        cluster.put(f"key {number}")
+        last = cluster.wait_until_safe()
+    cluster.kill_all()
+    reads: list[float] = []
+
+    def flaky(request: Request) -> Answer | None:
+        if "/bases/" in request.name:
+            reads.append(time.monotonic())
+            if len(reads) == 1:
+                time.sleep(12)
+            if len(reads) > 1 and time.monotonic() < reads[1] + 3:
+                return error(503, "SlowDown")
+        return error(500, "InternalError") if request.name and trial.chance.random() < 0.1 else None
+
+    cloud.fault = flaky
+    if (found := restored_revision(cluster)) != last:
+        raise Failure(f"the revision {found} was restored instead of {last}")

@@ -1,0 +1,89 @@
+"""Trials in which two clusters meet in one backup, or one follows another."""
+
+import json
+import shutil
+
+from backed import BackedCluster, peer_url, succeed
+from history import current_revision
+from processes import Failure
+from trial import Trial, check_text, complains, refused, restore_refused
+
+BILLION = 1_000_000_000
+
+
+def staging(trial: Trial) -> None:
+    """A second cluster with the same settings and a short retention restores itself beside an idle one."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    (node,) = cluster.begin("a", "--backup-auto-restore", *trial.quick_heartbeats())
+    cluster.put("production")
+    cluster.wait_until_safe()
+    before = cluster.store.contents()
+    copy = trial.cluster(cluster.store)
+    copy.is_managed, copy.flags = True, ["--backup-auto-restore", "--backup-retention", "2s"]
+    copy.write_file([copy.add("a")])
+    copy.start_all()
+    copy.settle()
+    complains(copy, copy.listed[0], "a folder of its own")
+    cluster.put("later")
+    last = cluster.wait_until_safe()
+    if [span.last for span in cluster.spans()] != [last] or before.items() - cluster.store.contents().items():
+        raise Failure(f"the copy has changed the backup: {cluster.spans()}")
+    if finding := cluster.finding(node, "backup_shared"):
+        raise Failure(f"the original has a finding: {finding}")
+
+
+def two_histories(trial: Trial) -> None:
+    """A cluster returns after a restored one has taken its place. Both keep their backups, and a restore asks."""
+    old = trial.cluster()
+    (node,) = old.begin("a", *trial.quick_heartbeats())
+    revision = old.put("old")
+    old.wait_until_safe()
+    old.kill_all()
+    new = trial.cluster(old.store)
+    new.write_file([new.add("a")])
+    restore(new)
+    new.put("new")
+    new.wait_until_safe(lineage=2)
+    old.start_all()
+    old.put("old again")
+    old.wait_until_safe(lineage=3)
+    new.put("new again")
+    for cluster in (old, new):
+        check_text(cluster, cluster.wait_for_finding(cluster.listed[0], "backup_shared"), "another cluster")
+    restore_refused(old, [], "more than one history", "lineage 2", "lineage 3", "--lineage")
+    refused(old, old.command("verify"), "more than one cluster")
+    for lineage, last in ((3, revision + 1), (2, revision + 2)):
+        flags = ["--lineage", str(lineage), "--file", str(trial.folder / "state.db"), "--output", "json"]
+        if (found := json.loads(old.backup("restore", *flags))["revision"]) != last:
+            raise Failure(f"the lineage {lineage} ends at {found} instead of {last}")
+
+    new.kill_all()
+    for name in old.store.names():
+        if name.startswith("lineage-000002/"):
+            old.store.delete(name)
+    old.wait("the finding to end", lambda: old.put("alone") and not old.finding(node, "backup_shared"), every=1)
+    old.backup("verify")
+
+
+def back_twice(trial: Trial) -> None:
+    """A cluster goes back to the same revision twice, and its revision rises both times."""
+    cluster = trial.cluster()
+    (node,) = cluster.begin("a", *trial.quick_heartbeats())
+    early = cluster.put("early")
+    for lineage in (1, 2):
+        cluster.put("mistake")
+        seen = cluster.wait_until_safe(lineage)
+        node.kill()
+        shutil.rmtree(node.data)
+        restore(cluster, "--revision", str(early), "--bump-revision", str(BILLION), "--mark-compacted")
+        if (found := current_revision(cluster, node)) != early + lineage * BILLION:
+            raise Failure(f"clients have seen the revision {seen}, and the restore has {found}")
+
+
+def restore(cluster: BackedCluster, *flags: str) -> None:
+    (node,) = cluster.listed
+    member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
+    succeed(cluster.command("restore", *flags, *member), cluster.store.environment)
+    cluster.start(node)
+    cluster.settle()
