@@ -363,7 +363,8 @@ impl Archive {
                 .iter()
                 .rfind(|point| point.index <= state.last().index);
             state.point = applied.copied().unwrap_or(state.point);
-            until = until.max(state.point.time);
+            // A member that was behind may have saved the base long after its entries.
+            until = applied.map_or(until, |point| point.time);
             if let Some(&after) = object.points.get(early) {
                 if after
                     .vague_since

@@ -41,8 +41,9 @@ pub struct Shipper {
     written: Duration,
     /// The lineage in which it has found other entries than in the log. A compaction must not lift that refusal.
     diverged: Option<Lineage>,
-    /// The end of a lineage that it wants to replace, and the time at which it has first seen that end.
-    watched: Option<((Lineage, u64), Duration)>,
+    /// The end of a lineage that it wants to replace, and the time of the step after the one that has first seen that
+    /// end. The time of that step itself may be long before its look.
+    watched: Option<((Lineage, u64), Option<Duration>)>,
     /// The number of refusals since it last had a head. `None` if it has had none in this term.
     refusals: Option<u32>,
 }
@@ -296,10 +297,12 @@ impl Shipper {
         object: &LogObject,
         source: &Source<'_>,
     ) -> Result<(), ArchiveError> {
-        self.watched.take_if(|(watched, _)| *watched != end);
-        let (_, since) = *self.watched.get_or_insert((end, source.now));
+        let seen = self.watched.filter(|(watched, _)| *watched == end);
+        let since = seen.map(|(_, since)| since.unwrap_or(source.now));
+        self.watched = Some((end, since));
         let lease = object.lease.unwrap_or(self.policy.lease());
-        (source.now.saturating_sub(since) >= lease)
+        since
+            .is_some_and(|since| source.now.saturating_sub(since) >= lease)
             .then_some(())
             .ok_or(ArchiveError::Waiting(lease.as_secs()))
     }

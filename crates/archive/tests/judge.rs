@@ -368,7 +368,7 @@ impl World {
             );
         }
         self.judge_goal(store, &survey, Moment::Latest);
-        self.judge_goal(store, &survey, self.any_moment());
+        (0..3).for_each(|_| self.judge_goal(store, &survey, self.any_moment()));
         survey
     }
 

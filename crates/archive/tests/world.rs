@@ -326,7 +326,9 @@ impl World {
             self.clusters.borrow().len(),
         );
         match self.profile.trouble {
-            Trouble::Strangers if count < 4 => match self.rng.below(5) {
+            Trouble::Strangers if count < 4 => match self.rng.below(8) {
+                // Most wait until there is a backup that can be restored.
+                _ if self.store.lock().finished.is_empty() && self.rng.percent(80) => {}
                 0 => self.begin_empty(self.keys()),
                 1 if self.store.lock().tip().is_some() => self.begin_empty(key("another")),
                 _ => self.begin_successor(),
@@ -365,16 +367,16 @@ impl World {
 
     /// Restores a cluster. The others may be lost, or may go on.
     fn begin_successor(&self) {
-        let mut goal = Goal::from(
-            *self
-                .rng
-                .pick(&[Moment::Latest, Moment::Revision(self.rng.below(40))]),
-        );
-        goal.lineage = Some(self.rng.between(1, 3)).filter(|_| self.rng.percent(30));
+        let mut goal = Goal::from(*self.rng.pick(&[
+            Moment::Latest,
+            Moment::Latest,
+            Moment::Revision(self.rng.below(40)),
+        ]));
+        goal.lineage = Some(self.rng.between(1, 3)).filter(|_| self.rng.percent(15));
         let Ok(restored) = self.calmly(|| self.restore(&self.store, goal)) else {
             return;
         };
-        (0..self.rng.below(2) * 20).for_each(|_| self.event());
+        (0..self.rng.below(3) / 2 * 20).for_each(|_| self.event());
         if self.rng.percent(60) {
             self.living().into_iter().for_each(|cluster| self.lose(cluster));
         }
@@ -384,6 +386,8 @@ impl World {
         let mut cluster = Cluster::new(family, family, self.keys(), first, state);
         cluster.predecessor = restored.predecessor;
         self.begin(cluster);
+        // It waits for a sign of its predecessor.
+        (0..self.rng.below(3)).for_each(|_| self.pass_time());
     }
 
     fn begin(&self, cluster: Cluster) {
