@@ -108,6 +108,7 @@ step_simulator() {
     simulate limping 60
     simulate filling 40
     simulate healing 300
+    simulate backup 100
 }
 
 # The simulator finds a sample of the deliberate bugs.

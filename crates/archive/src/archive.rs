@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_node::managed::Backup;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::Index;
 
@@ -76,6 +77,18 @@ impl Archive {
             }
         }
         Ok(true)
+    }
+
+    /// What a process without data finds here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn look(&self, may_restore: bool) -> Backup {
+        match self.is_empty() {
+            Ok(true) => Backup::Absent,
+            Ok(false) if may_restore => Backup::Restorable,
+            Ok(false) => Backup::Kept,
+            Err(error) => Backup::Unknown(error.to_string()),
+        }
     }
 
     /// All lineages, the oldest first.

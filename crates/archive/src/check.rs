@@ -15,7 +15,7 @@ use crate::upkeep::Policy;
 
 /// The result of a check.
 #[derive(Clone, Debug)]
-pub struct Check {
+pub(crate) struct Check {
     pub(crate) lineage: Lineage,
     /// The times of this check, and of the first one of this leader.
     at: SystemTime,
@@ -40,12 +40,12 @@ impl Check {
         age >= policy.check_every
             || self
                 .last
-                .is_none_or(|last| head.last() > last && age >= WHILE_WRITING)
+                .is_none_or(|last| head.last > last && age >= WHILE_WRITING)
     }
 
     /// True if the entries up to `head` count as safe.
     pub(crate) fn covers(&self, head: &Head, now: SystemTime) -> bool {
-        let is_recent = |last| head.last() <= last || distance(now, self.at) < TRUSTED_FOR;
+        let is_recent = |last| head.last <= last || distance(now, self.at) < TRUSTED_FOR;
         self.lineage == head.lineage && self.base.is_some() && self.last.is_some_and(is_recent)
     }
 
@@ -66,7 +66,7 @@ impl Archive {
     ) -> Result<Option<Check>, ArchiveError> {
         let (lineage, next) = (head.lineage, head.next.object);
         let (lineages, bases) = (self.lineages()?, self.bases(lineage)?);
-        if bases.iter().any(|base| base.is_beyond(head.last(), next)) {
+        if bases.iter().any(|base| base.is_beyond(head.last, next)) {
             return Ok(None);
         }
         let whole = bases.into_iter().filter(|base| base.end().is_ok());
@@ -78,7 +78,7 @@ impl Archive {
         }
         // Heartbeats are not read back, because that would double the requests of an idle cluster.
         let unread = last
-            .filter(|last| Some(head.last()) > last.last)
+            .filter(|last| Some(head.last) > last.last)
             .map_or(next, |last| last.read_back);
         let mut is_sound = self.are_readable(&log, unread.max(from))?;
         if let (None, Some(base)) = (last, &base) {
@@ -106,11 +106,11 @@ impl Archive {
             lineage,
             at: now,
             first: last.map_or(now, |last| last.first),
-            last: Some(head.last()),
+            last: Some(head.last),
             // The last leader's newest objects wait for the second check, because nothing is safe before the first.
             read_back: match last {
                 None => next.saturating_sub(INHERITED),
-                Some(last) if last.last == Some(head.last()) => {
+                Some(last) if last.last == Some(head.last) => {
                     last.read_back.max(next.saturating_sub(INHERITED))
                 }
                 Some(_) => next,

@@ -20,9 +20,10 @@
 //! - Each object has a checksum that covers its name. No content of an object can make this crate panic.
 //! - A restore gives the state that was asked for, or an error.
 //!
-//! Reading order: `shipper` writes the log, and `upkeep` the bases, which it also expires. `check` looks whether both are
-//! still there, `tracker` says what is safe, and `timeline` dates the entries. `replay` restores the lineage that
-//! `history` finds, and `survey` lists and verifies. Below them are `archive`, `names`, `objects`, `envelope` and `keys`.
+//! Reading order: `archiver` is one member's part, whose `loops` run the rest. `shipper` writes the log, `upkeep` the bases,
+//! and `expiry` deletes old ones. `check` looks whether both are still there, `tracker` says what is safe, and `timeline`
+//! dates the entries. `replay` restores the lineage that `history` finds, and `survey` lists and verifies. Below them are
+//! `archive`, `names`, `objects`, `envelope` and `keys`.
 //! `docs/internals/formats/archive.md` describes the formats.
 //!
 //! Left out: threads, clocks and the protocols of the clouds. This crate is a part of `quorate`. What that crate does not
@@ -31,14 +32,17 @@
 #![forbid(unsafe_code)]
 
 mod archive;
+mod archiver;
 mod bucket;
 mod check;
 mod envelope;
 mod error;
+mod expiry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
 mod keys;
+mod loops;
 mod names;
 mod objects;
 mod replay;
@@ -49,14 +53,12 @@ mod tracker;
 mod upkeep;
 
 pub use archive::{Archive, Progress, Watch};
+pub use archiver::{Archiver, Hurry, Setup};
 pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
-pub use check::Check;
 pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};
-pub use objects::{Point, Writer, rfc3339};
+pub use loops::{SaveLoop, ShipLoop, UpkeepLoop};
+pub use objects::{Point, rfc3339};
 pub use replay::{Goal, Moment, Replayed, Workspace};
-pub use shipper::{Head, Shipment, Shipper, Source};
 pub use survey::{Loss, Span, Survey};
-pub use timeline::Timeline;
-pub use tracker::{Task, Tracker};
-pub use upkeep::{Member, Policy, Snapshot, Upkeep, Work};
+pub use upkeep::Policy;

@@ -29,12 +29,12 @@ pub struct Point {
 
 /// The member that has written an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Writer {
+pub(crate) struct Writer {
     /// The id of its cluster.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// The random names of the members' data directories, as far as it knows them. They tell apart two clusters whose
     /// settings give them the same id.
-    pub directories: Vec<Incarnation>,
+    pub(crate) directories: Vec<Incarnation>,
 }
 
 /// An object of the log. The first one of a lineage has no entries, nor has a heartbeat, nor the one that closes it.

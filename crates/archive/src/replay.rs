@@ -13,12 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Respond};
+use quorate_node::Machine;
+use quorate_node::apply::ApplyFailure;
+use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
-use quorate_node::{Machine, SnapshotPolicy};
-use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
-use quorate_segments::Segments;
+use quorate_raft::{Entry, EntryId, Payload};
 use quorate_wal::Disk;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
@@ -64,12 +64,10 @@ pub trait Workspace<M> {
 
 /// A restored state.
 pub struct Replayed<M: Machine> {
-    applier: Applier<M, Nobody>,
-    snapshots: Snapshots,
+    /// The machine with the state.
+    pub replay: Replay<M>,
     /// The last point that is known up to the state. It is the state's own if a time was asked for.
     pub point: Point,
-    /// The members at that time.
-    pub members: Arc<Configuration>,
     /// The id of the cluster that has written it.
     pub cluster: u64,
     /// The number of its lineage.
@@ -245,30 +243,22 @@ impl Archive {
         disk.create_dir(Path::new(SNAPSHOTS_DIR))
             .map_err(ArchiveError::local)?;
         let snapshots = Snapshots::of(disk);
-        let nothing = SnapshotMeta {
-            id: EntryId::ZERO,
-            configuration: Arc::new(Configuration::unknown()),
-        };
-        let applier = Applier::new(machine, snapshots.clone(), &nothing, SnapshotPolicy::default());
-        let mut state = Replayed {
-            applier: applier.map_err(ArchiveError::local)?,
-            snapshots,
+        let mut nothing = end.meta.clone();
+        nothing.id = EntryId::ZERO;
+        let mut replay =
+            Replay::of_snapshot(machine, snapshots.clone(), &nothing).map_err(ArchiveError::local)?;
+        self.receive(base, &end, &snapshots, meter)?;
+        replay.restore(end.meta).map_err(ArchiveError::local)?;
+        Ok(Replayed {
+            replay,
             point: base.name.point,
-            members: Arc::clone(&end.meta.configuration),
             cluster: end.cluster.0,
             lineage: base.name.lineage.0,
             later_lineages: 0,
             skips_writes: false,
             predecessor: None,
             highest_revision: 0,
-        };
-        self.receive(base, &end, &state.snapshots, meter)?;
-        let task = ApplyTask::<Nobody, _> {
-            restore: Some(end.meta),
-            ..ApplyTask::default()
-        };
-        state.applier.process(task).map_err(ArchiveError::local)?;
-        Ok(state)
+        })
     }
 
     /// Stores a base as a snapshot.
@@ -404,25 +394,19 @@ fn rest_after(mut object: LogObject, last: EntryId) -> Option<LogObject> {
 impl<M: Machine> Replayed<M> {
     /// The machine with the state.
     pub fn machine(&mut self) -> &mut M {
-        self.applier.machine_mut()
-    }
-
-    /// The machine's segments, if it has any.
-    #[must_use]
-    pub fn segments(&self) -> Option<Segments> {
-        self.snapshots.records().map(|records| records.segments())
+        self.replay.machine_mut()
     }
 
     /// The last entry in the state.
     #[must_use]
     pub fn last(&self) -> EntryId {
-        self.applier.applied()
+        self.replay.last()
     }
 
     /// The revision of the state.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.applier.machine().archived_revision(self.last().index)
+        self.replay.machine().archived_revision(self.last().index)
     }
 
     /// Refuses a time before the vague point `after`, if there are writes among the `waiting` entries up to that point.
@@ -449,13 +433,7 @@ impl<M: Machine> Replayed<M> {
             if self.has_reached(moment) {
                 break;
             }
-            if let Payload::Configuration(members) = &entry.payload {
-                self.members = Arc::clone(members);
-            }
-            self.applier.process(ApplyTask::<Nobody, _> {
-                entries: vec![entry],
-                ..ApplyTask::default()
-            })?;
+            self.replay.apply(entry)?;
         }
         Ok(())
     }
@@ -467,13 +445,6 @@ impl<M: Machine> fmt::Debug for Replayed<M> {
             .field("point", &self.point)
             .finish_non_exhaustive()
     }
-}
-
-/// Stands for the callers of a machine that has none.
-struct Nobody;
-
-impl<T> Respond<T> for Nobody {
-    fn respond(self, _value: T) {}
 }
 
 /// The time for which a state that is restored by its time may lack writes.

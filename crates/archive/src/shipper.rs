@@ -28,12 +28,12 @@ use crate::archive::{Archive, Tip};
 use crate::bucket::{Creation, Object};
 use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
-use crate::objects::{COMPARED, LogObject, Point, Recent, Writer};
-use crate::upkeep::Policy;
+use crate::objects::{COMPARED, LogObject, Point, Recent, Writer, millis_of};
+use crate::upkeep::{LONGEST_BEAT, Policy};
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
-pub struct Shipper {
+pub(crate) struct Shipper {
     archive: Archive,
     policy: Policy,
     head: Option<Head>,
@@ -50,11 +50,12 @@ pub struct Shipper {
 
 /// The end of the lineage that a shipper continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub(crate) struct Head {
     pub(crate) lineage: Lineage,
     pub(crate) next: Cursor,
-    last: Index,
-    reached: Point,
+    /// The index of its last entry, and its last point.
+    pub(crate) last: Index,
+    pub(crate) reached: Point,
     recent: Recent,
     as_of: SystemTime,
     highest_before: u64,
@@ -65,21 +66,21 @@ pub struct Head {
 
 /// What a member has to ship.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
+pub(crate) struct Source<'a> {
     /// The member.
-    pub writer: &'a Writer,
+    pub(crate) writer: &'a Writer,
     /// The cluster that the member's data was restored from.
-    pub predecessor: Option<Predecessor>,
+    pub(crate) predecessor: Option<Predecessor>,
     /// Its log.
-    pub log: &'a LogReader,
+    pub(crate) log: &'a LogReader,
     /// The index up to which the entries on its disk are committed.
-    pub stored: Index,
-    /// The points of its [`Timeline`](crate::Timeline), and then its present state.
-    pub points: &'a [Point],
+    pub(crate) stored: Index,
+    /// The points of its [`Timeline`](crate::timeline::Timeline), and then its present state.
+    pub(crate) points: &'a [Point],
     /// True if the cluster has had a backup at this URL.
-    pub had_backup: bool,
+    pub(crate) had_backup: bool,
     /// A monotonic time.
-    pub now: Duration,
+    pub(crate) now: Duration,
 }
 
 /// How a member's log compares with the end of a lineage of its cluster.
@@ -93,7 +94,7 @@ enum Comparison {
 
 /// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shipment {
+pub(crate) enum Shipment {
     /// There was nothing to ship.
     Nothing,
     /// All entries up to the last point were shipped.
@@ -103,24 +104,6 @@ pub enum Shipment {
 }
 
 impl Head {
-    /// The number of the lineage.
-    #[must_use]
-    pub fn lineage(&self) -> u64 {
-        self.lineage.0
-    }
-
-    /// The last point in it.
-    #[must_use]
-    pub fn reached(&self) -> Point {
-        self.reached
-    }
-
-    /// The index of the last entry in it.
-    #[must_use]
-    pub fn last(&self) -> Index {
-        self.last
-    }
-
     fn after(lineage: Lineage, number: u64, object: &LogObject) -> Self {
         Self {
             lineage,
@@ -139,10 +122,25 @@ impl Head {
     }
 }
 
+impl Archive {
+    /// True if the object that `head` was made from is still there. Another cluster's backup may have taken its place.
+    pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
+        let name = head.lineage.log_object(head.next.object - 1);
+        let is_same = |it: LogObject| {
+            (it.last(), it.recent, millis_of(it.as_of)) == (head.last, head.recent, millis_of(head.as_of))
+        };
+        Ok(self
+            .log_object(&Object {
+                name,
+                bytes: READ_BYTES,
+            })?
+            .is_ok_and(is_same))
+    }
+}
+
 impl Shipper {
     /// A shipper that knows nothing of the bucket yet.
-    #[must_use]
-    pub fn new(archive: Archive, policy: Policy) -> Self {
+    pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
             policy,
@@ -155,38 +153,33 @@ impl Shipper {
     }
 
     /// The index after which a member should keep its log, if the lineage ends at `shipped`.
-    #[must_use]
-    pub fn needs_after(shipped: Index) -> Index {
+    pub(crate) fn needs_after(shipped: Index) -> Index {
         Index(shipped.0.saturating_sub(COMPARED as u64))
     }
 
     /// The end of the lineage, while it is known.
-    #[must_use]
-    pub fn head(&self) -> Option<Head> {
+    pub(crate) fn head(&self) -> Option<Head> {
         self.head
     }
 
     /// Makes the next step look at the bucket first, because others may have changed it.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.head = None;
     }
 
     /// Begins the work of a new term.
-    pub fn lead(&mut self) {
+    pub(crate) fn lead(&mut self) {
         (self.head, self.refusals) = (None, None);
     }
 
     /// True if the lineage has the entries up to `applied`, and no heartbeat is due.
-    #[must_use]
-    pub fn is_idle(&self, applied: Index, now: Duration) -> bool {
+    pub(crate) fn is_idle(&self, applied: Index, now: Duration) -> bool {
         self.head.is_some_and(|head| head.last >= applied) && now < self.written + self.policy.beat_every
     }
 
     /// Finds the end of the lineage, or writes one object.
-    ///
-    /// # Errors
-    /// If the bucket fails, or this cluster must not write to it. The next step begins anew.
-    pub fn step(&mut self, source: &Source<'_>) -> Result<Shipment, ArchiveError> {
+    /// After an error the next step begins anew.
+    pub(crate) fn step(&mut self, source: &Source<'_>) -> Result<Shipment, ArchiveError> {
         let stored = source.points.iter().rfind(|point| point.index <= source.stored);
         let is_due = |goal: &&Point| goal.index > Index::ZERO && !self.is_idle(goal.index, source.now);
         let Some(&goal) = stored.filter(is_due) else {
@@ -374,12 +367,9 @@ impl Shipper {
 
     /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.
     fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
-        // Another cluster's backup may have taken the place of this one, by a mount or after a deletion. A bucket is
-        // asked only before the first write after a pause, because each request costs money.
-        let is_resumed = goal.index > head.last && source.now >= self.written + PAUSE;
-        if (self.archive.bucket.is_file_system() || is_resumed)
-            && !self.is_still_there(&head, source.writer)?
-        {
+        // Only the rare heartbeats to a bucket do not look first, because that would double the cost of an idle cluster.
+        let is_rare = goal.index <= head.last && self.policy.beat_every >= LONGEST_BEAT;
+        if (self.archive.bucket.is_file_system() || !is_rare) && !self.archive.has_head(&head)? {
             return Ok(None);
         }
         let (mut entries, mut last, mut bytes) = (Vec::new(), head.last, 0);
@@ -421,15 +411,6 @@ impl Shipper {
             inherited_lease: head.inherited_lease,
             ..next
         }))
-    }
-
-    fn is_still_there(&self, head: &Head, writer: &Writer) -> Result<bool, ArchiveError> {
-        let name = head.lineage.log_object(head.next.object - 1);
-        let last = self.archive.log_object(&Object {
-            name,
-            bytes: self.policy.object_bytes,
-        })?;
-        Ok(last.is_ok_and(|last| last.writer.is_related_to(writer) && last.last() == head.last))
     }
 
     fn create(
@@ -491,5 +472,3 @@ fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Ve
 const READ_BYTES: u64 = 1 << 20;
 /// The number of refused steps that a leader may make after it was replaced. With their pauses they take 15 seconds.
 const STALE_STEPS: u32 = 7;
-/// More than the time between two objects of a cluster that is written to.
-const PAUSE: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use crate::objects::{Point, distance, millis_of, time_at};
 
 /// The points after the last safe entry.
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     points: VecDeque<Point>,
     /// True if the member had all committed entries at the last call of [`Self::note`].
     was_current: bool,
@@ -30,7 +30,7 @@ pub struct Timeline {
 
 impl Timeline {
     /// Notes the present state. `committed` is what the cluster has committed, if the member knows that.
-    pub fn note(&mut self, mut point: Point, committed: Option<Index>) {
+    pub(crate) fn note(&mut self, mut point: Point, committed: Option<Index>) {
         let is_current = committed.is_some_and(|committed| point.index >= committed);
         point.vague_since = self.vague_since();
         self.was_current = is_current;
@@ -52,7 +52,7 @@ impl Timeline {
     }
 
     /// Notes that the state after `index` can be restored from the backup.
-    pub fn note_safe(&mut self, index: Index, now: SystemTime) {
+    pub(crate) fn note_safe(&mut self, index: Index, now: SystemTime) {
         self.safe = self.safe.max(index);
         if index > Index::ZERO && index >= self.dropped {
             (self.dropped, self.lacks_from) = (index, None);
@@ -70,27 +70,24 @@ impl Timeline {
     }
 
     /// The highest index that is known to be safe.
-    #[must_use]
-    pub fn safe(&self) -> Index {
+    pub(crate) fn safe(&self) -> Index {
         self.safe
     }
 
     /// True if any write has ever been safe.
-    #[must_use]
-    pub fn had_backup(&self) -> bool {
+    pub(crate) fn had_backup(&self) -> bool {
         self.began.is_some()
     }
 
     /// The age of the oldest write that is not safe, or zero.
-    #[must_use]
-    pub fn lag(&self, now: SystemTime) -> Duration {
-        let oldest = self.lacks_from.or(self.points.front().map(|point| point.time));
+    pub(crate) fn lag(&self, now: SystemTime) -> Duration {
+        let first = self.points.front().map(|point| point.time);
+        let oldest = self.lacks_from.into_iter().chain(first).min();
         oldest.map_or(Duration::ZERO, |oldest| distance(now, oldest))
     }
 
     /// The points for a shipper whose lineage is dated up to `dated`: those that are not safe, and the present one.
-    #[must_use]
-    pub fn points(&self, dated: Option<Index>, present: Point) -> Vec<Point> {
+    pub(crate) fn points(&self, dated: Option<Index>, present: Point) -> Vec<Point> {
         let vague_since = self.vague_since();
         let mut points = Vec::from_iter(self.points.iter().copied().chain([Point {
             vague_since,
@@ -107,8 +104,7 @@ impl Timeline {
     }
 
     /// What the data directory keeps of it, for the backup whose URL has the checksum `place`.
-    #[must_use]
-    pub fn save(&self, place: u32) -> Archived {
+    pub(crate) fn save(&self, place: u32) -> Archived {
         let point = |it: &Point| {
             [
                 it.index.0,

@@ -19,11 +19,11 @@ use crate::timeline::Timeline;
 
 /// One member's knowledge of the backup.
 #[derive(Debug)]
-pub struct Tracker {
+pub(crate) struct Tracker {
     /// The writes that are not safe.
-    pub timeline: Timeline,
+    pub(crate) timeline: Timeline,
     /// The cluster whose place this one may take. After a restore only one member may have that in its directory.
-    pub predecessor: Option<Predecessor>,
+    pub(crate) predecessor: Option<Predecessor>,
     url: String,
     leading: Option<Leading>,
     /// The last time at which this member has found that the backup lacks a part of the history.
@@ -42,7 +42,7 @@ struct Leading {
 
 /// The kinds of a leader's steps. Each fails and recovers by itself.
 #[derive(Clone, Debug)]
-pub enum Task {
+pub(crate) enum Task {
     /// A step of the shipper, with its head afterwards.
     Ship(Option<Head>),
     /// A check of the upkeep, with what that knows afterwards.
@@ -53,8 +53,7 @@ pub enum Task {
 
 impl Tracker {
     /// The tracker of a member that does not lead.
-    #[must_use]
-    pub fn new(url: String, timeline: Timeline, predecessor: Option<Predecessor>) -> Self {
+    pub(crate) fn new(url: String, timeline: Timeline, predecessor: Option<Predecessor>) -> Self {
         Self {
             timeline,
             predecessor,
@@ -65,13 +64,12 @@ impl Tracker {
     }
 
     /// The number by which members tell whether they have the same URL.
-    #[must_use]
-    pub fn place(url: &str) -> u32 {
+    pub(crate) fn place(url: &str) -> u32 {
         crc32c::crc32c(url.trim_end_matches('/').as_bytes())
     }
 
     /// Begins the work as the leader of a term, or ends it.
-    pub fn lead(&mut self, term: Option<Term>) {
+    pub(crate) fn lead(&mut self, term: Option<Term>) {
         if self.term() != term {
             self.leading = term.map(|term| Leading {
                 term,
@@ -83,26 +81,22 @@ impl Tracker {
     }
 
     /// The term in which this member leads.
-    #[must_use]
-    pub fn term(&self) -> Option<Term> {
+    pub(crate) fn term(&self) -> Option<Term> {
         self.leading.as_ref().map(|leading| leading.term)
     }
 
     /// The end of the lineage that this member writes. The shipper must forget its own if this is `None`.
-    #[must_use]
-    pub fn head(&self) -> Option<Head> {
+    pub(crate) fn head(&self) -> Option<Head> {
         self.leading.as_ref()?.head
     }
 
     /// The index after which this member should keep its log.
-    #[must_use]
-    pub fn needs_after(&self) -> Index {
-        Shipper::needs_after(self.head().map_or(self.timeline.safe(), |head| head.last()))
+    pub(crate) fn needs_after(&self) -> Index {
+        Shipper::needs_after(self.head().map_or(self.timeline.safe(), |head| head.last))
     }
 
     /// True if this member can be expected to make more writes safe within moments.
-    #[must_use]
-    pub fn is_shipping(&self, now: SystemTime) -> bool {
+    pub(crate) fn is_shipping(&self, now: SystemTime) -> bool {
         let leading = self.leading.as_ref().filter(|_| self.timeline.lag(now) < LATE);
         leading.is_some_and(|leading| {
             let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
@@ -111,7 +105,7 @@ impl Tracker {
     }
 
     /// Records the outcome of a step in `term`, unless that is over.
-    pub fn record(&mut self, term: Term, task: Task, error: Option<ArchiveError>, now: SystemTime) {
+    pub(crate) fn record(&mut self, term: Term, task: Task, error: Option<ArchiveError>, now: SystemTime) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else {
             return;
         };
@@ -140,9 +134,7 @@ impl Tracker {
         let since = leading.errors[number].take().map_or(now, |(_, since)| since);
         leading.errors[number] = error.map(|error| (error, since));
         match (&leading.check, leading.head) {
-            (Some(check), Some(head)) if check.covers(&head, now) => {
-                self.timeline.note_safe(head.last(), now)
-            }
+            (Some(check), Some(head)) if check.covers(&head, now) => self.timeline.note_safe(head.last, now),
             (Some(check), _) if check.base.is_none() => {
                 self.timeline.note_limit(check.limit);
                 self.gap = self.timeline.had_backup().then_some(now);
@@ -152,8 +144,7 @@ impl Tracker {
     }
 
     /// What this member tells the others.
-    #[must_use]
-    pub fn report(&self, now: SystemTime) -> BackupReport {
+    pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
         BackupReport {
             place: Some(Self::place(&self.url)),
             lag: self.timeline.lag(now),
@@ -162,7 +153,12 @@ impl Tracker {
     }
 
     /// Takes what the members report, adds the lag to their verdict, and returns this member's findings.
-    pub fn tick(&mut self, verdict: &mut Verdict, leader: Option<NodeId>, now: SystemTime) -> Vec<Finding> {
+    pub(crate) fn tick(
+        &mut self,
+        verdict: &mut Verdict,
+        leader: Option<NodeId>,
+        now: SystemTime,
+    ) -> Vec<Finding> {
         let (place, mut lag) = (Self::place(&self.url), Duration::ZERO);
         let others = verdict.members.iter().filter(|(node, _)| **node != verdict.node);
         for (node, member) in others.filter(|(_, it)| it.backup.place.is_none_or(|its| its == place)) {

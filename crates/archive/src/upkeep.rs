@@ -1,4 +1,4 @@
-//! The slow work beside the [`Shipper`](crate::Shipper): writes bases, and deletes what has expired. `check` has the
+//! The slow work beside the [`Shipper`](crate::shipper::Shipper): writes bases, and deletes what has expired. `check` has the
 //! rest of it.
 //!
 //! - A base is due if the lineage has none from which the log leads to its end, if the log since the last one is large,
@@ -19,10 +19,10 @@ use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::Outgoing;
 use quorate_raft::{Index, SnapshotMeta};
 
-use crate::archive::{Archive, Base, Tip};
+use crate::archive::{Archive, Base};
 use crate::check::Check;
 use crate::error::{ArchiveError, or_damage};
-use crate::names::{BaseName, Cursor, Lineage, NUMBER_LIMIT, Piece};
+use crate::names::{BaseName, Cursor, Piece};
 use crate::objects::{Answer, BaseEnd, Part, Point, distance};
 use crate::shipper::Head;
 
@@ -41,37 +41,28 @@ pub struct Policy {
     pub beat_every: Duration,
 }
 
-/// What the upkeep needs of the member that runs it.
-pub trait Member {
-    /// Returns a snapshot that reaches `index`. If there is none, it begins to save one.
-    ///
-    /// # Errors
-    /// If its disk fails.
-    fn snapshot(&mut self, index: Index) -> Result<Option<Snapshot>, ArchiveError>;
-
-    /// True if its disk is short of space. A snapshot keeps files that it would delete otherwise.
-    fn is_short_of_space(&self) -> bool;
-}
+/// Returns a snapshot that reaches an index. If there is none, it begins to save one.
+pub(crate) type Snapshots<'a> = dyn FnMut(Index) -> Result<Option<Snapshot>, ArchiveError> + 'a;
 
 /// A snapshot that is to become a base.
 #[derive(Debug)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The id of the cluster.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// The kind of the machine.
-    pub kind: Option<String>,
+    pub(crate) kind: Option<String>,
     /// Its header.
-    pub meta: SnapshotMeta,
+    pub(crate) meta: SnapshotMeta,
     /// Its state.
-    pub point: Point,
+    pub(crate) point: Point,
     /// Its files.
-    pub files: Outgoing,
+    pub(crate) files: Outgoing,
     /// A random number.
-    pub id: u64,
+    pub(crate) id: u64,
 }
 
 /// The keeper of the bases of one member's lineage.
-pub struct Upkeep {
+pub(crate) struct Upkeep {
     archive: Archive,
     policy: Policy,
     check: Option<Check>,
@@ -91,7 +82,7 @@ struct Failure {
 
 /// The outcome of a step of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub(crate) enum Work {
     /// The next step can follow at once.
     More,
     /// Nothing is due, or the job waits for a snapshot or for the log.
@@ -125,7 +116,7 @@ impl Policy {
             object_bytes: 4 << 20,
             base_after_bytes: 256 << 20,
             check_every: Duration::from_secs(3600).min(retention / 2),
-            beat_every: (retention / 10).clamp(Duration::from_secs(2), Duration::from_secs(40)),
+            beat_every: (retention / 10).clamp(Duration::from_secs(2), LONGEST_BEAT),
         }
     }
 
@@ -142,8 +133,7 @@ impl Policy {
 
 impl Upkeep {
     /// An upkeep that knows nothing of the bucket yet.
-    #[must_use]
-    pub fn new(archive: Archive, policy: Policy) -> Self {
+    pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
             policy,
@@ -155,21 +145,17 @@ impl Upkeep {
     }
 
     /// What is known of the bucket.
-    #[must_use]
-    pub fn last_check(&self) -> Option<Check> {
+    pub(crate) fn last_check(&self) -> Option<Check> {
         self.check.clone()
     }
 
     /// Gives up the present job, and makes the next check begin anew, because others may have changed the bucket.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         (self.check, self.job, self.tidied, self.failure) = (None, None, None, None);
     }
 
     /// Checks the bucket, if that is due. It forgets everything if `head` is no longer the end of its lineage.
-    ///
-    /// # Errors
-    /// If the bucket fails.
-    pub fn check(&mut self, head: &Head, now: SystemTime) -> Result<(), ArchiveError> {
+    pub(crate) fn check(&mut self, head: &Head, now: SystemTime) -> Result<(), ArchiveError> {
         if self
             .check
             .as_ref()
@@ -191,24 +177,22 @@ impl Upkeep {
     }
 
     /// The reason why the work does not get on.
-    #[must_use]
-    pub fn error(&self) -> Option<ArchiveError> {
+    pub(crate) fn error(&self) -> Option<ArchiveError> {
         self.failure.as_ref().map(|failure| failure.error.clone())
     }
 
-    /// Gives up a slow base if the member needs the space. It must be called also while the lineage is out of reach.
-    pub fn spare_disk(&mut self, now: SystemTime, member: &dyn Member) {
+    /// Gives up a slow base for a disk that is short of space, because a snapshot keeps files from being deleted.
+    pub(crate) fn spare_disk(&mut self, now: SystemTime) {
         let is_slow = |(job, begun): &mut (Job, _)| {
             matches!(job, Job::Write { .. }) && distance(now, *begun) > SNAPSHOT_TIMEOUT
         };
-        if member.is_short_of_space() && self.job.take_if(is_slow).is_some() {
+        if self.job.take_if(is_slow).is_some() {
             self.fail(ArchiveError::local(SCARCE), now);
         }
     }
 
     /// Does one step of work, if any is due. After a failure it pauses, twice as long each time.
-    pub fn work(&mut self, head: &Head, now: SystemTime, member: &mut dyn Member) -> Work {
-        self.spare_disk(now, member);
+    pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
         let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
         if let Some(failure) = &mut self.failure {
             // Without a base no write is safe. But a job that begins anew may move a whole base again.
@@ -219,7 +203,7 @@ impl Upkeep {
                 return Work::Pause;
             }
         }
-        match self.step(head, now, member) {
+        match self.step(head, now, snapshots) {
             Ok(work) => {
                 // A step that succeeds ends an error of the bucket. Any other may come again later in the job.
                 let is_done = self.job.is_none();
@@ -242,7 +226,12 @@ impl Upkeep {
         self.failure = Some(Failure { error, at, pause });
     }
 
-    fn step(&mut self, head: &Head, now: SystemTime, member: &mut dyn Member) -> Result<Work, ArchiveError> {
+    fn step(
+        &mut self,
+        head: &Head,
+        now: SystemTime,
+        snapshots: &mut Snapshots<'_>,
+    ) -> Result<Work, ArchiveError> {
         let Some(check) = self.check.as_ref().filter(|check| check.lineage == head.lineage) else {
             return Ok(Work::Pause);
         };
@@ -252,7 +241,9 @@ impl Upkeep {
             && self
                 .tidied
                 .is_none_or(|at| distance(now, at) >= self.policy.check_every);
-        // A deletion that fails again and again must not keep a base from being written.
+        // Bases that are due one after the other must not keep old ones from expiring, nor a deletion that fails again and
+        // again a base from being written.
+        let is_due = is_due && (!may_expire || check.base.is_none() || self.failure.is_some());
         self.job
             .take_if(|(job, _)| is_due && matches!(job, Job::Expire { .. }));
         let Some((mut job, begun)) = self.job.take() else {
@@ -265,7 +256,7 @@ impl Upkeep {
         if matches!(job, Job::Save(_)) && distance(now, begun) > SNAPSHOT_TIMEOUT {
             return Err(ArchiveError::local(NO_SNAPSHOT));
         }
-        let outcome = self.advance(&mut job, head, member);
+        let outcome = self.advance(&mut job, head, snapshots);
         if matches!(outcome, Ok(Some(_)) | Err(ArchiveError::Bucket(_))) {
             self.job = Some((job, begun));
         }
@@ -275,7 +266,7 @@ impl Upkeep {
     fn is_base_due(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
         check.base.is_none_or(|(base, bytes)| {
             let is_old =
-                distance(now, base.point.time) >= self.policy.base_every() && head.last() > base.point.index;
+                distance(now, base.point.time) >= self.policy.base_every() && head.last > base.point.index;
             let since = head.next.bytes.saturating_sub(base.log.bytes);
             // Each check lists these objects, and a restore reads them.
             let objects = head.next.object.saturating_sub(base.log.object);
@@ -290,10 +281,10 @@ impl Upkeep {
         &mut self,
         job: &mut Job,
         head: &Head,
-        member: &mut dyn Member,
+        snapshots: &mut Snapshots<'_>,
     ) -> Result<Option<Work>, ArchiveError> {
         match job {
-            Job::Save(head) => match member.snapshot(head.last())? {
+            Job::Save(head) => match snapshots(head.last)? {
                 Some(snapshot) => *job = self.begin_writing(head, snapshot),
                 None => return Ok(Some(Work::Pause)),
             },
@@ -317,9 +308,9 @@ impl Upkeep {
             }
             Job::Finish { base, end, read } => match self.read_part(base, read)? {
                 true => {}
-                false if base.name.point.index > head.last() => return Ok(Some(Work::Pause)),
+                false if base.name.point.index > head.last => return Ok(Some(Work::Pause)),
                 false => {
-                    let (base, bytes) = self.finish_base(base.clone(), end)?;
+                    let (base, bytes) = self.finish_base(base.clone(), end, head)?;
                     self.check
                         .iter_mut()
                         .for_each(|check| check.note_base(base, bytes));
@@ -331,12 +322,13 @@ impl Upkeep {
                 Ok(true) => {}
                 Ok(false) => {
                     // The next steps delete the log.
-                    self.delete_before(kept, head.lineage)?;
+                    self.archive.delete_before(kept, head)?;
                     return Ok(None);
                 }
+                Err(_) if !self.archive.has_head(head)? => return Ok(None),
                 Err(_) => {
                     // An earlier base takes its place, and a check finds out whether a new one is due.
-                    self.delete_base(kept)?;
+                    self.archive.delete_base(kept)?;
                     self.forget();
                     return Ok(None);
                 }
@@ -346,12 +338,15 @@ impl Upkeep {
     }
 
     fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
+        if !self.archive.has_head(head)? {
+            return Ok(Work::Pause);
+        }
         // Attempts that fail again and again must not fill the bucket.
         let bases = self.archive.bases(head.lineage)?;
         let unfinished = bases.iter().rev().filter(|base| !base.is_finished());
         unfinished
             .skip(SPARED)
-            .try_for_each(|base| self.delete_base(base))?;
+            .try_for_each(|base| self.archive.delete_base(base))?;
         self.job = Some((Job::Save(*head), now));
         Ok(Work::More)
     }
@@ -418,7 +413,12 @@ impl Upkeep {
     }
 
     /// Writes the last object of a base, unless what it relies on has changed. Returns its name and its bytes.
-    fn finish_base(&self, mut base: Base, end: &BaseEnd) -> Result<(BaseName, u64), ArchiveError> {
+    fn finish_base(
+        &self,
+        mut base: Base,
+        end: &BaseEnd,
+        head: &Head,
+    ) -> Result<(BaseName, u64), ArchiveError> {
         let listed = self.archive.bases(base.name.lineage)?;
         let has_parts = |listed: &Base| base.pieces.keys().all(|part| listed.pieces.contains_key(part));
         if !listed
@@ -433,7 +433,7 @@ impl Upkeep {
         let before = self
             .archive
             .log_object(listed.get(&(next - 1)).ok_or(ArchiveError::Stopped)?)?;
-        if before.is_ok_and(|before| before.bytes_through() != bytes) {
+        if before.is_ok_and(|before| before.bytes_through() != bytes) || !self.archive.has_head(head)? {
             return Err(ArchiveError::Stopped);
         }
         self.add(&mut base, Piece::End, &end.encode())?;
@@ -449,28 +449,9 @@ impl Upkeep {
         Ok(())
     }
 
-    /// The lineages that may expire, the oldest first, and their bases: this one, and the cluster's closed ones before it.
-    fn own(&self, own: Lineage) -> Result<(Vec<Lineage>, Vec<Base>), ArchiveError> {
-        let tips = self.archive.tips(&self.archive.lineages()?)?;
-        let last = tips.iter().find(|tip| tip.lineage == own).and_then(Tip::object);
-        let related = tips
-            .iter()
-            .rev()
-            .filter(|tip| last.is_some_and(|it| tip.is_of(&it.writer)));
-        let (mut lineages, mut bases) = (Vec::new(), Vec::new());
-        // While a copy of the cluster writes here too, the history before their parting belongs to both.
-        if related.clone().all(|tip| tip.is_open == (tip.lineage == own)) {
-            lineages.extend(related.map(|tip| tip.lineage).filter(|lineage| *lineage <= own));
-        }
-        for lineage in &lineages {
-            bases.extend(self.archive.bases(*lineage)?);
-        }
-        Ok((lineages, bases))
-    }
-
     /// Finds the newest base that is older than the retention, and begins to delete what is before it.
     fn begin_expiry(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
-        let (lineages, mut bases) = self.own(head.lineage)?;
+        let (lineages, mut bases) = self.archive.expirable(head)?;
         // A base that a slow clock has dated must not expire the young ones before it, so the search ends at the first
         // young one. It passes over a base from the far future, which would otherwise keep everything for ever.
         let is_far = |base: &&Base| distance(now, base.name.point.time) >= self.policy.retention;
@@ -478,7 +459,7 @@ impl Upkeep {
         let is_old = |base: &Base| base.name.point.time < now && base.end().is_ok();
         match bases[..far].iter().rposition(is_old) {
             // No base expires, so this one need not be read.
-            Some(0) if self.delete_logs(&lineages, &bases)? => return Ok(Work::More),
+            Some(0) if self.archive.delete_logs(&lineages, &bases)? => return Ok(Work::More),
             None | Some(0) => {}
             Some(at) => {
                 let kept = bases.swap_remove(at);
@@ -489,57 +470,6 @@ impl Upkeep {
         self.tidied = Some(now);
         Ok(Work::Pause)
     }
-
-    fn delete_before(&self, kept: &Base, own: Lineage) -> Result<(), ArchiveError> {
-        let (_, bases) = self.own(own)?;
-        let is_kept = |base: &Base| base.name == kept.name && base.end().is_ok();
-        let Some(at) = bases.iter().position(is_kept) else {
-            return Ok(());
-        };
-        bases[..at].iter().try_for_each(|base| self.delete_base(base))
-    }
-
-    /// Deletes one folder of the logs before the first of the `kept` bases. Returns false if there is nothing left.
-    fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<bool, ArchiveError> {
-        let first = kept[0].name.lineage;
-        for lineage in lineages.iter().filter(|lineage| **lineage < first) {
-            if self.delete_log(*lineage, NUMBER_LIMIT)? {
-                return Ok(true);
-            }
-        }
-        // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
-        // stays too: it may be the end of the log.
-        let later = kept.iter().filter(|base| base.name.lineage == first);
-        let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
-        self.delete_log(first, needed.saturating_sub(1))
-    }
-
-    /// The end goes first, so that what an interruption leaves is unfinished, and not damaged.
-    fn delete_base(&self, base: &Base) -> Result<(), ArchiveError> {
-        let names = Vec::from_iter(base.pieces.values().rev().map(|object| object.name.clone()));
-        let (last, others) = names.split_at(1);
-        self.archive.bucket.delete(last)?;
-        Ok(self.archive.bucket.delete(others)?)
-    }
-
-    /// The last object goes last, so that what an interruption leaves is still closed.
-    fn delete_log(&self, lineage: Lineage, end: u64) -> Result<bool, ArchiveError> {
-        for first in self
-            .archive
-            .log_folders(lineage)?
-            .into_iter()
-            .filter(|first| *first < end)
-        {
-            let objects = self.archive.log_folder(lineage, first)?;
-            let names = Vec::from_iter(objects.range(..end).map(|(_, object)| object.name.clone()));
-            if let Some((last, others)) = names.split_last() {
-                self.archive.bucket.delete(others)?;
-                self.archive.bucket.delete(std::slice::from_ref(last))?;
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
 }
 
 /// The number of unfinished bases that stay until they expire. Another leader may be about to finish one of them.
@@ -548,6 +478,7 @@ const SPARED: usize = 2;
 const MANY_OBJECTS: u64 = 4096;
 /// A larger base is replaced after one log object for each so many of its bytes.
 const BYTES_AN_OBJECT: u64 = 8 << 10;
+pub(crate) const LONGEST_BEAT: Duration = Duration::from_secs(40);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);

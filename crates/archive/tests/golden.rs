@@ -1,41 +1,45 @@
 //! Backups in the first version of the format. They must stay readable, so their files never change.
 
-use std::fs;
+#![expect(clippy::unwrap_used, reason = "a failure ends the test")]
+
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
 
-use quorate_archive::{ArchiveError, Keys, Moment};
-
-use crate::bucket::Store;
-use crate::model::Kind;
-use crate::world::key;
+use bytes::{Buf, Bytes};
+use quorate_archive::{
+    Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Workspace,
+};
+use quorate_node::Machine;
+use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
+use quorate_raft::{EntryId, Index};
+use quorate_segments::{Options, Position, Segments};
+use quorate_wal::{Disk, MemDisk};
 
 #[test]
 fn a_plain_backup_of_the_first_version_is_restored() {
-    check(
-        "plain-v1",
-        Kind::Plain,
-        &Keys::default(),
-        ArchiveError::NotEncrypted,
-    );
+    check("plain-v1", None, &Keys::default(), ArchiveError::NotEncrypted);
 }
 
 #[test]
 fn an_encrypted_backup_with_segments_of_the_first_version_is_restored() {
     check(
         "encrypted-v1",
-        Kind::Listed,
+        Some(Options::default()),
         &key("the right"),
         ArchiveError::WrongKey,
     );
 }
 
 /// Compares what a backup gives with the text beside it.
-fn check(name: &str, mut kind: Kind, keys: &Keys, with_another_key: ArchiveError) {
-    let (root, store) = (golden().join(name), Store::default());
-    load(&root, &root, &store);
-    assert_eq!(store.connect(0, &key("another")).0.list(), Err(with_another_key));
-    let (archive, go_on) = (store.connect(0, keys).0, &mut |_| ControlFlow::Continue(()));
+fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: ArchiveError) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden")
+        .join(name);
+    let open = |keys| Archive::new(Arc::new(Files(root.clone())), keys);
+    assert_eq!(open(key("another")).list(), Err(with_another_key));
+    let (archive, go_on) = (open(keys.clone()), &mut |_| ControlFlow::Continue(()));
     let survey = archive.verify(go_on).unwrap();
     let ([span], []) = (&survey.spans[..], &survey.damage[..]) else {
         panic!("{survey:?}");
@@ -47,26 +51,144 @@ fn check(name: &str, mut kind: Kind, keys: &Keys, with_another_key: ArchiveError
         Moment::Revision(middle),
         Moment::Latest,
     ] {
-        let mut replayed = archive.replay(moment.into(), &mut kind, go_on).unwrap();
-        let state = replayed.machine().state();
-        text += &format!("{} of {}: {state:x?}\n", replayed.last(), replayed.members);
+        let mut replayed = archive
+            .replay(moment.into(), &mut Subject(State::default(), segments), go_on)
+            .unwrap();
+        let state = replayed.machine().0;
+        text += &format!("{} of {}: {state:x?}\n", replayed.last(), replayed.replay.members);
+        // The writer kept the last hashes in its segments too. A base must bring them back.
+        for records in replayed
+            .replay
+            .segments()
+            .filter(|_| moment == Moment::Time(span.first.time))
+            .iter()
+        {
+            let newest = records.from(Position::START).unwrap().last().unwrap().1.unwrap();
+            assert_eq!(newest, state.hashes[0].to_be_bytes().repeat(3));
+        }
     }
     assert_eq!(text, fs::read_to_string(root.with_extension("txt")).unwrap());
 }
 
-fn load(root: &Path, folder: &Path, store: &Store) {
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            load(root, &path, store);
-        } else {
-            let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-            store
-                .lock()
-                .create(name, fs::read(&path).unwrap().into(), Some(0));
-        }
+fn key(name: &str) -> Keys {
+    Keys::parse(format!("{name} key, which has enough characters").as_bytes()).unwrap()
+}
+
+/// The machine that has written the backups. With segments, only some commands raise its revision.
+#[derive(Clone, Copy)]
+struct Subject(State, Option<Options>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    raised: u64,
+    commands: u64,
+    /// Hashes of all commands up to each of the last ones, the newest first.
+    hashes: [u64; 8],
+}
+
+impl Workspace<Self> for Subject {
+    fn machine(&mut self) -> Self {
+        *self
+    }
+
+    fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(MemDisk::new()))
     }
 }
 
-fn golden() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+impl Machine for Subject {
+    type Command = Bytes;
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+    type Snapshot = ();
+
+    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
+        Ok(command)
+    }
+
+    fn apply(&mut self, _id: EntryId, command: Bytes) -> Result<(), ApplyError> {
+        let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3) ^ 1;
+        self.0.hashes.rotate_right(1);
+        self.0.hashes[0] = command.iter().fold(self.0.hashes[1], add);
+        self.0.commands += 1;
+        self.0.raised += u64::from(!command[0].is_multiple_of(4));
+        Ok(())
+    }
+
+    fn query(&mut self, (): ()) {}
+
+    fn begin_snapshot(&mut self) {}
+
+    fn snapshot_chunk(&mut self, (): &mut (), _: usize) -> Result<Option<Bytes>, SnapshotError> {
+        unreachable!("a restore saves nothing")
+    }
+
+    fn end_snapshot(&mut self, (): ()) {}
+
+    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        let [mut counts, mut hashes] = chunks.collect::<io::Result<Vec<_>>>()?.try_into().unwrap();
+        (self.0.raised, self.0.commands) = (counts.get_u64(), counts.get_u64());
+        self.0.hashes = std::array::from_fn(|_| hashes.get_u64());
+        Ok(())
+    }
+
+    fn segment_options(&self) -> Option<Options> {
+        self.1
+    }
+
+    fn attach(&mut self, _: Segments) {}
+
+    fn kind(&self) -> Option<String> {
+        self.1.is_none().then(|| "a plain machine".to_owned())
+    }
+
+    fn archived_revision(&self, applied: Index) -> u64 {
+        self.1.map_or(applied.0, |_| self.0.raised)
+    }
+}
+
+/// A folder that is only read.
+struct Files(PathBuf);
+
+impl Bucket for Files {
+    fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
+        Ok(Vec::from_iter(
+            objects
+                .iter()
+                .map(|it| fs::read(self.0.join(&it.name)).ok().map(Bytes::from)),
+        ))
+    }
+
+    fn list(&self, folder: &str) -> Result<Listing, BucketError> {
+        let mut listing = Listing::default();
+        for path in fs::read_dir(self.0.join(folder))
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+        {
+            let name = path.strip_prefix(&self.0).unwrap().to_str().unwrap().to_owned();
+            let bytes = path.metadata().unwrap().len();
+            match path.is_dir() {
+                true => listing.folders.push(name),
+                false => listing.objects.push(Object { name, bytes }),
+            }
+        }
+        Ok(listing)
+    }
+
+    fn is_file_system(&self) -> bool {
+        true
+    }
+
+    fn create(&self, name: &str, _: Bytes) -> Result<Creation, BucketError> {
+        unreachable!("a restore creates {name}")
+    }
+
+    fn create_folder(&self, name: &str) -> Result<(), BucketError> {
+        unreachable!("a restore creates {name}")
+    }
+
+    fn delete(&self, names: &[String]) -> Result<(), BucketError> {
+        unreachable!("a restore deletes {names:?}")
+    }
 }

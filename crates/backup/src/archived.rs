@@ -1,16 +1,10 @@
 //! Reads a state of the keyspace from a continuous backup.
 
-use std::io;
-
-use bytes::Bytes;
 use quorate::archive::{Archive, ArchiveError, Goal, Moment, Point, Scratch, Watch};
-use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-use quorate::segments::{self, Segments};
 use quorate::storage::predecessor::Predecessor;
-use quorate::{EntryId, Index};
-use quorate_kv::{Keyspace, LogEntry, Storage};
 
-use crate::offline::OfflineState;
+use crate::offline::{Losses, OfflineState};
+use crate::replaying::Replaying;
 
 /// A state from a continuous backup. Its values are in the scratch folder that it was read with.
 #[non_exhaustive]
@@ -19,6 +13,8 @@ pub struct Archived {
     pub state: OfflineState,
     /// Its place in the backup.
     pub origin: Origin,
+    /// The id of the cluster that has written it, and the number of its lineage.
+    pub source: [u64; 2],
     /// The number of lineages after its own.
     pub later_lineages: u64,
     /// The highest revision that the backup has ever held.
@@ -53,15 +49,11 @@ impl Archived {
         } else {
             None
         };
-        let machine = || Replay {
-            keyspace: Keyspace::new(),
-            segments: Segments::in_memory(),
-            until: until.unwrap_or(u64::MAX),
-        };
-        let mut replayed = scratch.replay(archive, goal, machine, watch)?;
-        let keyspace = std::mem::replace(&mut replayed.machine().keyspace, Keyspace::new());
+        let machine = || Replaying::new(Some(until.unwrap_or(u64::MAX)), Losses::Refused);
+        let replayed = scratch.replay(archive, goal, machine, watch)?;
         Ok(Archived {
-            state: OfflineState::whole(keyspace, &replayed.members, replayed.last()),
+            source: [replayed.cluster, replayed.lineage],
+            state: OfflineState::of(replayed.replay),
             origin: Origin {
                 point: until.is_none().then_some(replayed.point),
                 skips_writes: replayed.skips_writes,
@@ -72,80 +64,3 @@ impl Archived {
         })
     }
 }
-
-/// The keyspace as a machine that only applies entries.
-struct Replay {
-    keyspace: Keyspace,
-    segments: Segments,
-    /// The revision after which nothing is applied.
-    until: u64,
-}
-
-impl Machine for Replay {
-    type Command = Bytes;
-    type Response = ();
-    type Query = ();
-    type Answer = ();
-    type Snapshot = ();
-
-    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
-        Ok(command)
-    }
-
-    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyError> {
-        let unknown = |error| ApplyError(format!("entry {id}: {error}; use the release that wrote it"));
-        let failed = |error| ApplyError(format!("entry {id}: {error}"));
-        match LogEntry::decode(command).map_err(unknown)? {
-            // Each of these leases ends in a revision of its own, and any of them may be the goal.
-            LogEntry::Expiries(expired) => {
-                for lease in expired {
-                    if self.archived_revision(id.index) < self.until {
-                        self.keyspace
-                            .replay(id.index.0, LogEntry::Expiries(vec![lease]))
-                            .map_err(failed)?;
-                    }
-                }
-            }
-            entry @ (LogEntry::Proposal(_) | LogEntry::Checkpoint(_)) => {
-                self.keyspace.replay(id.index.0, entry).map_err(failed)?;
-            }
-        }
-        // Otherwise the index would grow with the whole history since the base.
-        while self.keyspace.needs_compact_step() {
-            self.keyspace.compact_step(COMPACTION_STEP);
-        }
-        Ok(())
-    }
-
-    fn query(&mut self, (): ()) {}
-
-    fn begin_snapshot(&mut self) {}
-
-    fn snapshot_chunk(&mut self, (): &mut (), _max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
-        Err(SnapshotError(
-            "a replayed keyspace is saved in etcd's format".to_owned(),
-        ))
-    }
-
-    fn end_snapshot(&mut self, (): ()) {}
-
-    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
-        let restored = Keyspace::restore_on(Storage::new(self.segments.clone()), chunks);
-        self.keyspace = restored.map_err(|error| RestoreError::Invalid(error.to_string()))?;
-        Ok(())
-    }
-
-    fn segment_options(&self) -> Option<segments::Options> {
-        Some(segments::Options::default())
-    }
-
-    fn attach(&mut self, segments: Segments) {
-        self.segments = segments;
-    }
-
-    fn archived_revision(&self, _applied: Index) -> u64 {
-        self.keyspace.revision().0.unsigned_abs()
-    }
-}
-
-const COMPACTION_STEP: usize = 10_000;

@@ -19,6 +19,7 @@ mod format;
 pub mod import;
 mod offline;
 mod remains;
+mod replaying;
 
 pub use archived::{Archived, Origin};
 pub use file::{Backup, BackupError, HashCheck, Status};

@@ -1,26 +1,27 @@
 //! Reads the state of a stopped member from its data directory.
 //!
 //! - This needs neither a cluster nor a login, and changes nothing in the directory.
-//! - The latest readable snapshot is loaded, and the commands of the log are applied to it, as the member
-//!   itself would do.
 //! - The last entries of a log may or may not have been acknowledged: see [`Entries`].
 
-use std::fmt;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate::backup::{Rebuild, Replay, Stopped, Unreadable, copy_records};
+use quorate::segments::Segments;
 use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
-use quorate::{Configuration, Entry, EntryId, Index, MemberContext, NodeId, Payload};
+use quorate::{Configuration, Entry, EntryId, MemberContext, NodeId, Payload};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::{
-    Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range, Storage, Version,
+    Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range, RevisionBump,
+    Version,
 };
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use crate::export::{Contents, ExportError, measure, write};
+use crate::replaying::{Replaying, UNKNOWN};
 
 /// The part of the log that is applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +47,7 @@ pub enum Losses {
 /// The state in a data directory.
 pub struct OfflineState {
     keyspace: Keyspace,
+    segments: Segments,
     members: Vec<Member>,
     last: EntryId,
     uncommitted: u64,
@@ -118,27 +120,64 @@ impl OfflineState {
             return Err(OfflineStateError::OfLibrary { directory, kind });
         }
         let corrected = directory.corrected().iter();
-        let replay = Replay {
-            path: data_dir,
+        let mut stopped = Stopped {
+            directory: &directory,
+            salvage: (losses == Losses::Accepted).then_some(Replaying::rebuild as Rebuild<_>),
             notes: corrected
                 .map(|bit| format!("{bit} was read as corrected"))
                 .collect(),
-            directory,
-            losses,
         };
-        replay.run(take)
+        let take = match take {
+            Entries::All => quorate::backup::Entries::All,
+            Entries::Committed => quorate::backup::Entries::Committed,
+        };
+        let replay = stopped.replay(Replaying::new(None, losses), take);
+        // No loss excuses a command that this version does not know.
+        let unknown = stopped.notes.last().filter(|it| it.ends_with(UNKNOWN));
+        let unknown = unknown.and_then(|_| first_unknown(&directory, data_dir));
+        let replay = unknown.map_or(Ok(replay), Err)?.map_err(|error| match error {
+            Unreadable::Witness => OfflineStateError::Witness(data_dir.to_owned()),
+            Unreadable::Storage(error) => error.into(),
+            Unreadable::Incomplete(what) => OfflineStateError::Incomplete {
+                directory: data_dir.to_owned(),
+                what,
+            },
+        })?;
+        let mut state = OfflineState::of(replay);
+        state.notes.splice(..0, stopped.notes);
+        state.uncommitted = state.last.index.0.saturating_sub(directory.committed()?.0);
+        if losses == Losses::Accepted
+            && let count @ 1.. = unreadable_versions(&state.keyspace)
+        {
+            state.notes.push(format!(
+                "{count} damaged versions are left out: their keys have an earlier value, or are missing"
+            ));
+        }
+        Ok(state)
     }
 
-    /// A state that has lost nothing, after the entry `last`.
-    pub(crate) fn whole(keyspace: Keyspace, configuration: &Configuration, last: EntryId) -> OfflineState {
+    pub(crate) fn of(mut replay: Replay<Replaying>) -> OfflineState {
+        let keyspace = std::mem::take(&mut replay.machine_mut().keyspace);
         OfflineState {
-            members: members(configuration, keyspace.members(), None),
+            members: members(&replay.members, keyspace.members(), None),
             keyspace,
-            last,
+            segments: replay.segments().expect("a keyspace has segments"),
+            last: replay.last(),
             uncommitted: 0,
-            losses: Losses::Refused,
-            notes: Vec::new(),
+            losses: replay.machine().losses,
+            notes: replay.machine().notes.clone(),
         }
+    }
+
+    /// Copies the values to the segments of a new cluster's directory, and returns its first state.
+    ///
+    /// # Errors
+    /// If a value cannot be read or written, the revision would be too high, or `stop` is set.
+    #[doc(hidden)]
+    pub fn store(mut self, bump: RevisionBump, to: &Segments, stop: &AtomicBool) -> io::Result<Keyspace> {
+        self.keyspace.begin_anew(bump).map_err(io::Error::other)?;
+        copy_records(&self.segments, to, &|| stop.load(Ordering::Relaxed))?;
+        Ok(self.keyspace)
     }
 
     /// The latest revision.
@@ -259,228 +298,14 @@ impl OfflineState {
     }
 }
 
-/// The reconstruction of a state from a data directory.
-struct Replay<'a> {
-    path: &'a Path,
-    directory: OfflineDirectory,
-    losses: Losses,
-    notes: Vec<String>,
-}
-
-/// A state with its position in the log.
-struct Place {
-    keyspace: Keyspace,
-    configuration: Arc<Configuration>,
-    last: EntryId,
-}
-
-impl Replay<'_> {
-    fn run(mut self, take: Entries) -> Result<OfflineState, OfflineStateError> {
-        let mut place = self.beginning()?;
-        let committed = self.directory.committed()?;
-        let end = self.end(place.last)?;
-        let end = match take {
-            Entries::All => end,
-            Entries::Committed => end.min(committed),
+fn first_unknown(directory: &OfflineDirectory, path: &Path) -> Option<OfflineStateError> {
+    directory.remaining_entries().find_map(|Entry { id, payload }| {
+        let Payload::Command(command) = payload else {
+            return None;
         };
-        self.go_on(&mut place, end)?;
-        // The directory knows that these entries were committed, so they were once in it.
-        if place.last.index < committed {
-            let (last, committed) = (place.last.index, committed);
-            self.lose(format!("entries {} to {committed} are missing", last.next()))?;
-        }
-        if self.losses == Losses::Accepted
-            && let count @ 1.. = unreadable_versions(&place.keyspace)
-        {
-            self.notes.push(format!(
-                "{count} damaged versions are left out: their keys have an earlier value, or are missing"
-            ));
-        }
-        let members = members(&place.configuration, place.keyspace.members(), None);
-        Ok(OfflineState {
-            losses: self.losses,
-            members,
-            last: place.last,
-            uncommitted: place.last.index.0.saturating_sub(committed.0),
-            keyspace: place.keyspace,
-            notes: self.notes,
-        })
-    }
-
-    /// Loads the latest readable snapshot, or the empty state if there is none.
-    fn beginning(&mut self) -> Result<Place, OfflineStateError> {
-        for id in self.directory.beginnings()? {
-            let read = self.state_at(id).or_else(|unread| match unread {
-                Unread::Damaged(_) if self.losses == Losses::Accepted => self.rebuilt(id).ok_or(unread),
-                Unread::Damaged(_) | Unread::Witness => Err(unread),
-            });
-            match read {
-                Ok(place) => return Ok(place),
-                Err(Unread::Witness) => return Err(OfflineStateError::Witness(self.path.to_owned())),
-                Err(Unread::Damaged(what)) => {
-                    self.notes
-                        .push(format!("the snapshot {id} is unusable and was skipped: {what}"));
-                }
-            }
-        }
-        Ok(Place::nothing())
-    }
-
-    fn state_at(&self, id: EntryId) -> Result<Place, Unread> {
-        let read = self.directory.snapshot(id);
-        if id == EntryId::ZERO {
-            // A new group starts with an empty state, even if the file with its initial members is damaged.
-            let configuration = read.ok().map(|(meta, _)| meta.configuration);
-            let nothing = Place::nothing();
-            return Ok(Place {
-                configuration: configuration.unwrap_or(nothing.configuration),
-                ..nothing
-            });
-        }
-        let (meta, chunks) = read.map_err(Unread::damaged)?;
-        let mut chunks = chunks.peekable();
-        // A witness writes snapshots that consist of a header only.
-        if chunks.peek().is_none() {
-            return Err(Unread::Witness);
-        }
-        let keyspace = match self.directory.segments(id).map_err(Unread::damaged)? {
-            Some(segments) => Keyspace::restore_on(Storage::new(segments), &mut chunks),
-            None => Keyspace::restore(&mut chunks),
-        };
-        Ok(Place {
-            keyspace: keyspace.map_err(Unread::damaged)?,
-            configuration: meta.configuration,
-            last: id,
-        })
-    }
-
-    /// The state of a snapshot whose index is damaged, from its records.
-    fn rebuilt(&mut self, id: EntryId) -> Option<Place> {
-        let (meta, chunks) = self.directory.snapshot(id).ok()?;
-        let storage = Storage::new(self.directory.segments(id).ok()??);
-        let (keyspace, lost) = Keyspace::rebuild_on(storage, &mut chunks.unchecked().map(Ok)).ok()?;
-        self.notes.push(format!(
-            "the index in the snapshot {id} is damaged, and was built anew from the records, of which {lost} are lost"
-        ));
-        Some(Place {
-            keyspace,
-            configuration: meta.configuration,
-            last: id,
-        })
-    }
-
-    /// The index up to which the log continues this state.
-    fn end(&mut self, state: EntryId) -> Result<Index, OfflineStateError> {
-        if let Some(damage) = self.directory.damage() {
-            let what = format!("the log is damaged: {damage}");
-            self.lose(what)?;
-        }
-        match self.directory.last_after(state) {
-            Ok(last) => Ok(last.index),
-            Err(contradiction) => {
-                self.lose(contradiction.to_string())?;
-                Ok(state.index)
-            }
-        }
-    }
-
-    /// Applies the entries of the log up to `end`.
-    fn go_on(&mut self, place: &mut Place, end: Index) -> Result<(), OfflineStateError> {
-        let mut skipped = 0;
-        while place.last.index < end {
-            let next = place.last.index.next();
-            let entries = match self.directory.entries(next, end) {
-                Ok(entries) => entries,
-                Err(error) => {
-                    skipped += 1;
-                    if skipped <= MOST_NOTES {
-                        self.lose(format!("entry {next} of the log is lost, and later writes may get other revisions than they had: {error}"))?;
-                    }
-                    place.last.index = next;
-                    continue;
-                }
-            };
-            for entry in entries {
-                let (id, before) = (entry.id, place.keyspace.size());
-                match self.apply(place, entry) {
-                    Err(OfflineStateError::Incomplete { what, .. }) if place.keyspace.size() == before => {
-                        self.lose(format!(
-                            "entry {id} of the log needs a lost value, and is left out: {what}"
-                        ))?;
-                        place.last = id;
-                    }
-                    // The revision of that command was not finished, so no backup sees a part of it.
-                    Err(OfflineStateError::Incomplete { what, .. }) => return self.lose(what),
-                    applied => applied?,
-                }
-            }
-        }
-        if skipped > MOST_NOTES {
-            self.lose(format!("{skipped} entries of the log are lost in all"))?;
-        }
-        Ok(())
-    }
-
-    fn apply(&self, place: &mut Place, entry: Entry) -> Result<(), OfflineStateError> {
-        match entry.payload {
-            Payload::Noop => {}
-            // Only witnesses store entries without their commands.
-            Payload::Stripped => return Err(OfflineStateError::Witness(self.path.to_owned())),
-            Payload::Configuration(configuration) => place.configuration = configuration,
-            Payload::Command(command) => {
-                let decoded = LogEntry::decode(command).map_err(|error| OfflineStateError::Unknown {
-                    directory: self.path.to_owned(),
-                    id: entry.id,
-                    what: error.to_string(),
-                })?;
-                if let Err(error) = place.keyspace.replay(entry.id.index.0, decoded) {
-                    return Err(OfflineStateError::Incomplete {
-                        directory: self.path.to_owned(),
-                        what: error.to_string(),
-                    });
-                }
-            }
-        }
-        place.last = entry.id;
-        Ok(())
-    }
-
-    /// Records that data are missing, or fails if that is not accepted.
-    fn lose(&mut self, what: String) -> Result<(), OfflineStateError> {
-        match self.losses {
-            Losses::Accepted => {
-                self.notes.push(what);
-                Ok(())
-            }
-            Losses::Refused => Err(OfflineStateError::Incomplete {
-                directory: self.path.to_owned(),
-                what: [self.notes.as_slice(), &[what]].concat().join("; "),
-            }),
-        }
-    }
-}
-
-impl Place {
-    /// The empty state before the first log entry.
-    fn nothing() -> Place {
-        Place {
-            keyspace: Keyspace::new(),
-            configuration: Arc::new(Configuration::unknown()),
-            last: EntryId::ZERO,
-        }
-    }
-}
-
-/// The reason why a snapshot cannot be used.
-enum Unread {
-    Witness,
-    Damaged(String),
-}
-
-impl Unread {
-    fn damaged(error: impl fmt::Display) -> Unread {
-        Unread::Damaged(error.to_string())
-    }
+        let (directory, what) = (path.to_owned(), LogEntry::decode(command).err()?.to_string());
+        Some(OfflineStateError::Unknown { directory, id, what })
+    })
 }
 
 fn unreadable_versions(keyspace: &Keyspace) -> usize {
@@ -543,8 +368,6 @@ impl<W: Write> Write for Hashed<W> {
     }
 }
 
-/// The most lost entries that are named one by one.
-const MOST_NOTES: u64 = 5;
 /// The size of the batches read from the keyspace.
 const LIMITS: BackupLimits = BackupLimits {
     bytes: 4 << 20,

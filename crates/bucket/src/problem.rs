@@ -165,7 +165,7 @@ fn code_of(text: &str) -> Option<&str> {
 }
 
 /// Parts of the clouds' codes for errors, each with its cause and its cure.
-const CAUSES: [(&str, &str); 9] = [
+const CAUSES: [(&str, &str); 12] = [
     (
         "RequestTimeTooSkewed",
         "this machine's clock is wrong: set the clock",
@@ -181,6 +181,18 @@ const CAUSES: [(&str, &str); 9] = [
     (
         "KMS.",
         "the bucket's key in KMS cannot be used: enable it, and allow the credentials to use it",
+    ),
+    (
+        "KeyVault",
+        "the account's key in its vault cannot be used: enable it, and let the account use it",
+    ),
+    (
+        "AccountIsDisabled",
+        "its account is disabled: check the subscription",
+    ),
+    (
+        "AuthorizationFailure",
+        "the account's firewall refuses this machine: allow its network",
     ),
     ("InvalidObjectState", COLD),
     ("BlobArchived", COLD),

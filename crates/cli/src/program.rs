@@ -2,8 +2,10 @@
 
 use crate::{args, called, snapshot};
 use quorate_ctl::{Program, StatusOutput};
+use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use tonic::Streaming;
 
 /// The `quorate` program.
 pub(crate) enum Quorate {}
@@ -21,6 +23,10 @@ impl Program for Quorate {
             true => ("etcdctl", quorate_server::ETCD_VERSION),
             false => ("quorate", env!("CARGO_PKG_VERSION")),
         }
+    }
+
+    async fn save(stream: Streaming<SnapshotResponse>, to: &Path, member: &str) -> anyhow::Result<bool> {
+        Ok(snapshot::download(stream, to, member).await?.is_some())
     }
 
     async fn restore(options: Self::Restore) -> anyhow::Result<()> {

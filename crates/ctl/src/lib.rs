@@ -53,9 +53,11 @@ pub use print::table::Table;
 
 use clap::Args;
 use failure::{Failure, code};
+use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use tonic::Streaming;
 
 /// The program that the commands are part of, with what only it can do.
 pub trait Program {
@@ -81,6 +83,19 @@ pub trait Program {
     ///
     /// If it is not a snapshot, or cannot be read.
     fn print_status(file: PathBuf, output: StatusOutput) -> impl Future<Output = anyhow::Result<()>>;
+
+    /// Writes the snapshot that a member sends to a file or a pipe. Returns true for a file, which has been checked.
+    ///
+    /// # Errors
+    ///
+    /// If it is incomplete, or cannot be written.
+    fn save(
+        _stream: Streaming<SnapshotResponse>,
+        _to: &Path,
+        _member: &str,
+    ) -> impl Future<Output = anyhow::Result<bool>> {
+        async { anyhow::bail!("this program saves no snapshot") }
+    }
 
     /// Reads some keys of a state in a continuous backup. Returns its revision, and the keys in their order.
     ///

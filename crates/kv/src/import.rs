@@ -295,6 +295,23 @@ impl Import {
     }
 }
 
+impl Keyspace {
+    /// Makes this the first state of a new cluster, as an import of its backup would: it forgets the old members.
+    ///
+    /// # Errors
+    /// If the revision would be too high.
+    pub fn begin_anew(&mut self, bump: RevisionBump) -> Result<(), ImportError> {
+        let by = i64::try_from(bump.by).unwrap_or(i64::MAX);
+        let revision = Revision(self.revision().0.saturating_add(by));
+        Import::default().reach(revision)?;
+        self.store.jump(revision, bump.compact.then_some(revision));
+        (self.members, self.features, self.shortages) = Default::default();
+        self.alarms
+            .retain(|alarm| alarm.kind != crate::AlarmKind::NoSpace);
+        Ok(())
+    }
+}
+
 impl Imported {
     /// Stores the value of a version that [`Import::add_key`] was given. Versions must come in order of revision.
     ///

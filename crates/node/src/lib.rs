@@ -75,6 +75,7 @@ pub mod machine;
 pub mod maintenance;
 pub mod managed;
 pub mod member;
+pub mod replay;
 pub mod roster;
 pub mod saver;
 pub mod sessions;

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::managed::Backup;
@@ -23,7 +23,12 @@ pub enum ArchiveConfig {}
 pub(crate) type Archiving = ArchiveConfig;
 
 impl ArchiveConfig {
-    pub(crate) fn open(_: &Config, _: &Arc<dyn Disk>, _: &Storage) -> Result<Option<Arc<Self>>, StartError> {
+    pub(crate) fn open(
+        _: &Config,
+        _: (Identity, Option<String>),
+        _: &Arc<dyn Disk>,
+        _: &Storage,
+    ) -> Result<Option<Arc<Self>>, StartError> {
         Ok(None)
     }
 
@@ -54,7 +59,7 @@ impl ArchiveConfig {
         match *self {}
     }
 
-    pub(crate) fn tick(&self, _: &mut Verdict, _: &Status, _: Option<(Duration, Instant)>) {}
+    pub(crate) fn tick(&self, _: &mut Verdict, _: &Status, _: Option<Duration>) {}
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
         match *self {}
@@ -64,7 +69,7 @@ impl ArchiveConfig {
 
     pub(crate) async fn flush(&self) {}
 
-    pub(crate) fn ship(&self, _: Identity, _: &watch::Receiver<Arc<Status>>, _: &Queue<()>) {}
+    pub(crate) fn ship(&self, _: &watch::Receiver<Arc<Status>>, _: &Queue<()>) {}
 
-    pub(crate) fn keep_up(&self, _: Identity, _: Option<&str>, _: &dyn Fn(), _: &Queue<()>) {}
+    pub(crate) fn keep_up(&self, _: &dyn Fn(), _: &Queue<()>) {}
 }

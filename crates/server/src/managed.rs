@@ -4,8 +4,6 @@
 //! The plain ports of `--listen-metrics-urls` answer probes: it lives, and is not ready.
 
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -20,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use quorate::archive::Goal;
 use quorate::managed::{Job, Launcher, Managed, Origin, Place};
 use quorate::{Start, Stopped};
-use quorate_backup::{Entries, HashCheck, Losses, OfflineState};
+use quorate_backup::{Entries, Losses, OfflineState};
 use tokio::task::JoinSet;
 
 use crate::config::{ClusterState, Identity, InitialCluster, ServerConfig};
@@ -28,8 +26,7 @@ use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::security::Security;
 use crate::identity::{StartIdentity, placed};
 use crate::pages::http::plain;
-use crate::remedy::REVISION_BUMP;
-use crate::restore::{ArchiveRestore, Bump, Restore};
+use crate::restore::{ArchiveRestore, Bump};
 use crate::server::{Server, StartError, StartOptions};
 use crate::url::Scheme;
 
@@ -193,21 +190,9 @@ impl Launcher for Launch<'_> {
                     .run(&mut |it| progress(it.done, it.total), &never)
                     .map(drop)?)
             }),
-            Origin::OldData {
-                from,
-                file,
-                predecessor,
-            } => Box::new(move || {
-                OfflineState::read(&from, Entries::All, Losses::Refused)?
-                    .write(BufWriter::new(File::create(&file)?))?;
-                let restore = Restore {
-                    file,
-                    check: HashCheck::Required,
-                    bump_revision: REVISION_BUMP,
-                    mark_compacted: true,
-                    member,
-                };
-                Ok(restore.check()?.after(predecessor).write(&never).map(drop)?)
+            Origin::OldData { from, predecessor } => Box::new(move || {
+                let state = OfflineState::read(&from, Entries::All, Losses::Refused)?;
+                Ok(crate::restore::recover(state, &member, predecessor)?)
             }),
         })
     }

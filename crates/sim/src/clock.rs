@@ -101,7 +101,7 @@ fn scaled(duration: Duration, dividend: Duration, divisor: Duration) -> Duration
 /// The factor by which a flickering clock is too fast, then too slow.
 const STROBE: u32 = 4;
 /// The time of day at the start of a run: far more than it is ever set back.
-const FIRST_DAY: Duration = Duration::from_secs(1_000_000);
+pub(crate) const FIRST_DAY: Duration = Duration::from_secs(1_000_000);
 const ROUNDING: Duration = Duration::from_micros(2);
 
 #[cfg(test)]

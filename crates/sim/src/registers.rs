@@ -36,8 +36,8 @@ pub(crate) struct Response {
 pub(crate) struct Registers {
     values: BTreeMap<Key, Value>,
     chain: Digest,
-    /// The state after each entry applied since [`Registers::take_states`].
-    states: Vec<(Index, Digest)>,
+    /// The state before and after each entry applied since [`Registers::take_states`].
+    states: Vec<(Index, [Digest; 2])>,
     /// The commands carried out since [`Registers::take_executions`].
     executions: Vec<Execution>,
     quirk: MachineFlaw,
@@ -63,8 +63,8 @@ impl Registers {
         }
     }
 
-    /// Returns the state after each entry applied since the last call.
-    pub(crate) fn take_states(&mut self) -> Vec<(Index, Digest)> {
+    /// Returns the state before and after each entry applied since the last call.
+    pub(crate) fn take_states(&mut self) -> Vec<(Index, [Digest; 2])> {
         std::mem::take(&mut self.states)
     }
 
@@ -106,8 +106,8 @@ impl Registers {
     fn note(&mut self, id: EntryId, key: Key) {
         let value = self.values.get(&key).map_or(0, |value| value.0 + 1);
         let chain = self.chain.number(id.index.0).number(id.term.0);
-        self.chain = chain.number(key.0).number(value);
-        self.states.push((id.index, self.chain));
+        let before = std::mem::replace(&mut self.chain, chain.number(key.0).number(value));
+        self.states.push((id.index, [before, self.chain]));
     }
 }
 

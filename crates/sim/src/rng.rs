@@ -54,6 +54,8 @@ pub(crate) enum Stream {
     Workload,
     /// The large commands among the probes.
     Probes,
+    /// The continuous backup.
+    Bucket,
 }
 
 /// A chance in parts per million.
@@ -177,6 +179,7 @@ impl Stream {
             Self::Workload => (14, 0),
             Self::Probes => (15, 0),
             Self::Patience(node) => (16, node),
+            Self::Bucket => (17, 0),
         }
     }
 }

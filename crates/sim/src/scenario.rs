@@ -33,11 +33,13 @@ pub enum Scenario {
     /// - [`Reconfigure`](crate::Fault::Reconfigure): the list changes, and reaches the processes at different times.
     /// - [`Rot`](crate::Fault::Rot): a directory is damaged beyond repair.
     Healing,
+    /// As [`Self::Healing`], and each run has a continuous backup, whose bucket fails, hangs, is emptied, harmed, swapped
+    /// or shared with other clusters.
+    Backup,
 }
 
 impl Scenario {
-    /// The scenario of a seed when they take turns: one seed in twenty limps. [`Self::Filling`] and
-    /// [`Self::Healing`] take no turn.
+    /// The scenario of a seed when they take turns: one seed in twenty limps. The others take no turn.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         match seed % 20 {
@@ -71,8 +73,8 @@ impl Scenario {
     /// If there is no such profile.
     pub fn of_profile(name: &str) -> Result<(Self, Kind), UnknownName> {
         let ordinary = Kind::ALL.map(|kind| (Self::Ordinary, kind));
-        let others =
-            [Self::Limping, Self::Filling, Self::Healing].map(|scenario| (scenario, Kind::default()));
+        let others = [Self::Limping, Self::Filling, Self::Healing, Self::Backup]
+            .map(|scenario| (scenario, Kind::default()));
         let all = || ordinary.into_iter().chain(others);
         let names: Vec<String> = all().map(|(scenario, kind)| scenario.profile(kind)).collect();
         let found = all().zip(&names).find(|(_, known)| *known == name);
@@ -88,6 +90,7 @@ impl Scenario {
             Self::Limping => "limping".to_owned(),
             Self::Filling => "filling".to_owned(),
             Self::Healing => "healing".to_owned(),
+            Self::Backup => "backup".to_owned(),
         }
     }
 }

@@ -20,7 +20,7 @@ use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::member::{Member, Settings};
 use quorate_node::saver::Saver;
 use quorate_node::storage::{
-    Allowance, Backlog, Damage, Identity, LogReader, Opened, Options, ProgressFile, SEGMENTS_DIR,
+    Allowance, Backlog, Damage, Identity, LogHold, LogReader, Opened, Options, ProgressFile, SEGMENTS_DIR,
     SNAPSHOTS_DIR, Snapshots, Storage, WAL_DIR,
 };
 use quorate_node::transfer::Receiver;
@@ -252,7 +252,7 @@ impl Server {
         &mut self,
         profile: &NodeProfile,
         machine: Replicated,
-        storage: Storage,
+        (storage, hold): (Storage, Option<LogHold>),
         opened: &Opened,
     ) -> Result<(), NotStarted> {
         let policy = SnapshotPolicy {
@@ -278,7 +278,7 @@ impl Server {
             learns_patience: self.learns_patience,
             snapshots: policy,
             allowance: Some(allowance),
-            hold: None,
+            hold,
         };
         let member = Member::start(&self.shared_disk(), (storage, opened.clone()), machine, settings);
         let member: Member<Replicated, Caller> = member.map_err(|error| match error.damage() {

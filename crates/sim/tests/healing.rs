@@ -1,9 +1,13 @@
-//! Seeds of the profile `healing`.
+//! Seeds of the profiles `healing` and `backup`.
 
 use quorate_sim::{Marks, Options, Report, Scenario};
 
 fn run(seed: u64, trace_lines: usize) -> Report {
-    let (scenario, _) = Scenario::of_profile("healing").unwrap();
+    run_in("healing", seed, trace_lines)
+}
+
+fn run_in(profile: &str, seed: u64, trace_lines: usize) -> Report {
+    let (scenario, _) = Scenario::of_profile(profile).unwrap();
     let options = Options {
         trace_lines,
         ..Options::default()
@@ -20,6 +24,10 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
         0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149,
     ] {
         marks.add(&run(seed, 0).marks);
+    }
+    // The last four have found bugs: two writers in a swapped bucket, a lag that shrank, and copies that never expired.
+    for seed in [6, 55, 57, 208, 769, 94, 224, 711, 1286] {
+        marks.add(&run_in("backup", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);
     assert!(!reached.is_empty());

@@ -73,6 +73,8 @@ sample! {
     twins_that_take_turns_are_found M120;
     agreements_that_never_end_are_found M122;
     survivors_that_delete_their_data_are_found M123;
+    writes_that_are_called_safe_too_early_are_found M147;
+    expiry_of_young_copies_is_found M156;
 }
 
 fn check_found_in_model(mutant: Mutant) {

@@ -40,6 +40,8 @@ pub enum Area {
     Space,
     /// Clusters that manage their members.
     Healing,
+    /// The continuous backup.
+    Backup,
 }
 
 macro_rules! mutants {
@@ -196,6 +198,17 @@ mutants! {
     M144 Healing "A directory is retired although its log has the last entry that it has acknowledged.";
     M145 Healing "A survivor begins a new cluster although its log does not end where the line says.";
     M146 Client "The clock that is furthest ahead is the cluster's time.";
+    M147 Backup "A write is safe once it is shipped, whether or not a full copy leads to it.";
+    M148 Backup "The bucket is checked only once after each full copy.";
+    M149 Backup "A successor waits for a fiftieth of its predecessor's lease.";
+    M150 Backup "An idle cluster writes no heartbeats.";
+    M151 Backup "The lineages of other clusters expire too.";
+    M152 Backup "A writer does not look whether the end of its lineage is still there.";
+    M153 Backup "The times of unshipped writes end with the process.";
+    M154 Backup "A restore takes the newest of two histories without asking.";
+    M155 Backup "A restore by time applies the whole object that has the time.";
+    M156 Backup "Each full copy but the newest expires.";
+    M157 Backup "The backup goes by the member's own clock.";
 }
 
 impl fmt::Display for Mutant {

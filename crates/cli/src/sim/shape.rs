@@ -17,7 +17,7 @@ pub(super) struct RunFlags {
     #[arg(long, value_name = "SECONDS", default_value_t = FAULTS_FOR, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     faults_for: u64,
     /// Kind of faults: swarm, calm, lite, one-fault, partial, membership, disk, clock, performance, forgetting,
-    /// limping, fetch, keyspace, filling or healing. With all, the seeds take turns with all but the last four
+    /// limping, fetch, keyspace, filling, healing or backup. With all, the seeds take turns with all but the last five
     #[arg(long, value_name = "P", default_value = "all")]
     profile: Profile,
     /// Names of faults to leave out, separated by commas

@@ -78,14 +78,27 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         .snapshot(SnapshotRequest {})
         .await;
     let stream = asked.map_err(|status| refused(&status, &address))?.into_inner();
-    if let Some(mut pipe) = Pipe::at(&options.file)? {
-        return receive(stream, &mut |bytes| pipe.write(bytes), &address).await;
+    let status = download(stream, &options.file, &address).await?;
+    status.map_or(Ok(()), |status| {
+        output::print(&shown(&options, &status, &address))
+    })
+}
+
+/// Writes what a member sends to a pipe, or to a file, whose summary it returns.
+pub(crate) async fn download(
+    stream: Streaming<SnapshotResponse>,
+    to: &Path,
+    address: &str,
+) -> anyhow::Result<Option<BackupStatus>> {
+    if let Some(mut pipe) = Pipe::at(to)? {
+        return receive(stream, &mut |bytes| pipe.write(bytes), address)
+            .await
+            .map(|()| None);
     }
-    let mut partial = TemporaryFile::begin(&options.file)?;
-    receive(stream, &mut |bytes| partial.write(bytes), &address).await?;
+    let mut partial = TemporaryFile::begin(to)?;
+    receive(stream, &mut |bytes| partial.write(bytes), address).await?;
     let finished = tokio::task::spawn_blocking(move || partial.finish());
-    let status = finished.await.context("cannot wait for the file")??;
-    output::print(&shown(&options, &status, &address))
+    finished.await.context("cannot wait for the file")?.map(Some)
 }
 
 async fn connect(targets: &[Target]) -> anyhow::Result<(String, Channel)> {
@@ -201,9 +214,14 @@ impl TemporaryFile {
             .create(true)
             .truncate(false)
             .mode(0o600);
-        let file = options
-            .open(&path)
-            .with_context(|| format!("cannot create {}", path.display()))?;
+        let file = options.open(&path).map_err(|error| {
+            // These are the words of etcdctl.
+            let (path, reason) = (path.display(), error.to_string().to_lowercase());
+            anyhow!(
+                "could not open {path} (open {path}: {})",
+                reason.split(" (os error").next().unwrap_or_default()
+            )
+        })?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("{} is being written by another process", path.display()),

@@ -10,7 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_raft::{Configuration, NodeId};
+use quorate_raft::{Configuration, NodeId, Status};
+
+use crate::clock::ClockReading;
+use crate::health::Verdict;
 
 /// What one member knows of the members' clocks. `now` is always the time by its monotonic clock.
 #[derive(Debug, Default)]
@@ -21,6 +24,25 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
+    /// Notes the clocks in a verdict that was made at the moment of `clocks`, and returns the cluster's time then.
+    pub fn follow(&mut self, verdict: &Verdict, status: &Status, clocks: ClockReading) -> Option<Duration> {
+        for (node, member) in &verdict.members {
+            let Some(offset) = member.clock_offset_millis else {
+                continue;
+            };
+            let by = Duration::from_millis(offset.unsigned_abs());
+            let time = match offset < 0 {
+                true => clocks.real.saturating_sub(by),
+                false => clocks.real + by,
+            };
+            self.observe(*node, time, clocks.monotonic);
+        }
+        if status.leader.is_some() && status.configuration.is_member(status.id) {
+            self.note_leader(clocks.monotonic);
+        }
+        self.time(status.id, &status.configuration, clocks.monotonic)
+    }
+
     /// Notes that the clock of `node`, which may be this member, shows `time_of_day` at the moment `now`.
     pub fn observe(&mut self, node: NodeId, time_of_day: Duration, now: Duration) {
         self.origins.insert(node, time_of_day.saturating_sub(now));

@@ -19,7 +19,6 @@
 //! `docs/backups.md` explains the credentials, the retention and the lineages.
 
 mod archiving;
-mod loops;
 mod restore;
 
 use std::fs::File;
@@ -131,12 +130,7 @@ impl ArchiveConfig {
     pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
         let (archive, may_restore) = (Archive::new(store, self.keys_for_writing()?), self.auto_restore);
-        Ok(move || match archive.is_empty() {
-            Ok(true) => Backup::Absent,
-            Ok(false) if may_restore => Backup::Restorable,
-            Ok(false) => Backup::Kept,
-            Err(error) => Backup::Unknown(error.to_string()),
-        })
+        Ok(move || archive.look(may_restore))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Prepares the data directory of a new cluster from a continuous backup, by way of the file of an ordinary one.
+//! Prepares the data directory of a new cluster from a continuous backup.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -12,18 +12,17 @@ use quorate_node::storage::SET_ASIDE;
 use quorate_wal::{Disk, OsDisk};
 
 use super::ArchiveConfig;
-use crate::backup::{self, Backup, BackupError, Succession};
+use crate::backup::{Backup, BackupError, Succession, staging::remove};
 use crate::codec::frame::ClusterId;
 use crate::config::Config;
 use crate::machine::Machine;
-use crate::storage;
 
 impl Config {
     /// As [`Config::restore`], from a continuous backup. `machine` makes the machine in its initial state, such as
     /// `Typed::<S>::default`. It applies the commands after the backup's last snapshot, so it must know their version.
     ///
     /// Call it for each member with the same goal, after the old cluster has stopped. The new cluster may write to the
-    /// same folder, and begins a new lineage there. The disk needs room for three copies of the state.
+    /// same folder, and begins a new lineage there. The disk needs room for two copies of the state.
     ///
     /// # Errors
     /// If the directory is in use, the goal cannot be restored, a setting is wrong, or something cannot be written.
@@ -43,30 +42,27 @@ impl Config {
         machine: impl Fn() -> M,
         watch: &mut Watch<'_>,
     ) -> Result<Backup, BackupError> {
-        self.refuse_used()?;
-        self.check()?;
-        storage::examine(&self.data_dir).map_err(crate::StartError::from)?;
+        let (archive, staging, mut bytes) = (archive.open()?, self.stage()?, 0);
         let scratch =
-            Scratch::within(&self.data_dir).map_err(|error| BackupError::file(&self.data_dir, error))?;
-        let mut state = scratch.replay(&archive.open()?, goal, machine, watch)?;
-        let (file, last, segments) = (scratch.path().join("backup"), state.last(), state.segments());
-        let failed = |problem: &dyn std::fmt::Display| ArchiveError::Local(problem.to_string()).into();
-        backup::save_state(
-            &file,
-            (ClusterId(state.cluster), last),
-            state.machine(),
-            segments.as_ref(),
-            &failed,
-        )?;
-        let place = [state.cluster, state.lineage, state.later_lineages, last.index.0];
+            Scratch::within(&staging.path()).map_err(|error| BackupError::file(&self.data_dir, error))?;
+        let state = scratch.replay(&archive, goal, machine, &mut |progress| {
+            bytes = progress.done;
+            watch(progress)
+        })?;
+        let place = [
+            state.cluster,
+            state.lineage,
+            state.later_lineages,
+            state.last().index.0,
+        ];
         let succession = Succession {
-            // The files of two members differ if the state has a hash map.
-            checksum: Some(crc32c::crc32c(place.map(u64::to_le_bytes).as_flattened())),
+            checksum: crc32c::crc32c(place.map(u64::to_le_bytes).as_flattened()),
             predecessor: state.predecessor,
             skipped: state.later_lineages,
         };
-        drop(state);
-        self.restore_as(&file, succession)
+        let backup = self.begin_with(&staging, (state.replay, ClusterId(state.cluster)), succession)?;
+        drop(scratch);
+        staging.finish().map(|()| Backup { bytes, ..backup })
     }
 }
 
@@ -95,7 +91,7 @@ impl Scratch {
     /// # Errors
     /// If it cannot be created.
     pub fn at(path: PathBuf) -> io::Result<Self> {
-        remove_folder(&path)?;
+        remove(&path)?;
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Self(path))
     }
@@ -139,7 +135,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // What is left takes room, and does no other harm.
-        let _ = remove_folder(&self.0);
+        let _ = remove(&self.0);
         if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
             // This fails if the folder has old data too.
             let _ = fs::remove_dir(parent);
@@ -158,7 +154,7 @@ impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
     }
 
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
-        remove_folder(&self.folder)?;
+        remove(&self.folder)?;
         Ok(Arc::new(OsDisk::open(&self.folder)?))
     }
 }
@@ -166,11 +162,3 @@ impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
 /// The warning for [`Replayed::skips_writes`].
 pub const SKIPS_WRITES: &str =
     "the backup has later writes than the restored state, but they are in a lineage without a full copy";
-
-/// Removes a folder with all in it, if it exists.
-fn remove_folder(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}

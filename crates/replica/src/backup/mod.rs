@@ -22,17 +22,25 @@ mod file;
 mod offline;
 mod restore;
 mod save;
+pub(crate) mod staging;
+mod stopped;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_raft::EntryId;
 
-#[cfg(feature = "archive")]
-pub(crate) use offline::save_state;
+pub(crate) use offline::read_stopped;
 pub use offline::{Entries, describe_entry, save_directory};
 pub(crate) use restore::Succession;
 pub use restore::verify;
+#[doc(hidden)]
+pub use {
+    quorate_node::replay::Replay,
+    restore::copy_records,
+    staging::{Staging, refuse_unless_empty},
+    stopped::{Rebuild, Stopped, Unreadable},
+};
 
 use crate::error::{ReadError, StartError};
 
@@ -46,7 +54,7 @@ pub struct Backup {
     pub last: EntryId,
     /// The kind of machine, such as "a state machine with sessions". `None` for a raw [`Machine`](crate::Machine).
     pub kind: Option<String>,
-    /// The size of the file.
+    /// The size of the file. For a continuous backup, the bytes that were read from it.
     pub bytes: u64,
     /// The number of entries that a stopped node's log has after `last`, and that the node did not know to be
     /// committed. See [`Entries`]. It is 0 for all other calls.

@@ -4,15 +4,13 @@
 
 use std::path::Path;
 
-use quorate_raft::{EntryId, Index, Payload};
-use quorate_segments::Segments;
+use quorate_raft::{Index, Payload};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::file::Header;
 use super::restore::chunks_of;
-use super::{Backup, BackupError, save};
-use crate::apply::{Applier, ApplyTask, Respond};
+use super::{Backup, BackupError, Replay, Stopped, Unreadable, save};
 use crate::config::{ClusterId, Config};
 use crate::machine::{Machine, StateMachine, Typed};
 use crate::sessions::{Command, SessionLimits, Sessions};
@@ -70,81 +68,57 @@ impl Config {
 /// As [`Config::backup`].
 pub fn save_directory<M: Machine>(
     data_dir: impl AsRef<Path>,
-    mut machine: M,
+    machine: M,
     entries: Entries,
     file: impl AsRef<Path>,
 ) -> Result<Backup, BackupError> {
     let path = data_dir.as_ref();
     let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
     let directory = open(path)?;
-    if let Some(damage) = directory.damage() {
-        return Err(failed(damage));
-    }
-    let beginnings = directory.beginnings().map_err(|error| failed(&error))?;
-    let snapshot = beginnings.first().copied().unwrap_or(EntryId::ZERO);
-    let end = directory
-        .last_after(snapshot)
-        .map_err(|error| failed(&error))?
-        .index;
-    let committed = directory.committed().map_err(|error| failed(&error))?;
-    let last = match entries {
-        Entries::Committed => committed.min(end),
-        Entries::All => end,
-    };
-    if let Some(kind) = &machine.kind() {
-        directory
-            .check_kind(kind, snapshot, end)
-            .map_err(|error| failed(&error))?;
-    }
-    let segments = load(&directory, snapshot, &mut machine).map_err(|error| failed(&error))?;
-    let mut applier = Applier::<M, Nobody>::detached(machine, snapshot);
-    while applier.applied().index < last {
-        let entries = directory.entries(applier.applied().index.next(), last);
-        let entries = entries.map_err(|error| failed(&error))?;
-        if entries.iter().any(|entry| entry.payload == Payload::Stripped) {
-            return Err(failed(&WITNESS));
-        }
-        let task = ApplyTask::<Nobody, _> {
-            entries,
-            ..ApplyTask::default()
-        };
-        applier.process(task).map_err(|error| failed(&error))?;
-    }
-    // The backup does not depend on the identity, which may be what is damaged.
-    let owner = storage::owner(path).ok().flatten();
-    let (cluster, applied) = (
-        owner.map_or(cluster_id::DEFAULT, |owner| owner.cluster),
-        applier.applied(),
-    );
-    let backup = save_state(
-        file.as_ref(),
-        (cluster, applied),
-        applier.machine_mut(),
-        segments.as_ref(),
-        &failed,
-    )?;
+    let (mut replay, header) = replay(path, &directory, machine, entries)?;
+    let (segments, last) = (replay.segments(), header.last.index);
+    let chunks = chunks_of(replay.machine_mut()).map_err(|error| failed(&error))?;
     Ok(Backup {
-        left_out: end.0 - last.0,
-        ..backup
+        left_out: directory.indexes().end().0.saturating_sub(last.0),
+        ..save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?
     })
 }
 
-/// Saves the state of a machine that is not used afterwards. `failed` makes the error if the state cannot be read.
-pub(crate) fn save_state<M: Machine>(
-    file: &Path,
-    (cluster, last): (ClusterId, EntryId),
-    machine: &mut M,
-    segments: Option<&Segments>,
-    failed: &dyn Fn(&dyn std::fmt::Display) -> BackupError,
-) -> Result<Backup, BackupError> {
-    let header = Header {
-        cluster,
-        last,
-        last_position: segments.map(Segments::last),
-        kind: machine.kind(),
+/// The state after all entries of a stopped node, for a recovery.
+pub(crate) fn read_stopped<M: Machine>(
+    path: &Path,
+    machine: M,
+) -> Result<(Replay<M>, ClusterId), BackupError> {
+    replay(path, &open(path)?, machine, Entries::All).map(|(replay, header)| (replay, header.cluster))
+}
+
+fn replay<M: Machine>(
+    path: &Path,
+    directory: &OfflineDirectory,
+    machine: M,
+    entries: Entries,
+) -> Result<(Replay<M>, Header), BackupError> {
+    let failed = |problem: Unreadable| BackupError::directory(path, problem);
+    if let Some(kind) = &machine.kind() {
+        let newest = directory.beginnings().map_err(|error| failed(error.into()))?[0];
+        let checked = directory.check_kind(kind, newest, *directory.indexes().end());
+        checked.map_err(|error| failed(error.into()))?;
+    }
+    let (salvage, notes) = (None, Vec::new());
+    let mut stopped = Stopped {
+        directory,
+        salvage,
+        notes,
     };
-    let chunks = chunks_of(machine).map_err(|error| failed(&error))?;
-    save::write(file, header, segments, chunks, failed)
+    let replay = stopped.replay(machine, entries).map_err(failed)?;
+    // A user's machine may keep a part of a snapshot that it has refused.
+    if let Some(skipped) = stopped.notes.pop() {
+        return Err(BackupError::directory(path, skipped));
+    }
+    // The backup does not depend on the identity, which may be what is damaged.
+    let owner = storage::owner(path).ok().flatten();
+    let header = Header::of(owner.map_or(cluster_id::DEFAULT, |owner| owner.cluster), &replay);
+    Ok((replay, header))
 }
 
 /// Returns the entry at `index` in the log of a stopped node as text, such as the one at which `apply` has panicked.
@@ -209,41 +183,3 @@ fn open(path: &Path) -> Result<OfflineDirectory, BackupError> {
         OfflineError::Storage(error) => BackupError::directory(path, error),
     })
 }
-
-/// Restores `machine` from a snapshot. Returns its segments, whose new records stay in memory.
-fn load<M: Machine>(
-    directory: &OfflineDirectory,
-    snapshot: EntryId,
-    machine: &mut M,
-) -> Result<Option<Segments>, Box<dyn std::error::Error>> {
-    let has_state = snapshot.index > Index::ZERO;
-    let listed = has_state
-        .then(|| directory.segments(snapshot))
-        .transpose()?
-        .flatten();
-    let segments = match (machine.segment_options(), listed) {
-        (None, Some(_)) => return Err(storage::StorageError::NeedsSegments { id: snapshot }.into()),
-        (None, None) => None,
-        (Some(_), listed) => Some(listed.unwrap_or_else(Segments::in_memory)),
-    };
-    if let Some(segments) = &segments {
-        machine.attach(segments.clone());
-    }
-    if has_state {
-        let mut chunks = directory.snapshot(snapshot)?.1.peekable();
-        if chunks.peek().is_none() {
-            return Err(WITNESS.into());
-        }
-        machine.restore(&mut chunks)?;
-    }
-    Ok(segments)
-}
-
-/// Stands for the callers of a machine that has none.
-struct Nobody;
-
-impl<T> Respond<T> for Nobody {
-    fn respond(self, _value: T) {}
-}
-
-const WITNESS: &str = "it is the directory of a witness, which keeps no state; use that of another member";

@@ -11,9 +11,9 @@ use quorate_segments::{Position, Segments};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::file::{Block, ReadError, Reader};
-use super::{Backup, BackupError};
-use crate::config::{Config, Start};
+use super::file::{Block, Header, ReadError, Reader};
+use super::{Backup, BackupError, Replay, Staging};
+use crate::config::{ClusterId, Config, Start};
 use crate::error::StartError;
 use crate::machine::{Machine, StateMachine, Typed};
 use crate::sessions::{SessionLimits, Sessions};
@@ -24,8 +24,8 @@ use crate::{Large, LargeStateMachine, Values, cluster_id, threads};
 /// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Succession {
-    /// The number from which its id is derived, if not from the checksum of the file.
-    pub(crate) checksum: Option<u32>,
+    /// The number from which its id is derived.
+    pub(crate) checksum: u32,
     /// The cluster whose continuous backup it may continue.
     pub(crate) predecessor: Option<Predecessor>,
     /// The number of clusters that may have been restored from the same state before. It begins above their indexes.
@@ -55,10 +55,25 @@ impl Config {
     /// # Errors
     /// If the file is damaged, the directory is in use, a setting is wrong, or something cannot be written.
     pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        self.restore_as(file.as_ref(), Succession::default())
+        let path = file.as_ref();
+        self.refuse_used()?;
+        let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
+        let (backup, checksum) = check(&file).map_err(|error| unreadable(path, error))?;
+        file.rewind().map_err(|error| BackupError::file(path, error))?;
+        let (reader, header) =
+            Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
+        let (staging, last) = (self.stage()?, header.last_position.unwrap_or_default());
+        let succession = Succession {
+            checksum,
+            ..Succession::default()
+        };
+        self.begin_cluster(&staging, &header, succession, |segments| {
+            fill(reader, &segments, last)
+        })?;
+        staging.finish().map(|()| backup)
     }
 
-    pub(crate) fn refuse_used(&self) -> Result<(), BackupError> {
+    fn refuse_used(&self) -> Result<(), BackupError> {
         let problem = "it holds the data of a node already; move it away, or restore into a new directory";
         match storage::is_used(&self.data_dir) {
             true => Err(BackupError::directory(&self.data_dir, problem)),
@@ -66,15 +81,41 @@ impl Config {
         }
     }
 
-    pub(crate) fn restore_as(&self, path: &Path, succession: Succession) -> Result<Backup, BackupError> {
+    /// Begins a restore into this node's data directory.
+    pub(crate) fn stage(&self) -> Result<Staging, BackupError> {
         self.refuse_used()?;
-        let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
-        let (backup, checksum) = check(&file).map_err(|error| unreadable(path, error))?;
-        file.rewind().map_err(|error| BackupError::file(path, error))?;
-        let (reader, header) =
-            Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
-        let mut config = self.clone();
-        config.cluster = cluster_id::restored(self.cluster, succession.checksum.unwrap_or(checksum));
+        self.check()?;
+        Staging::begin(&self.data_dir, |path| {
+            Ok(storage::examine(path).map_err(StartError::from)?)
+        })
+    }
+
+    /// Writes the directory of a new cluster that begins with a replayed state of the cluster `old`.
+    pub(crate) fn begin_with<M: Machine>(
+        &self,
+        staging: &Staging,
+        (mut replay, old): (Replay<M>, ClusterId),
+        succession: Succession,
+    ) -> Result<Backup, BackupError> {
+        let (header, records) = (Header::of(old, &replay), replay.segments());
+        self.begin_cluster(staging, &header, succession, |segments| {
+            records
+                .iter()
+                .try_for_each(|it| copy_records(it, &segments, &|| false))?;
+            Ok(Box::new(chunks_of(replay.machine_mut())?))
+        })?;
+        Ok(Backup::of(header, 0))
+    }
+
+    fn begin_cluster<'a>(
+        &self,
+        staging: &Staging,
+        header: &Header,
+        succession: Succession,
+        fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
+    ) -> Result<(), StartError> {
+        let mut config = self.clone().data_dir(staging.path());
+        config.cluster = cluster_id::restored(self.cluster, succession.checksum);
         let gaps = succession.skipped.min(MOST_SKIPPED) + 1;
         let beginning = Beginning {
             id: EntryId::new(
@@ -83,11 +124,7 @@ impl Config {
             ),
             segments: header.last_position.map(|_| quorate_segments::Options::default()),
         };
-        let last_position = header.last_position.unwrap_or_default();
-        config.prepare(header.kind, succession.predecessor, beginning, |segments| {
-            fill(reader, &segments, last_position)
-        })?;
-        Ok(backup)
+        config.prepare(header.kind.clone(), succession.predecessor, beginning, fill)
     }
 
     /// Prepares this node's data directory for a new cluster that begins with `state` in place of `S::default()`.
@@ -220,17 +257,48 @@ fn fill(
     {
         segments.append(position, record).map_err(io::Error::other)?;
     }
-    // The position of a removed record must not be given again: the state may still have its handle.
-    if segments.last() < last_position {
-        let placeholder = segments.append(last_position, Bytes::from_static(&[0]));
-        placeholder
-            .and_then(|()| segments.remove(last_position))
-            .map_err(io::Error::other)?;
-    }
+    use_up(segments, last_position)?;
     Ok(Box::new(blocks.map(|block| match block? {
         Block::Chunk(chunk) => Ok(chunk),
         Block::Record(..) => Err(io::Error::other("a record follows a chunk")),
     })))
+}
+
+/// Appends all records of a replayed state to the segments of a new directory.
+///
+/// # Errors
+/// If one cannot be read or written, or `is_stopped` says so.
+pub fn copy_records(from: &Segments, to: &Segments, is_stopped: &dyn Fn() -> bool) -> io::Result<()> {
+    for (position, record) in from.from(Position::START).map_err(io::Error::other)? {
+        if is_stopped() {
+            return Err(io::Error::other("the restore was stopped"));
+        }
+        to.append(position, record.map_err(io::Error::other)?)
+            .map_err(io::Error::other)?;
+    }
+    use_up(to, from.last())
+}
+
+/// The position of a removed record must not be given again: the state may still have its handle.
+fn use_up(segments: &Segments, last: Position) -> io::Result<()> {
+    if segments.last() < last {
+        let placeholder = segments.append(last, Bytes::from_static(&[0]));
+        placeholder
+            .and_then(|()| segments.remove(last))
+            .map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+impl Header {
+    pub(super) fn of<M: Machine>(cluster: ClusterId, replay: &Replay<M>) -> Self {
+        Self {
+            cluster,
+            last: replay.last(),
+            last_position: replay.segments().as_ref().map(Segments::last),
+            kind: replay.machine().kind(),
+        }
+    }
 }
 
 fn unreadable(path: &Path, error: ReadError) -> BackupError {

@@ -104,7 +104,7 @@ impl<W> Watcher<W> {
                 Peers::Sockets(links) => links.publish(report),
                 Peers::Local(network) => network.publish_report(status.id, report),
             }
-            let time = self.cluster_time(&verdict, &status, clocks);
+            let time = self.clock.follow(&verdict, &status, clocks);
             let time = time.map(|time| (time, self.origin + clocks.monotonic));
             if let Some(supervision) = &self.sources.supervision {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
@@ -115,7 +115,7 @@ impl<W> Watcher<W> {
                 }
             }
             if let Some(archiving) = &self.sources.archiving {
-                archiving.tick(&mut verdict, &status, time);
+                archiving.tick(&mut verdict, &status, time.map(|(time, at)| time + at.elapsed()));
             }
             if let Some(successor) = self.monitor.successor() {
                 (self.sources.hand_over)(successor);
@@ -161,27 +161,6 @@ impl<W> Watcher<W> {
                 }
             }
         }
-    }
-
-    /// The cluster's time at the moment of `clocks`, from which `verdict` was made.
-    fn cluster_time(&mut self, verdict: &Verdict, status: &Status, clocks: ClockReading) -> Option<Duration> {
-        for (node, member) in &verdict.members {
-            let Some(offset) = member.clock_offset_millis else {
-                continue;
-            };
-            let by = Duration::from_millis(offset.unsigned_abs());
-            let time = if offset < 0 {
-                clocks.real.saturating_sub(by)
-            } else {
-                clocks.real + by
-            };
-            self.clock.observe(*node, time, clocks.monotonic);
-        }
-        if status.leader.is_some() && status.configuration.is_member(status.id) {
-            self.clock.note_leader(clocks.monotonic);
-        }
-        self.clock
-            .time(status.id, &status.configuration, clocks.monotonic)
     }
 
     fn judge(&mut self, status: &Status, clocks: ClockReading) -> Verdict {

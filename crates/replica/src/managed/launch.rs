@@ -11,7 +11,7 @@ use quorate_raft::{MemberKind, NodeId};
 
 use super::{Managed, blocking};
 use crate::archive::ArchiveConfig;
-use crate::backup::{Entries, Succession, save_directory};
+use crate::backup::{Succession, read_stopped};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
 use crate::error::StartError;
@@ -55,8 +55,6 @@ pub enum Origin {
     OldData {
         /// Its directory.
         from: PathBuf,
-        /// A path for a backup of it.
-        file: PathBuf,
         /// Its cluster, whose continuous backup the new one may continue.
         predecessor: Option<Predecessor>,
     },
@@ -126,7 +124,6 @@ impl Managed {
                 *self.shared.waiting.lock() = Some(RECOVERS.into());
                 Origin::OldData {
                     from: data_dir.to_owned(),
-                    file: data_dir.join(Directory::SCRATCH).join("backup"),
                     predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
                 }
             }
@@ -236,17 +233,14 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         alone.names.insert(node, self.managed.shared.name.clone());
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
-            Origin::OldData {
-                from,
-                file,
-                predecessor,
-            } => {
-                save_directory(from, machine(), Entries::All, &file)?;
+            Origin::OldData { from, predecessor } => {
+                let (old, staging) = (read_stopped(&from, machine())?, alone.stage()?);
                 let succession = Succession {
                     predecessor,
                     ..Succession::default()
                 };
-                Ok(alone.restore_as(&file, succession).map(drop)?)
+                alone.begin_with(&staging, old, succession)?;
+                Ok(staging.finish()?)
             }
         }))
     }

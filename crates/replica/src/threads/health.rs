@@ -20,7 +20,7 @@ use crate::error::{StartError, Stopped};
 use crate::health::{Board, Cause, Effect, Finding, Peers, Sources, Watcher, probe_disk};
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::storage::{self, Identity};
+use crate::storage;
 
 /// The running threads. Dropping this ends them, and waits for that.
 pub(super) struct HealthThreads {
@@ -84,22 +84,17 @@ impl HealthThreads {
         archiving: &Arc<Archiving>,
         node: &super::Running<M>,
     ) -> Result<(), StartError> {
-        let identity = Identity {
-            cluster: node.cluster,
-            node: node.node,
-            incarnation: node.incarnation,
-        };
         let (own, status) = (Arc::clone(archiving), node.status.clone());
         self.add(config, "ship", &node.stop_signal, move |stop| {
-            own.ship(identity, &status, stop)
+            own.ship(&status, stop)
         })?;
         let own = Arc::clone(archiving);
         self.add(config, "times", &node.stop_signal, move |stop| own.remember(stop))?;
-        let (own, kind, apply) = (Arc::clone(archiving), node.kind.clone(), Arc::clone(&node.apply));
+        let (own, apply) = (Arc::clone(archiving), Arc::clone(&node.apply));
         // The queue is closed only when the node ends.
         let save = move || drop(apply.push(ApplyWork::BeginSnapshot(tokio::sync::oneshot::channel().0)));
         self.add(config, "bases", &node.stop_signal, move |stop| {
-            own.keep_up(identity, kind.as_deref(), &save, stop)
+            own.keep_up(&save, stop)
         })
     }
 

@@ -283,7 +283,8 @@ pub(crate) fn start<M: Machine>(
     let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
     let (directory, lock) = lock.unzip();
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
-    let (identity, archiving) = (opened.identity, Archiving::open(&config, &disk, &storage)?);
+    let identity = opened.identity;
+    let archiving = Archiving::open(&config, (identity, machine.kind()), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
     let (node, storage, mut applier) = (member.node, member.storage, member.applier);

@@ -1,14 +1,12 @@
-//! Creates the data directory of a member of a new cluster from a continuous backup, by way of a file in etcd's format.
+//! Creates the data directory of a member of a new cluster from a continuous backup.
 
-use std::fs::File;
-use std::io::BufWriter;
 use std::sync::atomic::AtomicBool;
 
 use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
-use quorate_backup::{Archived, HashCheck, Origin};
+use quorate_backup::{Archived, Origin};
+use quorate_kv::RevisionBump;
 
-use super::staging::{Staging, at};
-use super::{Restore, RestoreError, Restored};
+use super::{RestoreError, Restored, Salt, begin_cluster, of_staging, stage};
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
 
@@ -25,7 +23,7 @@ pub struct ArchiveRestore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bump {
-    /// The revision is raised as by [`Restore::bump_revision`] and [`Restore::mark_compacted`], and again by the same
+    /// The revision is raised as by [`Restore`](super::Restore), and again by the same
     /// number until it is at least half of that above all that the backup has ever held.
     By {
         /// The number to add.
@@ -56,21 +54,14 @@ impl ArchiveRestore {
     /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
     #[inline(never)]
     pub fn run(&self, watch: &mut Watch<'_>, stop: &AtomicBool) -> Result<(Restored, Origin), RestoreError> {
-        self.member.check_members()?;
-        let archive = self.archive.open()?;
-        let staging = Staging::begin(&self.member.data_dir)?;
-        let scratch = Scratch::within(&staging.path()).map_err(at(&staging.path()))?;
-        let values = Scratch::at(scratch.path().join("values")).map_err(at(scratch.path()))?;
-        let archived = Archived::read(&archive, self.goal, &values, watch)?;
-        let file = scratch.path().join("backup.db");
-        let written = File::create(&file).and_then(|out| archived.state.write(BufWriter::new(out)));
-        written.map_err(at(&file))?;
+        let (archive, staging) = (self.archive.open()?, stage(&self.member)?);
+        let path = staging.path();
+        let scratch = Scratch::within(&path).map_err(|source| RestoreError::Io { path, source })?;
+        let archived = Archived::read(&archive, self.goal, &scratch, watch)?;
         let ahead = archived
             .highest_revision
             .saturating_sub(archived.state.revision().unsigned_abs());
-        // The index and the disk are needed for the next copy.
-        drop((archived.state, values));
-        let (step, mark_compacted) = match self.bump {
+        let (step, compact) = match self.bump {
             Bump::By {
                 revisions,
                 mark_compacted,
@@ -80,20 +71,17 @@ impl ArchiveRestore {
         };
         // Whole multiples give all members the same result, even if the old cluster writes between their restores.
         let needed = ahead.saturating_add(step / 2).max(1);
-        let bump_revision = needed.checked_next_multiple_of(step).unwrap_or(step);
-        let restore = Restore {
-            file,
-            check: HashCheck::Required,
-            bump_revision,
-            mark_compacted,
-            member: self.member.clone(),
-        };
-        let restored = restore
-            .read()?
-            .after(archived.predecessor)
-            .write_to(&staging, stop)?;
+        let by = needed.checked_next_multiple_of(step).unwrap_or(step);
+        let bump = RevisionBump { by, compact };
+        let salt = Salt::of_state(archived.source, &archived.state, bump);
+        let restored = begin_cluster(
+            &staging,
+            &self.member,
+            (&salt, archived.predecessor),
+            |segments| Ok((archived.state.store(bump, &segments, stop)?, 0)),
+        )?;
         drop(scratch);
-        staging.finish()?;
+        staging.finish().map_err(of_staging)?;
         Ok((restored, archived.origin))
     }
 }

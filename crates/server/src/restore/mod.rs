@@ -1,27 +1,27 @@
 //! Creates the data directory of a member of a new cluster from a backup.
 //!
-//! - No node can start in the directory before it is complete and durable (`staging`).
+//! - No node can start in the directory before it is complete and durable ([`Staging`]).
 //! - All initial members must be restored from the same file with the same options. Their ids depend on both,
 //!   so the members of the old cluster cannot be mistaken for those of the new one.
 
 mod archived;
 mod salt;
-mod staging;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use quorate::backup::{Staging, refuse_unless_empty};
+use quorate::segments::Segments;
 use quorate::storage::predecessor::{self, Predecessor};
 use quorate::tuning::CHUNK_BYTES;
-use quorate_backup::{Backup, BackupError, HashCheck, import};
+use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Snapshot, Storage};
 use thiserror::Error;
 
 pub use archived::{ArchiveRestore, Bump};
 pub(crate) use salt::Salt;
-use staging::Staging;
 
 use crate::config::{ConfigError, Identity, ServerConfig};
 use crate::keyspace::memory::Memory;
@@ -105,11 +105,7 @@ impl Restore {
     pub fn check(&self) -> Result<CheckedRestore, RestoreError> {
         self.member.check_members()?;
         // Checked first, because reading a large backup takes long.
-        staging::refuse_unless_empty(&self.member.data_dir)?;
-        self.read()
-    }
-
-    fn read(&self) -> Result<CheckedRestore, RestoreError> {
+        refuse_unless_empty(&self.member.data_dir).map_err(of_staging)?;
         let backup = Backup::open(&self.file, self.check)?;
         Ok(CheckedRestore {
             warning: backup.check_complete()?,
@@ -120,7 +116,6 @@ impl Restore {
                 compact: self.mark_compacted,
             },
             member: self.member.clone(),
-            predecessor: None,
         })
     }
 }
@@ -132,7 +127,6 @@ pub struct CheckedRestore {
     bump: RevisionBump,
     member: ServerConfig,
     warning: Option<String>,
-    predecessor: Option<Predecessor>,
 }
 
 impl CheckedRestore {
@@ -142,61 +136,93 @@ impl CheckedRestore {
         self.warning.as_deref()
     }
 
-    /// Lets the new cluster continue the continuous backup of this one.
-    pub(crate) fn after(self, predecessor: Option<Predecessor>) -> CheckedRestore {
-        CheckedRestore { predecessor, ..self }
-    }
-
     /// Creates the data directory. Another thread can make it give up by setting `stop`.
     ///
     /// # Errors
     /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
-        let staging = Staging::begin(&self.member.data_dir)?;
-        let restored = self.write_to(&staging, stop)?;
-        staging.finish()?;
-        Ok(restored)
-    }
-
-    fn write_to(self, staging: &Staging, stop: &AtomicBool) -> Result<Restored, RestoreError> {
-        let (backup, keys, bump) = (self.backup, self.keys, self.bump);
-        let salt = Salt::of(backup.digest(), bump);
-        let identity = self.member.identity(Some(&salt));
-        let member = ServerConfig {
-            data_dir: staging.path(),
-            ..self.member
-        };
-        let (salt, predecessor) = (salt.to_file(), self.predecessor.map(|it| it.format()));
-        let mut files = vec![
-            (salt::FILE, &salt[..]),
-            (crate::etcd_guard::FILE, crate::etcd_guard::TEXT.as_bytes()),
-        ];
-        files.extend(
-            predecessor
-                .iter()
-                .map(|text| (predecessor::FILE, text.as_bytes())),
-        );
-        let (config, options) = (
-            group_config(&member, &identity),
-            Memory::of(&member.limits).segment_options(),
-        );
-        let mut restored = Restored {
-            identity,
-            revision: 0,
-            keys: 0,
-            orphans: 0,
-        };
-        let mut refusal = None;
-        let written = quorate::bootstrap_with_segments(&config, &files, options, |segments| {
-            let imported = import::store(&backup, keys, bump, Storage::new(segments), stop);
+        let (backup, mut refusal) = (&self.backup, None);
+        let (salt, staging) = (Salt::of(backup.digest(), self.bump), stage(&self.member)?);
+        let restored = begin_cluster(&staging, &self.member, (&salt, None), |segments| {
+            let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let imported = imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
-            restored.revision = imported.keyspace.revision().0;
-            restored.keys = imported.keyspace.size().keys;
-            restored.orphans = imported.orphans;
-            Ok(Box::new(State::of(imported.keyspace)))
+            Ok((imported.keyspace, imported.orphans))
         });
-        written.map_err(|error| refusal.map_or(RestoreError::Write(error), RestoreError::Backup))?;
-        Ok(restored)
+        let restored = restored.map_err(|error| refusal.map_or(error, RestoreError::Backup))?;
+        staging.finish().map(|()| restored).map_err(of_staging)
+    }
+}
+
+/// Makes a cluster of one from the state of a survivor. Clients may have seen later revisions, so the revision jumps.
+pub(crate) fn recover(
+    state: OfflineState,
+    member: &ServerConfig,
+    predecessor: Option<Predecessor>,
+) -> Result<(), RestoreError> {
+    let (by, compact, staging) = (crate::remedy::REVISION_BUMP, true, stage(member)?);
+    let bump = RevisionBump { by, compact };
+    begin_cluster(
+        &staging,
+        member,
+        (&Salt::of_state([0; 2], &state, bump), predecessor),
+        |segments| Ok((state.store(bump, &segments, &AtomicBool::new(false))?, 0)),
+    )?;
+    staging.finish().map_err(of_staging)
+}
+
+fn stage(member: &ServerConfig) -> Result<Staging, RestoreError> {
+    member.check_members()?;
+    Staging::begin(&member.data_dir, refuse_unless_empty).map_err(of_staging)
+}
+
+/// Writes a member's directory, from any source. `fill` stores the values, and returns the keyspace and its orphans.
+fn begin_cluster(
+    staging: &Staging,
+    member: &ServerConfig,
+    (salt, predecessor): (&Salt, Option<Predecessor>),
+    fill: impl FnOnce(Segments) -> io::Result<(Keyspace, usize)>,
+) -> Result<Restored, RestoreError> {
+    let identity = member.identity(Some(salt));
+    let member = ServerConfig {
+        data_dir: staging.path(),
+        ..member.clone()
+    };
+    let (salt, predecessor) = (salt.to_file(), predecessor.map(|it| it.format()));
+    let mut files = vec![
+        (salt::FILE, &salt[..]),
+        (crate::etcd_guard::FILE, crate::etcd_guard::TEXT.as_bytes()),
+    ];
+    files.extend(
+        predecessor
+            .iter()
+            .map(|text| (predecessor::FILE, text.as_bytes())),
+    );
+    let (config, options) = (
+        group_config(&member, &identity),
+        Memory::of(&member.limits).segment_options(),
+    );
+    let mut restored = Restored {
+        identity,
+        revision: 0,
+        keys: 0,
+        orphans: 0,
+    };
+    let written = quorate::bootstrap_with_segments(&config, &files, options, |segments| {
+        let (keyspace, orphans) = fill(segments)?;
+        (restored.revision, restored.keys, restored.orphans) =
+            (keyspace.revision().0, keyspace.size().keys, orphans);
+        Ok(Box::new(State::of(keyspace)))
+    });
+    written.map(|()| restored).map_err(RestoreError::Write)
+}
+
+fn of_staging(error: quorate::BackupError) -> RestoreError {
+    let quorate::BackupError::File { path, source } = error else {
+        return RestoreError::Write(quorate::StartError::System(io::Error::other(error)));
+    };
+    match source.kind() == io::ErrorKind::DirectoryNotEmpty {
+        true => RestoreError::NotEmpty(path),
+        false => RestoreError::Io { path, source },
     }
 }
 

@@ -15,6 +15,7 @@
 //! crc32c 1a2b3c4d              (of all lines above)
 //! ```
 
+use quorate_backup::OfflineState;
 use quorate_kv::RevisionBump;
 use sha2::{Digest, Sha256};
 
@@ -32,6 +33,13 @@ impl Salt {
         sha.update([u8::from(bump.compact)]);
         let digits = sha.finalize();
         Salt(digits.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    /// The salt for a replayed state. `source` names the history in which it has its place.
+    pub(super) fn of_state(source: [u64; 2], state: &OfflineState, bump: RevisionBump) -> Salt {
+        let ((index, term), revision) = (state.last_entry(), state.revision().unsigned_abs());
+        let place = [source[0], source[1], index, term, revision].map(u64::to_be_bytes);
+        Salt::of(&Sha256::digest(place.as_flattened()).into(), bump)
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -49,6 +49,14 @@ pub enum ServiceRule {
     MistakesAreNamed,
     /// G12: once faults end, a cluster that has a leader is never without one for long, whoever is being repaired.
     RepairsStopNobody,
+    /// B1: a restore has all that health calls safe. If the bucket is harmed, health says so within thirty seconds.
+    SafeMeansRestorable,
+    /// B2: no cluster deletes from another's lineage, and only a successor closes one, whose writer must be silent.
+    BackupHasOwner,
+    /// B3: a restore gives the state that was asked for, and refuses none that is kept. A survey says which those are.
+    RestoresAreExact,
+    /// B4: once faults end, the backup catches up and expires within thirty seconds, or health asks for a person.
+    BackupCatchesUp,
 }
 
 impl ServiceRule {
@@ -73,7 +81,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 20] = [
+const NAMES: [(ServiceRule, &str); 24] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -94,6 +102,10 @@ const NAMES: [(ServiceRule, &str); 20] = [
     (ServiceRule::MistakesChangeNothing, "G10 mistakes change nothing"),
     (ServiceRule::MistakesAreNamed, "G11 mistakes are named"),
     (ServiceRule::RepairsStopNobody, "G12 repairs stop nobody"),
+    (ServiceRule::SafeMeansRestorable, "B1 safe means restorable"),
+    (ServiceRule::BackupHasOwner, "B2 a backup has an owner"),
+    (ServiceRule::RestoresAreExact, "B3 restores are exact"),
+    (ServiceRule::BackupCatchesUp, "B4 the backup catches up"),
 ];
 
 const OF_SAFETY: [(ServiceRule, Invariant); 5] = [

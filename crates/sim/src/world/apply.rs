@@ -55,7 +55,8 @@ impl World {
         let machine = machine.machine_mut();
         let (states, state) = (machine.take_states(), machine.state());
         let executions = machine.take_executions();
-        for (index, state) in states {
+        for (index, [before, state]) in states {
+            self.note_applied(node, index, [before, state]);
             self.check_safety(node, |safety, node| safety.in_state(node, index, state))?;
         }
         for execution in executions {

@@ -70,7 +70,7 @@ impl World {
         let after = match self.scenario {
             Scenario::Limping => self.limping_pause(),
             Scenario::Ordinary | Scenario::Filling => self.faults_rng.tail(every / 4, every / 2),
-            Scenario::Healing => self.faults_rng.span(Duration::ZERO, 2 * every),
+            Scenario::Healing | Scenario::Backup => self.faults_rng.span(Duration::ZERO, 2 * every),
         };
         self.schedule.after(after, ScheduledEvent::Strike);
     }
@@ -300,6 +300,7 @@ impl World {
     /// Ends the node of a machine. A managed process may go on without it.
     pub(super) fn stop_node(&mut self, node: NodeId, death: Death) {
         self.note(|| format!("{node} dies: {death:?}"));
+        self.end_backup(node, death);
         self.server(node).die(death);
         self.drop_unsent(node);
         if death != Death::PowerLost {

@@ -157,7 +157,7 @@ impl World {
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
             Scenario::Limping => false,
-            Scenario::Healing => managed::has_records(seed),
+            Scenario::Healing | Scenario::Backup => managed::has_records(seed),
             Scenario::Filling => {
                 servers
                     .values_mut()
@@ -202,7 +202,7 @@ impl World {
             crashing: BTreeMap::new(),
             filling: (scenario == Scenario::Filling).then_some(Filling::Writing),
             probes: (scenario == Scenario::Limping).then(|| Probes::new(seed)),
-            managed: Managed::new(seed),
+            managed: Managed::new(seed, scenario),
             trace: Trace::new(options.trace_lines),
             spec_trace: None,
             profile,
@@ -211,7 +211,7 @@ impl World {
 
     /// Runs the cluster until it has healed and come to rest.
     pub(crate) fn run(&mut self, faults_last: Duration) -> Result<(), Violation> {
-        let is_stretched = matches!(self.scenario, Scenario::Limping | Scenario::Healing);
+        let is_stretched = self.scenario == Scenario::Limping || self.is_managed();
         self.begin(faults_last * if is_stretched { STRETCH } else { 1 })?;
         while self.phase != Phase::Settled {
             let happening = self.schedule.next().expect("clocks tick as long as nodes run");

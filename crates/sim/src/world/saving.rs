@@ -68,6 +68,7 @@ impl World {
         let Some(step) = step else { return Ok(()) };
         let begins = matches!(step, SaveStep::Begin(_));
         if let SaveStep::Begin(meta) = &step {
+            self.note_snapshot(node, meta.id);
             let machine = self.running(node).apply.applier.machine();
             let (state, content) = (machine.machine().state(), content(machine));
             self.check_safety(node, |safety, node| safety.in_state(node, meta.id.index, state))?;

@@ -18,7 +18,7 @@ use crate::registers::{MachineFlaw, Registers};
 use crate::replicated::{Replicated, content};
 use crate::rng::{Chance, Rng, Stream};
 use crate::safety::Safety;
-use crate::server::{NotStarted, Server};
+use crate::server::{Death, NotStarted, Server};
 
 /// The nodes that a run begins with, none of which has started.
 pub(super) fn first_members(seed: u64, profile: &Profile) -> (BTreeMap<NodeId, Server>, Safety) {
@@ -101,7 +101,12 @@ impl World {
         let Some((storage, opened)) = self.open_storage(node, &machine)? else {
             return Ok(());
         };
-        if let Err(why) = self.server(node).start(&profile, machine, storage, &opened) {
+        let hold = self.start_backup(node, opened.identity, &storage);
+        if let Err(why) = self
+            .server(node)
+            .start(&profile, machine, (storage, hold), &opened)
+        {
+            self.end_backup(node, Death::Killed);
             return self.start_failed(node, why);
         }
         self.mark_start(node, &opened);

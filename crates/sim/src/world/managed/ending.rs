@@ -17,6 +17,7 @@ use super::volume::{Condition, Data};
 use super::{Checked, Event, HealingMark, World, letter, machine, name_in, name_of};
 use crate::liveness::ServiceRule;
 use crate::schedule::Time;
+use crate::server::Death;
 
 #[derive(Default)]
 pub(super) struct Ending {
@@ -28,6 +29,8 @@ pub(super) struct Ending {
     led: Option<Time>,
     /// The index of the wanted members, and the time since which they have been in place.
     healed: Option<(Index, Time)>,
+    /// That time, once they have been in place for long enough. Only the backup may still have to catch up.
+    whole: Option<Time>,
     /// The number of the person's deeds.
     deeds: u32,
 }
@@ -36,6 +39,9 @@ impl World {
     pub(super) fn review(&mut self) -> Checked {
         self.later(Duration::from_secs(1), Event::Review);
         self.settle_names();
+        if let Some(since) = self.managed.ending.whole {
+            return self.await_backup(since);
+        }
         let (now, subject) = (self.now(), self.subject());
         let waited = now.since(self.managed.ending.since);
         if waited < AFTERMATH {
@@ -79,8 +85,8 @@ impl World {
                 healed.take_if(|(known, _)| *known != index);
                 let since = healed.get_or_insert((index, now)).1;
                 if now.since(since) >= STEADY {
-                    self.audit_keyspaces(self.listed_hosts().map(machine).collect())?;
-                    self.end(HealingMark::Healed);
+                    self.managed.ending.whole = Some(since);
+                    self.await_backup(since)?;
                 }
                 return ServiceRule::NoTurns
                     .require(waited <= LIMIT + STEADY, || "the members keep changing".into());
@@ -93,6 +99,25 @@ impl World {
             self.end(HealingMark::Waiting);
         } else {
             ServiceRule::MembersHeal.require(waited < LIMIT, || format!("after {waited:?}, {lack}"))?;
+        }
+        Ok(())
+    }
+
+    fn await_backup(&mut self, since: Time) -> Checked {
+        let leader = self
+            .subject_leader()
+            .map(|(_, it)| self.managed.ledger.drawn_by[&it.id]);
+        match leader {
+            Some(leader) if self.is_backup_whole(leader, since)? => {
+                // A full copy that is being written keeps old segments.
+                self.everyone()
+                    .into_iter()
+                    .for_each(|node| self.end_backup(node, Death::Stopped));
+                self.audit_keyspaces(self.listed_hosts().map(machine).collect())?;
+                self.end(HealingMark::Healed);
+            }
+            Some(_) => {}
+            None => self.managed.ending.whole = None,
         }
         Ok(())
     }
@@ -341,7 +366,11 @@ impl World {
     }
 
     /// True if there has been a cluster, no survivor can be named for it, and no restore may begin by itself.
-    fn needs_backup(&self, subject: Option<ClusterId>) -> bool {
+    fn needs_backup(&mut self, subject: Option<ClusterId>) -> bool {
+        let is_forbidden = match self.filled_since() {
+            Some(_) => self.managed.bucket.with_data == Backup::Kept || !self.is_restorable(),
+            None => self.says_existing(),
+        };
         // A first member that runs and has no entry must give way to a new cluster, once the others answer.
         let is_blank = |data: &Data| {
             let mut names = data
@@ -357,11 +386,6 @@ impl World {
                 && self.runs(data.node)
         };
         let has_past = |host: usize| !self.host(host).volume.all().all(is_blank);
-        let is_forbidden = match self.managed.bucket.contents() {
-            Backup::Restorable => false,
-            Backup::Kept => true,
-            Backup::Absent | Backup::Unknown(_) => self.says_existing(),
-        };
         let has_survivor = subject.and_then(|cluster| self.survivor(cluster)).is_some();
         !has_survivor && (is_forbidden || self.listed_hosts().any(has_past))
     }

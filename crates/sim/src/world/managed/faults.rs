@@ -9,13 +9,14 @@ use quorate_node::managed::{Recovery, Wanted};
 use quorate_raft::{Configuration, Limits, MemberKind, NodeId};
 use quorate_wal::{DiskOp, MemDisk};
 
-use super::bucket::Bucket;
+use super::backup::{Bucket, Part};
 use super::records::has_records;
 use super::volume::{Condition, Volume};
 use super::{Checked, Event, HealingMark, Host, LETTERS, Round, World, host_of, letter, machine, name_in};
 use crate::fault::{Fault, Manner};
 use crate::profile::{Losses, Options, Profile, Size};
 use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
 use crate::server::{Death, DirectoryState, Server};
 use crate::world::ScheduledEvent;
 
@@ -51,7 +52,7 @@ pub(super) enum Askers {
 }
 
 /// Makes a healing run of an ordinary one, of which it keeps the delays and the losses.
-pub(crate) fn manage(profile: &mut Profile, seed: u64, options: &Options) {
+pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), options: &Options) {
     let rng = &mut Rng::new(seed, Stream::Workload);
     let drawn = *rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5]);
     profile.nodes = match options.size {
@@ -86,7 +87,8 @@ pub(crate) fn manage(profile: &mut Profile, seed: u64, options: &Options) {
     profile.strike_every = Duration::from_millis(rng.between(1_000, 6_000));
     profile.strike_lasts = Duration::from_millis(*rng.pick(&[500, 3_000, 12_000, 20_000]));
     profile.losses = *rng.pick(&[Losses::Tolerable, Losses::Tolerable, Losses::Any]);
-    if Bucket::of(seed).exists() {
+    // Half of the runs of the backup keep their cluster for longer.
+    if Bucket::of(seed, scenario).exists() && (scenario == Scenario::Healing || seed.is_multiple_of(2)) {
         profile.losses = Losses::Any;
     }
     (profile.witnesses, profile.wanted) = (
@@ -196,6 +198,7 @@ impl World {
             candidate: None,
             called: None,
             look: self.first_look(),
+            part: Part::default(),
         });
         host
     }
@@ -266,6 +269,10 @@ impl World {
             return true;
         }
         self.make_mistake(host, lasts);
+        if self.managed.bucket.exists() {
+            let struck = self.strike_backup(host, lasts);
+            self.managed.ledger.found = self.managed.ledger.found.take().or(struck.err());
+        }
         match fault {
             Fault::LostDirectory => self.lose_disks(host, lasts, rng),
             Fault::Rot if self.keyspace.is_some() => {
@@ -325,6 +332,7 @@ impl World {
     /// Gives a host that runs no node another disk, and returns the one before.
     pub(super) fn swap_disk(&mut self, host: usize, (disk, volume): (MemDisk, Volume)) -> (MemDisk, Volume) {
         self.server(machine(host)).make_room();
+        self.host_mut(host).part.claims = Default::default();
         let (now, old) = (
             self.now(),
             std::mem::replace(&mut self.host_mut(host).volume, volume),

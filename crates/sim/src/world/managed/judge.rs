@@ -89,7 +89,7 @@ impl Ledger {
 impl World {
     /// True if the checks that know one history have ended.
     pub(crate) fn has_several_histories(&self) -> bool {
-        self.managed.ledger.clusters.len() > 1 || self.managed.ledger.has_put_back
+        self.managed.ledger.clusters.len() > 1 || self.has_heirs() || self.managed.ledger.has_put_back
     }
 
     /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused.
@@ -188,7 +188,7 @@ impl World {
                 .of_mut(self.servers[&node].owner.0)
                 .acknowledged
                 .push(write);
-            self.ship(host_of(node));
+            self.date_acknowledgment(self.servers[&node].owner.0, write.index);
         }
     }
 
@@ -229,7 +229,7 @@ impl World {
                 is_unlisted
             }
             Next::Restore => {
-                let is_allowed = self.managed.bucket.contents() == Backup::Restorable;
+                let is_allowed = self.managed.bucket.with_data == Backup::Restorable;
                 ServiceRule::OneCluster.require(is_allowed, || {
                     format!("{} restores without permission", machine(host))
                 })?;

@@ -54,6 +54,19 @@ marks! {
     ListMistyped "list-mistyped" "The person wrote a wrong list, and corrected it later.";
     CopyRefused "copy-refused" "A member refused a copy of a directory that ran at another address.";
     Restored "restored" "An applicant restored the backup as a cluster of itself alone.";
+    Interleaved "interleaved" "A loop of the backup made a step between two calls of another.";
+    Expired "expired" "A cluster deleted an object of its own.";
+    LineageTakenOver "lineage-taken-over" "A successor closed the lineage of another cluster.";
+    BucketEmptied "bucket-emptied" "All objects were deleted.";
+    BucketSwapped "bucket-swapped" "The URL led to another place for a while.";
+    BucketRenewed "bucket-renewed" "Health asked for another folder, and the person gave one.";
+    ObjectHarmed "object-harmed" "An object was deleted or damaged.";
+    ClockSet "clock-set" "The clock of a host was wrong for a while.";
+    LossReported "loss-reported" "Health reported that the backup had lost writes.";
+    LossNamed "loss-named" "A survey named revisions that were lost.";
+    RestoreAsked "restore-asked" "A restore asked which history was meant.";
+    RestoredByTime "restored-by-time" "A restore gave the state at a time.";
+    TimeUnknown "time-unknown" "A restore refused a time at which the backup had not dated the writes.";
 }
 
 impl HealingMark {

@@ -31,6 +31,7 @@ impl World {
             .values()
             .for_each(|server| server.disk.clear_faults());
         (0..self.managed.hosts.len()).try_for_each(|host| self.undo(host))?;
+        self.mend_bucket();
         self.publish(Duration::ZERO);
         self.managed.ending.since = self.now();
         self.later(Duration::ZERO, Event::Review);

@@ -7,7 +7,8 @@
 //! process    carries the lifecycle's rounds of questions, and what its decisions lead to
 //! links      carries the handshakes
 //! volume     what the judge knows of each disk
-//! bucket     the continuous backup, and the applicants' looks at it
+//! backup     the continuous backup
+//! restoring  the applicants' looks at it, and the making of new clusters
 //! faults     what goes wrong, and the person who edits the lists
 //! mistakes   that person's mistakes
 //! records    the runs with the keyspace
@@ -19,7 +20,7 @@
 //!
 //! Left out: leases, and members that move to another address.
 
-mod bucket;
+mod backup;
 mod ending;
 mod faults;
 mod judge;
@@ -28,6 +29,7 @@ mod mark;
 mod mistakes;
 mod process;
 mod records;
+mod restoring;
 mod volume;
 
 use std::fmt::Display;
@@ -42,10 +44,11 @@ use quorate_wal::MemDisk;
 pub(crate) use self::faults::manage;
 pub(crate) use self::mark::HealingMark;
 pub(super) use self::records::has_records;
-use self::{bucket::Bucket, bucket::Look, ending::Ending, faults::Person, judge::Ledger};
+use self::{backup::Bucket, backup::Part, ending::Ending, faults::Person, judge::Ledger, restoring::Look};
 use self::{links::Peers, process::Round, volume::Volume};
 use super::settle::Phase;
 use super::{ScheduledEvent, World};
+use crate::clock::Direction;
 use crate::digest::Digest;
 use crate::invariant::Violation;
 use crate::rng::{Rng, Stream};
@@ -99,6 +102,7 @@ struct Host {
     /// The time at which a member has last dialed it under that id.
     called: Option<Time>,
     look: Look,
+    part: Part,
 }
 
 #[derive(Debug)]
@@ -113,6 +117,10 @@ pub(super) enum Event {
     Silence(usize, Duration),
     /// The real disk of a host is mounted, or its copy is stopped.
     Undo(usize),
+    /// The URL of the backup leads to the right place again.
+    SwapBack,
+    /// The clock of a host is set right.
+    SetClock(usize, Duration, Direction),
     /// The state after the faults is examined.
     Review,
 }
@@ -127,14 +135,16 @@ pub(super) enum Local {
     Question(String),
     /// The round ends.
     Decide,
+    /// The node makes a verdict of health, and the steps of its backup.
+    Archive,
 }
 
 impl Managed {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, scenario: Scenario) -> Self {
         Self {
             hosts: Vec::new(),
             person: Person::default(),
-            bucket: Bucket::of(seed),
+            bucket: Bucket::of(seed, scenario),
             ledger: Ledger::default(),
             ending: Ending::default(),
             rng: Rng::new(seed, Stream::Process(0)),
@@ -144,7 +154,7 @@ impl Managed {
 
 impl World {
     pub(super) fn is_managed(&self) -> bool {
-        self.scenario == Scenario::Healing
+        matches!(self.scenario, Scenario::Healing | Scenario::Backup)
     }
 
     pub(super) fn is_copy(&self, machine: NodeId) -> bool {
@@ -162,6 +172,9 @@ impl World {
             Event::At(host, _, Local::Ask) => self.ask(host),
             Event::At(host, _, Local::Question(address)) => self.on_question(host, address),
             Event::At(host, _, Local::Decide) => return self.decide(host),
+            Event::At(host, _, Local::Archive) => return self.archive(host),
+            Event::SwapBack => self.swap_back(),
+            Event::SetClock(host, by, direction) => self.server(machine(host)).clock.set(by, direction),
             Event::List(host, edition, list) => self.on_list(host, edition, list),
             Event::Ambush(_) | Event::Silence(..) if self.are_faults_over() => {}
             Event::Silence(host, lasts) => self.crash(host, lasts),

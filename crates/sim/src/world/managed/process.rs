@@ -164,7 +164,7 @@ impl World {
             Next::Begin(place) => self.launch(host, Some((&place, place.members.clone()))),
             Next::Join(place) => self.launch(host, Some((&place, Configuration::unknown()))),
             next @ (Next::Recover(_) | Next::Restore) => {
-                self.host_mut(host).round.is_made = Some(self.make_cluster(host, &next));
+                self.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
                 self.ask(host);
                 Ok(())
             }

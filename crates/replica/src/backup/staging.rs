@@ -12,15 +12,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use super::RestoreError;
+use super::BackupError;
 
 /// The temporary directory of a restore. Dropping it removes all that was written, unless it was finished.
-pub(super) struct Staging {
+#[derive(Debug)]
+pub struct Staging {
     target: PathBuf,
     place: Place,
     is_finished: bool,
 }
 
+#[derive(Debug)]
 enum Place {
     Beside(PathBuf),
     /// With a lock on the data directory, which keeps other restores out.
@@ -30,7 +32,10 @@ enum Place {
 }
 
 /// Refuses a data directory with anything that is not the rest of an earlier attempt.
-pub(super) fn refuse_unless_empty(target: &Path) -> Result<(), RestoreError> {
+///
+/// # Errors
+/// [`BackupError::File`], of the kind `DirectoryNotEmpty` if it can be read.
+pub fn refuse_unless_empty(target: &Path) -> Result<(), BackupError> {
     let found = match names(target) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found.map_err(at(target))?,
@@ -40,13 +45,19 @@ pub(super) fn refuse_unless_empty(target: &Path) -> Result<(), RestoreError> {
     let is_spare = |name: &OsString| name == "lost+found" || name == WITHIN || moved.contains(name);
     match found.iter().all(is_spare) {
         true => Ok(()),
-        false => Err(RestoreError::NotEmpty(target.to_owned())),
+        false => Err(at(target)(io::ErrorKind::DirectoryNotEmpty.into())),
     }
 }
 
 impl Staging {
-    /// Creates the temporary directory for `target`.
-    pub(super) fn begin(target: &Path) -> Result<Staging, RestoreError> {
+    /// Creates the temporary directory for `target`, if `check` accepts what that has besides the rest of an earlier attempt.
+    ///
+    /// # Errors
+    /// If it does not, another restore is at work there, or the directory cannot be made.
+    pub fn begin(
+        target: &Path,
+        check: impl FnOnce(&Path) -> Result<(), BackupError>,
+    ) -> Result<Staging, BackupError> {
         let target = behind_dangling_links(target);
         let place = match target.exists() {
             true => Place::Within {
@@ -59,7 +70,6 @@ impl Staging {
                 Place::Beside(target.with_file_name(name))
             }
         };
-        refuse_unless_empty(&target)?;
         let staging = Staging {
             target,
             place,
@@ -67,13 +77,15 @@ impl Staging {
         };
         let path = staging.path();
         staging.clear().map_err(at(&path))?;
+        check(&staging.target)?;
         let made = DirBuilder::new().recursive(true).mode(PRIVATE).create(&path);
         made.map_err(at(&path))?;
         Ok(staging)
     }
 
     /// The directory to write to.
-    pub(super) fn path(&self) -> PathBuf {
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
         match &self.place {
             Place::Beside(path) => path.clone(),
             Place::Within { .. } => self.target.join(WITHIN).join("data"),
@@ -81,17 +93,16 @@ impl Staging {
     }
 
     /// Puts the data into its place, and makes that durable.
-    pub(super) fn finish(mut self) -> Result<(), RestoreError> {
+    ///
+    /// # Errors
+    /// If something has appeared there since the check, or the disk fails.
+    pub fn finish(mut self) -> Result<(), BackupError> {
         let finished = match self.place {
             Place::Beside(_) => self.rename(),
             Place::Within { .. } => self.move_up(),
         };
         self.is_finished = finished.is_ok();
-        finished.map_err(|source| match source.kind() == io::ErrorKind::DirectoryNotEmpty {
-            // Something has appeared in the directory since it was checked.
-            true => RestoreError::NotEmpty(self.target.clone()),
-            false => at(&self.target)(source),
-        })
+        finished.map_err(at(&self.target))
     }
 
     fn rename(&self) -> io::Result<()> {
@@ -108,6 +119,12 @@ impl Staging {
         }
         let _ = fs::set_permissions(&self.target, Permissions::from_mode(PRIVATE));
         let mut names = names(&data)?;
+        if names
+            .iter()
+            .any(|name| name != LOCK && self.target.join(name).exists())
+        {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
         names.retain(|name| name != IDENTITY);
         let mut list = File::create(folder.join(MOVED))?;
         for name in &names {
@@ -167,7 +184,7 @@ fn behind_dangling_links(path: &Path) -> PathBuf {
     path
 }
 
-fn lock(directory: &Path) -> Result<File, RestoreError> {
+fn lock(directory: &Path) -> Result<File, BackupError> {
     let file = File::open(directory).map_err(at(directory))?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(at(directory)(io::Error::other(
@@ -188,7 +205,7 @@ fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
     lchown(path, Some(user), Some(group))
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -207,9 +224,8 @@ fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
-    let path = path.to_owned();
-    |source| RestoreError::Io { path, source }
+fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    |source| BackupError::file(path, source)
 }
 
 /// The suffix of the temporary directory beside a missing data directory.
@@ -220,6 +236,8 @@ const WITHIN: &str = "unfinished-restore";
 const MOVED: &str = "moved";
 /// The file by which a directory becomes that of a member.
 const IDENTITY: &str = "IDENTITY";
+/// The only file that a restore may replace. A start that has failed can leave it.
+const LOCK: &str = "LOCK";
 /// Other users of the machine must not read the data (CVE-2020-15113).
 const PRIVATE: u32 = 0o700;
 const MAX_LINKS: usize = 40;
@@ -229,8 +247,12 @@ mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
 
+    fn begin(target: &Path) -> Result<Staging, BackupError> {
+        Staging::begin(target, refuse_unless_empty)
+    }
+
     fn filled(target: &Path) -> Staging {
-        let staging = Staging::begin(target).unwrap();
+        let staging = begin(target).unwrap();
         fs::create_dir(staging.path().join("wal")).unwrap();
         fs::write(staging.path().join("wal/1"), "log").unwrap();
         fs::write(staging.path().join(IDENTITY), "who").unwrap();
@@ -254,7 +276,7 @@ mod tests {
         assert_eq!(sorted(&volume), ["lost+found"]);
         let staging = filled(&link);
         assert_eq!(sorted(dir.path()), ["link", "volume"]);
-        let second = Staging::begin(&volume).err().unwrap();
+        let second = begin(&volume).err().unwrap();
         assert!(second.to_string().contains("another process"), "{second}");
         staging.finish().unwrap();
         assert_eq!(sorted(&volume), [IDENTITY, "lost+found", "wal"]);
@@ -280,13 +302,13 @@ mod tests {
         };
         crash();
         fs::write(target.join("notes"), "mine").unwrap();
-        assert!(matches!(Staging::begin(target), Err(RestoreError::NotEmpty(_))));
+        assert!(begin(target).unwrap_err().to_string().ends_with("not empty"));
         fs::remove_file(target.join("notes")).unwrap();
         filled(target).finish().unwrap();
         assert_eq!(sorted(&target.join("wal")), ["1"]);
         // After the last move the directory is a member's, whatever is left beside it.
         crash();
-        assert!(matches!(Staging::begin(target), Err(RestoreError::NotEmpty(_))));
+        assert!(begin(target).unwrap_err().to_string().ends_with("not empty"));
         assert!(target.join("wal/1").exists());
     }
 }

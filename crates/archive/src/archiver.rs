@@ -1,0 +1,176 @@
+//! One member's part in the backup: what its threads share. The simulator runs it too.
+//!
+//! - The applier notes its progress here, and each tick of health makes a point of it.
+//! - The [`Tracker`] decides what is safe. It is fed by the `loops`, and by the members' reports of health.
+//! - Dates and expiry go by the cluster's time. Nothing is dated or shipped until that is known.
+//! - No lock is held during a call to the bucket or the disk.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use quorate_node::clock::ClockReading;
+use quorate_node::health::{BackupReport, Finding, Verdict};
+use quorate_node::storage::archived::Archived;
+use quorate_node::storage::predecessor::Predecessor;
+use quorate_node::storage::{Identity, LogHold, LogReader, Snapshots, Storage};
+use quorate_raft::{EntryId, Index, Status};
+use quorate_wal::Disk;
+use quorate_wal::locks::Mutex;
+
+use crate::archive::Archive;
+use crate::objects::Point;
+use crate::timeline::Timeline;
+use crate::tracker::Tracker;
+use crate::upkeep::Policy;
+
+/// The continuous backup of one member.
+pub struct Archiver {
+    pub(crate) setup: Setup,
+    pub(crate) log: LogReader,
+    pub(crate) snapshots: Snapshots,
+    hold: LogHold,
+    /// The index and the revision of the machine.
+    applied: Mutex<(Index, u64)>,
+    pub(crate) tracker: Mutex<Tracker>,
+    findings: Mutex<Vec<Finding>>,
+    /// The last snapshots that this member has begun, each with its revision and its monotonic time.
+    pub(crate) begun: Mutex<VecDeque<(EntryId, u64, Duration)>>,
+    pub(crate) is_urgent: AtomicBool,
+    /// The cluster's time at the origin of the monotonic clock, once that is known.
+    origin: Mutex<Option<Duration>>,
+}
+
+/// What an [`Archiver`] needs besides its member's storage.
+pub struct Setup {
+    /// The backup.
+    pub archive: Archive,
+    /// Its URL.
+    pub url: String,
+    /// Its sizes and times.
+    pub policy: Policy,
+    /// The member.
+    pub identity: Identity,
+    /// The kind of its machine.
+    pub kind: Option<String>,
+    /// Its data directory.
+    pub disk: Arc<dyn Disk>,
+    /// Reads its clocks.
+    pub clock: Box<dyn Fn() -> ClockReading + Send + Sync>,
+    /// A random number, from which it counts the names of its bases.
+    pub random: u64,
+}
+
+impl Archiver {
+    /// Reads what the member's directory remembers. It makes no request to the bucket.
+    #[must_use]
+    pub fn new(setup: Setup, storage: &Storage) -> Self {
+        let (disk, place) = (setup.disk.as_ref(), Tracker::place(&setup.url));
+        let saved = Archived::read(disk).filter(|saved| saved.place == place);
+        // Without this file the shipper only recognizes less as its own.
+        let predecessor = Predecessor::read(disk).ok().flatten();
+        let timeline = saved.map(Timeline::from).unwrap_or_default();
+        Self {
+            tracker: Mutex::new(Tracker::new(setup.url.clone(), timeline, predecessor)),
+            setup,
+            log: storage.reader(),
+            snapshots: storage.snapshots(),
+            hold: LogHold::default(),
+            applied: Mutex::default(),
+            findings: Mutex::default(),
+            begun: Mutex::default(),
+            is_urgent: AtomicBool::new(false),
+            origin: Mutex::default(),
+        }
+    }
+
+    /// The part of the log that the backup still needs.
+    pub fn hold(&self) -> LogHold {
+        self.hold.clone()
+    }
+
+    /// Notes the state that the machine has reached.
+    pub fn note_applied(&self, index: Index, revision: u64) {
+        *self.applied.lock() = (index, revision);
+    }
+
+    /// Notes the beginning of a snapshot of the state that was applied last.
+    pub fn note_snapshot(&self, id: EntryId, revision: u64) {
+        let snapshots = &mut self.begun.lock();
+        snapshots.truncate(KNOWN_SNAPSHOTS - 1);
+        snapshots.push_front((id, revision, self.uptime()));
+    }
+
+    /// The highest index that is known to be in the backup, and what else the other members are told.
+    pub fn report(&self) -> (Index, BackupReport) {
+        let tracker = self.tracker.lock();
+        (tracker.timeline.safe(), tracker.report(self.now()))
+    }
+
+    /// Notes the cluster's present time, a point and what the members report, and adds the lag to their verdict.
+    pub fn tick(&self, verdict: &mut Verdict, status: &Status, time: Option<Duration>) {
+        *self.origin.lock() = time.map(|time| time.saturating_sub(self.uptime()));
+        let (present, mut tracker) = (self.present(), self.tracker.lock());
+        let leader = status.leader.and_then(|leader| verdict.members.get(&leader));
+        let committed = leader.map(|leader| leader.applied_index.max(status.commit_index));
+        present.inspect(|present| tracker.timeline.note(*present, committed));
+        *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
+        self.hold.keep_after(tracker.needs_after());
+    }
+
+    /// This member's troubles with the backup.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.findings.lock().clone()
+    }
+
+    /// Ships entries at once, for a member that is about to stop or to step down, until the result is dropped.
+    pub fn hurry(&self) -> Hurry<'_> {
+        self.is_urgent.store(true, Ordering::Relaxed);
+        Hurry(self, self.applied.lock().0)
+    }
+
+    /// The present state.
+    pub(crate) fn present(&self) -> Option<Point> {
+        // The clock is read last, so that no write is dated too early.
+        let (index, revision) = *self.applied.lock();
+        Some(Point::new(index, revision, self.time_at(self.uptime())?))
+    }
+
+    /// The monotonic time.
+    pub(crate) fn uptime(&self) -> Duration {
+        (self.setup.clock)().monotonic
+    }
+
+    /// The cluster's time at a monotonic time.
+    pub(crate) fn time_at(&self, uptime: Duration) -> Option<Duration> {
+        self.origin.lock().map(|origin| origin + uptime)
+    }
+
+    /// The cluster's time, or this machine's until that is known.
+    pub(crate) fn now(&self) -> SystemTime {
+        let clocks = (self.setup.clock)();
+        SystemTime::UNIX_EPOCH + self.time_at(clocks.monotonic).unwrap_or(clocks.real)
+    }
+}
+
+/// The wait of a member for the entries that it had applied when it began to hurry.
+pub struct Hurry<'a>(&'a Archiver, Index);
+
+impl Hurry<'_> {
+    /// True if these are not safe yet, and can be expected to be within moments.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        let tracker = self.0.tracker.lock();
+        tracker.is_shipping(self.0.now()) && tracker.timeline.safe() < self.1
+    }
+}
+
+impl Drop for Hurry<'_> {
+    fn drop(&mut self) {
+        self.0.is_urgent.store(false, Ordering::Relaxed);
+    }
+}
+
+/// The two that a member keeps, and the one that it is saving.
+const KNOWN_SNAPSHOTS: usize = 3;

@@ -1,0 +1,229 @@
+//! The three loops of an [`Archiver`], each of which has a thread in production. Each step returns the pause after it.
+//!
+//! Two run the [`Shipper`] and the [`Upkeep`] while the member leads: a base can take minutes, and the log must not wait
+//! for it. The third saves the timeline, which must not wait for the bucket.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_node::health::TICK;
+use quorate_node::storage::archived::Archived;
+use quorate_node::storage::{KnownPeers, StorageError};
+use quorate_raft::{Index, MemberKind, RoleKind, Status, Term};
+
+use crate::archiver::Archiver;
+use crate::error::ArchiveError;
+use crate::objects::{Point, Writer};
+use crate::shipper::{Shipment, Shipper, Source};
+use crate::tracker::{Task, Tracker};
+use crate::upkeep::{Snapshot, Upkeep, Work};
+
+/// The loop that ships the log.
+pub struct ShipLoop {
+    shipper: Shipper,
+    pace: Pace,
+}
+
+/// The loop that checks the bucket, and writes and expires bases.
+pub struct UpkeepLoop {
+    upkeep: Upkeep,
+    checking: Pace,
+    /// The number for the name of the next base.
+    next_id: u64,
+}
+
+/// The loop that saves the timeline.
+#[derive(Default)]
+pub struct SaveLoop(Option<Archived>);
+
+impl ShipLoop {
+    /// The loop of a member that has not led yet.
+    pub fn new(member: &Archiver) -> Self {
+        let shipper = Shipper::new(member.setup.archive.clone(), member.setup.policy);
+        let pace = Pace::of(None);
+        Self { shipper, pace }
+    }
+
+    /// The number of the lineage that it writes.
+    #[must_use]
+    pub fn lineage(&self) -> Option<u64> {
+        self.shipper.head().map(|head| head.lineage.0)
+    }
+
+    /// Finds the end of the lineage, or writes one object, if that is due.
+    pub fn step(&mut self, member: &Archiver, status: &Status) -> Duration {
+        let is_witness = status.configuration.kind(status.id) == MemberKind::Witness;
+        let (now, mut tracker) = (member.uptime(), member.tracker.lock());
+        tracker.lead((status.role == RoleKind::Leader && !is_witness).then_some(status.term));
+        let (Some(term), Some(present)) = (tracker.term(), member.present()) else {
+            return TICK;
+        };
+        if self.pace.term != Some(term) {
+            self.shipper.lead();
+            self.pace = Pace::of(Some(term));
+        }
+        if tracker.head().is_none() {
+            self.shipper.forget();
+        }
+        let is_due = now >= self.pace.due || member.is_urgent.load(Ordering::Relaxed);
+        if !is_due || self.shipper.is_idle(present.index, now) {
+            return TICK;
+        }
+        let dated = tracker.head().map(|head| head.reached.index);
+        let points = tracker.timeline.points(dated, present);
+        let (predecessor, had_backup) = (tracker.predecessor, tracker.timeline.had_backup());
+        drop(tracker);
+        let outcome = self.shipper.step(&Source {
+            writer: &member.writer(status),
+            predecessor,
+            log: &member.log,
+            // Entries that only the others have stored may still be different in this log.
+            stored: status.commit_index.min(status.durable_index),
+            points: &points,
+            had_backup,
+            now,
+        });
+        let (head, mut pause) = (self.shipper.head(), TICK);
+        match outcome {
+            Err(_) => self.pace.fail(member.uptime()),
+            Ok(Shipment::All) => self.pace.succeed(now + SHIP_EVERY),
+            Ok(Shipment::Partial) if head.is_some() => pause = Duration::ZERO,
+            Ok(Shipment::Partial | Shipment::Nothing) => {}
+        }
+        member.record(term, Task::Ship(head), outcome.err());
+        pause
+    }
+}
+
+impl UpkeepLoop {
+    /// The loop of a member that has not led yet.
+    pub fn new(member: &Archiver) -> Self {
+        Self {
+            upkeep: Upkeep::new(member.setup.archive.clone(), member.setup.policy),
+            checking: Pace::of(None),
+            next_id: member.setup.random,
+        }
+    }
+
+    /// Makes a check and a step of work, if they are due. `save` asks the machine for a snapshot.
+    pub fn step(&mut self, member: &Archiver, save: &dyn Fn()) -> Duration {
+        let (upkeep, tracker) = (&mut self.upkeep, member.tracker.lock());
+        let (term, head) = (tracker.term(), tracker.head());
+        drop(tracker);
+        if self.checking.term != term {
+            upkeep.forget();
+            self.checking = Pace::of(term);
+        }
+        if member.snapshots.records().is_some_and(|it| it.is_scarce()) {
+            upkeep.spare_disk(member.now());
+        }
+        let (Some(term), Some(head), Some(_)) = (term, head, member.present()) else {
+            return TICK;
+        };
+        if member.uptime() >= self.checking.due {
+            let error = upkeep.check(&head, member.now()).err();
+            match error {
+                Some(_) => self.checking.fail(member.uptime()),
+                None => self.checking.succeed(Duration::ZERO),
+            }
+            member.record(term, Task::Check(upkeep.last_check()), error);
+        }
+        let work = upkeep.work(&head, member.now(), &mut |index| {
+            self.next_id = self.next_id.wrapping_add(1);
+            member.snapshot(index, self.next_id, save)
+        });
+        member.record(term, Task::Work(upkeep.last_check()), upkeep.error());
+        match work {
+            Work::More => Duration::ZERO,
+            Work::Pause => TICK,
+        }
+    }
+}
+
+impl SaveLoop {
+    /// Saves the timeline if it has changed. A new loop always does, which is of use when the member stops.
+    pub fn step(&mut self, member: &Archiver) -> Duration {
+        let place = Tracker::place(&member.setup.url);
+        let present = member.tracker.lock().timeline.save(place);
+        // The time alone is no reason to save, so that an idle member writes nothing.
+        self.0
+            .iter_mut()
+            .for_each(|saved| saved.current = present.current);
+        if self.0.as_ref() == Some(&present) {
+            return TICK;
+        }
+        // Health reports a disk that fails. What is not saved is vague after a restart.
+        self.0 = present.write(member.setup.disk.as_ref()).ok().map(|()| present);
+        SHIP_EVERY
+    }
+}
+
+impl Archiver {
+    fn record(&self, term: Term, task: Task, error: Option<ArchiveError>) {
+        self.tracker.lock().record(term, task, error, self.now());
+    }
+
+    /// This member as a writer. It names former members too, because one of them may have written the last object.
+    fn writer(&self, status: &Status) -> Writer {
+        let known = KnownPeers::open(Arc::clone(&self.setup.disk), "").ok();
+        let mut nodes = known.as_ref().map(KnownPeers::nodes).unwrap_or_default();
+        nodes.sort_by_key(|node| !status.configuration.is_member(*node));
+        let others = nodes.iter().filter_map(|it| known.as_ref()?.incarnation_of(*it));
+        let all = std::iter::once(self.setup.identity.incarnation).chain(others);
+        Writer {
+            cluster: self.setup.identity.cluster,
+            directories: all.take(MOST_DIRECTORIES).collect(),
+        }
+    }
+
+    /// A snapshot that reaches `index`. If there is none, it calls `save`, which has no effect while one is being saved.
+    fn snapshot(&self, index: Index, id: u64, save: &dyn Fn()) -> Result<Option<Snapshot>, ArchiveError> {
+        let begun = self.begun.lock().clone();
+        for (last, revision, at) in begun.into_iter().filter(|(last, ..)| last.index >= index) {
+            let time = self.time_at(at).ok_or(ArchiveError::Stopped)?;
+            let files = match self.snapshots.send(last) {
+                Err(StorageError::NoSnapshot { .. }) => continue,
+                opened => opened.map_err(ArchiveError::local)?,
+            };
+            return Ok(Some(Snapshot {
+                cluster: self.setup.identity.cluster,
+                kind: self.setup.kind.clone(),
+                meta: self.snapshots.meta(last).map_err(ArchiveError::local)?,
+                point: Point::new(last.index, revision, time),
+                files,
+                id,
+            }));
+        }
+        save();
+        Ok(None)
+    }
+}
+
+/// The monotonic time of the next attempt in a term. The pause doubles with each failure.
+struct Pace {
+    term: Option<Term>,
+    due: Duration,
+    pause: Duration,
+}
+
+impl Pace {
+    fn of(term: Option<Term>) -> Self {
+        let (due, pause) = (Duration::ZERO, TICK);
+        Self { term, due, pause }
+    }
+
+    fn succeed(&mut self, next: Duration) {
+        (self.due, self.pause) = (next, TICK);
+    }
+
+    fn fail(&mut self, now: Duration) {
+        (self.due, self.pause) = (now + self.pause, (self.pause * 2).min(LONGEST_PAUSE));
+    }
+}
+
+/// With a tick, an election and an upload this stays below 5 seconds. Each request costs money.
+const SHIP_EVERY: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(4);
+/// A bound on the names of data directories in each object.
+const MOST_DIRECTORIES: usize = 128;

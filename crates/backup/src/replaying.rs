@@ -1,0 +1,123 @@
+//! The keyspace as a machine that only applies entries, for a stopped member's directory and for a continuous backup.
+
+use std::io;
+
+use bytes::Bytes;
+use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
+use quorate::segments::{self, Segments};
+use quorate::{EntryId, Index};
+use quorate_kv::{Keyspace, LogEntry, Storage};
+
+use crate::offline::Losses;
+
+pub(crate) struct Replaying {
+    pub(crate) keyspace: Keyspace,
+    segments: Segments,
+    /// For a continuous backup, the revision after which nothing is applied.
+    until: Option<u64>,
+    pub(crate) losses: Losses,
+    /// The entries that were left out, as sentences.
+    pub(crate) notes: Vec<String>,
+}
+
+impl Replaying {
+    pub(crate) fn new(until: Option<u64>, losses: Losses) -> Replaying {
+        Replaying {
+            keyspace: Keyspace::new(),
+            segments: Segments::in_memory(),
+            until,
+            losses,
+            notes: Vec::new(),
+        }
+    }
+
+    /// Builds the index anew from the records. Returns the number of lost ones.
+    pub(crate) fn rebuild(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Option<usize> {
+        let (keyspace, lost) = Keyspace::rebuild_on(Storage::new(self.segments.clone()), chunks).ok()?;
+        self.keyspace = keyspace;
+        Some(lost)
+    }
+
+    fn replay(&mut self, id: EntryId, entry: LogEntry) -> Result<(), ApplyError> {
+        let before = self.keyspace.size();
+        match self.keyspace.replay(id.index.0, entry) {
+            Ok(_) => {}
+            Err(error) if self.losses == Losses::Accepted && self.keyspace.size() == before => {
+                self.notes.push(format!(
+                    "entry {id} of the log needs a lost value, and is left out: {error}"
+                ));
+            }
+            // The revision of that command was not finished, so no backup sees a part of it.
+            Err(error) => return Err(ApplyError(format!("entry {id}: {error}"))),
+        }
+        Ok(())
+    }
+}
+
+impl Machine for Replaying {
+    type Command = Bytes;
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+    type Snapshot = ();
+
+    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
+        Ok(command)
+    }
+
+    fn apply(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyError> {
+        let unknown = |error| ApplyError(format!("entry {id}: {error}; {UNKNOWN}"));
+        match (LogEntry::decode(command).map_err(unknown)?, self.until) {
+            (entry, None) => return self.replay(id, entry),
+            // Each of these leases ends in a revision of its own, and any of them may be the goal.
+            (LogEntry::Expiries(expired), Some(until)) => {
+                for lease in expired {
+                    if self.archived_revision(id.index) < until {
+                        self.replay(id, LogEntry::Expiries(vec![lease]))?;
+                    }
+                }
+            }
+            (entry, Some(_)) => self.replay(id, entry)?,
+        }
+        // Otherwise the index would grow with the whole history since the base.
+        while self.keyspace.needs_compact_step() {
+            self.keyspace.compact_step(COMPACTION_STEP);
+        }
+        Ok(())
+    }
+
+    fn query(&mut self, (): ()) {}
+
+    fn begin_snapshot(&mut self) {}
+
+    fn snapshot_chunk(&mut self, (): &mut (), _max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
+        Err(SnapshotError(
+            "a replayed keyspace is saved in etcd's format".to_owned(),
+        ))
+    }
+
+    fn end_snapshot(&mut self, (): ()) {}
+
+    fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        let restored = Keyspace::restore_on(Storage::new(self.segments.clone()), chunks);
+        self.keyspace = restored.map_err(|error| RestoreError::Invalid(error.to_string()))?;
+        Ok(())
+    }
+
+    fn segment_options(&self) -> Option<segments::Options> {
+        Some(segments::Options::default())
+    }
+
+    fn attach(&mut self, segments: Segments) {
+        self.keyspace = Keyspace::on(Storage::new(segments.clone()));
+        self.segments = segments;
+    }
+
+    fn archived_revision(&self, _applied: Index) -> u64 {
+        self.keyspace.revision().0.unsigned_abs()
+    }
+}
+
+/// The end of the error for a command that this release does not know.
+pub(crate) const UNKNOWN: &str = "use the release that wrote it";
+const COMPACTION_STEP: usize = 10_000;

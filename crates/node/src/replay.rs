@@ -1,0 +1,101 @@
+//! Applies entries to a machine outside of any node: the one replay of all restores and recoveries.
+
+use std::sync::Arc;
+
+use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
+use quorate_segments::Segments;
+
+use crate::apply::{Applier, ApplyFailure, ApplyTask, Respond};
+use crate::storage::Snapshots;
+use crate::{Machine, SnapshotPolicy};
+
+/// A machine with its place in a log.
+pub struct Replay<M: Machine> {
+    applier: Applier<M, Nobody>,
+    /// The members at that place.
+    pub members: Arc<Configuration>,
+    snapshots: Option<Snapshots>,
+    /// The segments of a machine that has no snapshots.
+    detached: Option<Segments>,
+}
+
+impl<M: Machine> Replay<M> {
+    /// Restores a machine from one of these snapshots, beside which its segments grow.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be read.
+    pub fn of_snapshot(machine: M, snapshots: Snapshots, meta: &SnapshotMeta) -> Result<Self, ApplyFailure> {
+        Ok(Self {
+            applier: Applier::new(machine, snapshots.clone(), meta, SnapshotPolicy::default())?,
+            members: Arc::clone(&meta.configuration),
+            snapshots: Some(snapshots),
+            detached: None,
+        })
+    }
+
+    /// Takes a machine that has the state of a snapshot. No disk is touched.
+    pub fn detached(machine: M, meta: SnapshotMeta, segments: Option<Segments>) -> Self {
+        Self {
+            applier: Applier::detached(machine, meta.id),
+            members: meta.configuration,
+            snapshots: None,
+            detached: segments,
+        }
+    }
+
+    /// Replaces the state by that of a later snapshot.
+    ///
+    /// # Errors
+    /// If that cannot be read.
+    pub fn restore(&mut self, meta: SnapshotMeta) -> Result<(), ApplyFailure> {
+        self.members = Arc::clone(&meta.configuration);
+        let task = ApplyTask::<Nobody, _> {
+            restore: Some(meta),
+            ..ApplyTask::default()
+        };
+        self.applier.process(task).map(drop)
+    }
+
+    /// The machine's segments, if it has any.
+    pub fn segments(&self) -> Option<Segments> {
+        let records = self.snapshots.as_ref().and_then(Snapshots::records);
+        records.map(|it| it.segments()).or(self.detached.clone())
+    }
+
+    /// Applies the next entry.
+    ///
+    /// # Errors
+    /// If the machine refuses it, or its segments fail.
+    pub fn apply(&mut self, entry: Entry) -> Result<(), ApplyFailure> {
+        if let Payload::Configuration(members) = &entry.payload {
+            self.members = Arc::clone(members);
+        }
+        let task = ApplyTask::<Nobody, _> {
+            entries: vec![entry],
+            ..ApplyTask::default()
+        };
+        self.applier.process(task).map(drop)
+    }
+
+    /// The last entry in the state.
+    pub fn last(&self) -> EntryId {
+        self.applier.applied()
+    }
+
+    /// The machine.
+    pub fn machine(&self) -> &M {
+        self.applier.machine()
+    }
+
+    /// The machine, for saving its state.
+    pub fn machine_mut(&mut self) -> &mut M {
+        self.applier.machine_mut()
+    }
+}
+
+/// Stands for the callers of a machine that has none.
+struct Nobody;
+
+impl<T> Respond<T> for Nobody {
+    fn respond(self, _value: T) {}
+}

@@ -1,0 +1,339 @@
+//! Restores and surveys of the bucket, and the rules for their results.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Survey, Workspace};
+use quorate_node::Sessions;
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::managed::Backup;
+use quorate_raft::{Index, NodeId};
+use quorate_wal::locks::Mutex;
+use quorate_wal::{Disk, MemDisk};
+
+use super::super::{Checked, HealingMark, World};
+use super::RETENTION;
+use super::judge::PRECISION;
+use super::store::{Store, lineage_of, log_number};
+use crate::clock::FIRST_DAY;
+use crate::digest::Digest;
+use crate::liveness::ServiceRule;
+use crate::registers::{MachineFlaw, Registers};
+use crate::replicated::Replicated;
+use crate::schedule::Time;
+
+/// The state that a restore has given.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restored {
+    pub(super) state: u64,
+    lineage: u64,
+    last: Index,
+    point: Point,
+}
+
+type Outcome<T> = Checked<Result<T, ArchiveError>>;
+
+impl Workspace<Replicated> for World {
+    fn machine(&mut self) -> Replicated {
+        Replicated {
+            sessions: Sessions::new(Registers::new(MachineFlaw::None), self.profile.node.sessions),
+            keyspace: self.new_keyspace(NodeId(1)),
+        }
+    }
+
+    fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(MemDisk::new()))
+    }
+}
+
+impl World {
+    /// What an applicant finds at its URL.
+    pub(in crate::world::managed) fn look_at_bucket(&mut self, host: usize) -> Backup {
+        let bucket = &self.managed.bucket;
+        bucket.store.lock().now = self.now();
+        let archive = bucket.connect(&bucket.store, self.host(host).part.place, Some(ClusterId(0)));
+        archive.look(bucket.with_data == Backup::Restorable)
+    }
+
+    /// Restores the latest state for a host, while the other clusters go on. Production repeats each call that fails.
+    pub(in crate::world::managed) fn restore_for(
+        &mut self,
+        host: usize,
+    ) -> Checked<Option<Replayed<Replicated>>> {
+        let bucket = &self.managed.bucket;
+        if self.now() < bucket.store.lock().outage.0 {
+            return Ok(None);
+        }
+        let archive = bucket.connect(&bucket.store, self.host(host).part.place, None);
+        let replayed = self.interleaved(|world| world.replay(&archive, Goal::default()))?;
+        self.judge_changes()?;
+        Ok(replayed.ok().map(|(replayed, _)| replayed))
+    }
+
+    pub(in crate::world::managed) fn note_heir(&mut self, cluster: ClusterId, is_restore: bool) {
+        let now = self.now();
+        self.managed
+            .bucket
+            .ledger
+            .heirs
+            .insert(cluster, (now, is_restore));
+    }
+
+    pub(in crate::world::managed) fn has_heirs(&self) -> bool {
+        !self.managed.bucket.ledger.heirs.is_empty()
+    }
+
+    /// True if a restore of the latest state needs no choice of a person.
+    pub(in crate::world::managed) fn is_restorable(&mut self) -> bool {
+        matches!(self.restore(&self.persons_archive(), Goal::default()), Ok(Ok(_)))
+    }
+
+    fn persons_archive(&self) -> Archive {
+        self.managed.bucket.connect(&self.managed.bucket.store, 0, None)
+    }
+
+    /// The latest state, or that of each history if a restore asks which one is meant.
+    pub(super) fn restore_latest(&mut self) -> Checked<Vec<Restored>> {
+        let archive = self.persons_archive();
+        let lineages = match self.restore(&archive, Goal::default())? {
+            Err(ArchiveError::Ambiguous(_)) => {
+                Vec::from_iter(self.managed.bucket.store.lock().places[0].owners.keys().copied())
+            }
+            restored => return Ok(Vec::from_iter(restored)),
+        };
+        self.reach(HealingMark::RestoreAsked);
+        let restored = lineages
+            .into_iter()
+            .map(|it| self.restore(&archive, within(it, Moment::Latest)));
+        Ok(restored
+            .collect::<Checked<Vec<_>>>()?
+            .into_iter()
+            .flatten()
+            .collect())
+    }
+
+    fn restore(&mut self, archive: &Archive, goal: Goal) -> Outcome<Restored> {
+        Ok(self.replay(archive, goal)?.map(|(_, restored)| restored))
+    }
+
+    /// A restore gives a state that its cluster has had, and that is the one which was asked for.
+    fn replay(&mut self, archive: &Archive, goal: Goal) -> Outcome<(Replayed<Replicated>, Restored)> {
+        let mut replayed = match archive.replay(goal, self, &mut |_| ControlFlow::Continue(())) {
+            Err(ArchiveError::Local(problem)) => {
+                return self
+                    .refute(false, &goal, &problem)
+                    .map(|()| Err(ArchiveError::Stopped));
+            }
+            Err(error) => return Ok(Err(error)),
+            Ok(replayed) => replayed,
+        };
+        let restored = Restored {
+            state: replayed.machine().machine().state().value(),
+            lineage: replayed.lineage,
+            last: replayed.last().index,
+            point: replayed.point,
+        };
+        let (ledger, cluster) = (&self.managed.bucket.ledger, ClusterId(replayed.cluster));
+        let last = ledger.writes.get(&restored.state);
+        let mut next = ledger
+            .writes
+            .values()
+            .filter(|it| (it.before, it.cluster) == (restored.state, cluster) && !ledger.has_copy);
+        let is_known = last.map_or(restored.state == Digest::EMPTY.value(), |it| {
+            it.cluster != cluster || it.index <= restored.last
+        });
+        let is_meant = match goal.moment {
+            Moment::Revision(revision) => restored.last.0 == revision,
+            Moment::Time(time) if !ledger.has_wrong_time => {
+                let date = |at: Time| UNIX_EPOCH + FIRST_DAY + at.since(Time::START);
+                let is_missed = |at: Time| date(at) + PRECISION < time;
+                last.is_none_or(|it| date(it.applied) <= time)
+                    && !next.clone().any(|it| it.acknowledged.is_some_and(is_missed))
+            }
+            Moment::Latest | Moment::Time(_) | _ => true,
+        };
+        let records = replayed
+            .replay
+            .segments()
+            .map(|it| it.from(quorate_segments::Position::START));
+        let is_whole =
+            records.is_none_or(|all| all.is_ok_and(|mut all| all.all(|(_, record)| record.is_ok())));
+        let is_right = is_known && is_meant && is_whole && next.all(|it| it.index > restored.last);
+        self.refute(
+            is_right && goal.lineage.is_none_or(|it| it == restored.lineage),
+            &goal,
+            &restored,
+        )?;
+        Ok(Ok((replayed, restored)))
+    }
+
+    fn refute(&self, holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
+        ServiceRule::RestoresAreExact.require(holds, || format!("{asked:?} gives {given:?}"))
+    }
+
+    /// Judges the bucket as it is, and a copy of it in which one object is harmed.
+    pub(super) fn judge_bucket(&mut self) -> Checked {
+        let (bucket, archive) = (&self.managed.bucket, self.persons_archive());
+        let (mut copy, is_harmed) = (
+            Store::clone(&bucket.store.lock()),
+            bucket.ledger.harmed_at.is_some(),
+        );
+        let Ok(survey) = self.judge_survey(&archive, is_harmed.then_some(""))? else {
+            return self.refute(is_harmed, &"verify", &"an error");
+        };
+        let (now, bucket) = (self.now().since(Time::START), &mut self.managed.bucket);
+        if is_harmed || survey.spans.is_empty() {
+            return Ok(());
+        }
+        let (span, ledger) = (*bucket.rng.pick(&survey.spans), &bucket.ledger);
+        let is_young = |it: &&Restored| it.point.time + RETENTION > UNIX_EPOCH + FIRST_DAY + now + PRECISION;
+        let kept = ledger
+            .restored
+            .iter()
+            .filter(|_| !ledger.has_wrong_time)
+            .find(is_young)
+            .copied();
+        let time = UNIX_EPOCH + FIRST_DAY + bucket.rng.span(now.saturating_sub(2 * RETENTION), now);
+        let mut names = Vec::from_iter(copy.places[0].objects.keys().cloned());
+        names.retain(|name| lineage_of(name) == span.lineage);
+        let name = bucket.rng.pick(&names).clone();
+        if let Some(kept) = kept {
+            let again = self.restore(&archive, within(kept.lineage, Moment::Revision(kept.last.0)))?;
+            self.refute(
+                again.as_ref().is_ok_and(|it| it.state == kept.state),
+                &kept,
+                &again,
+            )?;
+        }
+        self.judge_time(&archive, &survey, Moment::Time(time))?;
+
+        copy.harm(&name);
+        // Nothing shows that an end is missing, be it that of a base or that of the log.
+        let is_end = !copy.places[0].objects.contains_key(&name)
+            && (name.contains(".end-") || names.last() == Some(&name));
+        let stem = name.split('.').next().unwrap_or_default();
+        let is_needed = log_number(&name).is_some()
+            || names
+                .iter()
+                .any(|it| it.starts_with(stem) && it.contains(".end-"));
+        let archive = self.managed.bucket.connect(&Arc::new(Mutex::new(copy)), 0, None);
+        let after = self.judge_survey(&archive, Some(&name))?;
+        let is_named = after.iter().flat_map(|it| &it.damage).any(|it| it.object == name);
+        let mut others = survey
+            .spans
+            .iter()
+            .filter(|it| it.lineage != span.lineage || log_number(&name).is_none() && it.bases > 1);
+        let is_spared = others.all(|old| {
+            after
+                .iter()
+                .flat_map(|it| &it.spans)
+                .any(|it| it.last.index == old.last.index)
+        });
+        let is_before =
+            log_number(&name).is_some() && after.as_ref().is_ok_and(|it| it.spans == survey.spans);
+        self.refute(
+            (is_named || is_end || !is_needed || is_before) && is_spared,
+            &name,
+            &after,
+        )
+    }
+
+    /// Spans must restore, losses must not, and only what was `harmed` is damage. An empty name stands for any.
+    fn judge_survey(&mut self, archive: &Archive, harmed: Option<&str>) -> Outcome<Survey> {
+        let survey = match archive.verify(&mut |_| ControlFlow::Continue(())) {
+            Ok(survey) => survey,
+            failed => return Ok(failed),
+        };
+        let is_explained = survey
+            .damage
+            .iter()
+            .all(|it| harmed.is_some_and(|name| it.object.starts_with(name)));
+        self.refute(
+            is_explained && (harmed.is_some() || archive.list().as_ref() == Ok(&survey)),
+            &harmed,
+            &survey,
+        )?;
+        for span in &survey.spans {
+            let (first, last, rng) = (
+                span.first.revision,
+                span.last.revision,
+                &mut self.managed.bucket.rng,
+            );
+            let revisions = [first, last, rng.between(first, last.max(first))];
+            let goal = within(span.lineage, Moment::Revision(*rng.pick(&revisions)));
+            let restored = self.restore(archive, goal)?;
+            self.refute(restored.is_ok(), &(goal, span), &restored)?;
+        }
+        for (loss, before) in survey.losses.iter().filter_map(|it| Some((it, it.before?))) {
+            self.reach(HealingMark::LossNamed);
+            let restored = self.restore(
+                archive,
+                within(loss.lineage, Moment::Revision(before.revision - 1)),
+            )?;
+            // An object can end between two points, and no survey knows the revisions of its last entries.
+            let is_lost = restored
+                .iter()
+                .all(|it| loss.after.is_some_and(|after| it.point.index <= after.index));
+            self.refute(is_lost, loss, &restored)?;
+        }
+        let (latest, newest) = (self.restore(archive, Goal::default())?, survey.spans.last());
+        let is_right = match &latest {
+            Ok(it) => {
+                survey.open.len() < 2
+                    && survey
+                        .losses
+                        .iter()
+                        .all(|loss| loss.lineage != it.lineage || loss.before.is_some())
+            }
+            Err(ArchiveError::Empty | ArchiveError::NotKept(_)) => {
+                newest.is_none() || harmed.is_some() || !survey.open.is_empty()
+            }
+            Err(ArchiveError::Ambiguous(_)) => {
+                survey.open.len() > 1
+                    || harmed.is_some()
+                    || survey.spans.iter().any(|it| !survey.open.contains(&it.lineage))
+            }
+            Err(_) => harmed.is_some(),
+        };
+        self.refute(is_right, &survey, &latest).map(|()| Ok(survey))
+    }
+
+    /// A time within a span is restored, unless the backup says that it does not know the times of the writes there.
+    fn judge_time(&mut self, archive: &Archive, survey: &Survey, moment: Moment) -> Checked {
+        let Moment::Time(time) = moment else { return Ok(()) };
+        let span = survey
+            .spans
+            .iter()
+            .rfind(|it| (it.first.time..=it.until).contains(&time));
+        let restored = self.restore(
+            archive,
+            span.map_or(moment.into(), |it| within(it.lineage, moment)),
+        )?;
+        let is_right = match &restored {
+            Ok(_) => survey
+                .spans
+                .iter()
+                .any(|it| time <= it.until + Duration::from_secs(1)),
+            Err(ArchiveError::Undated { before, after }) => before.time < time && time < after.time,
+            Err(_) => span.is_none(),
+        };
+        match restored {
+            Ok(_) => self.reach(HealingMark::RestoredByTime),
+            Err(ArchiveError::Undated { .. }) => self.reach(HealingMark::TimeUnknown),
+            Err(_) => {}
+        }
+        self.refute(
+            is_right || self.managed.bucket.ledger.has_wrong_time,
+            &(moment, span),
+            &restored,
+        )
+    }
+}
+
+fn within(lineage: u64, moment: Moment) -> Goal {
+    let mut goal = Goal::from(moment);
+    goal.lineage = Some(lineage);
+    goal
+}

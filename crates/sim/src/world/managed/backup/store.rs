@@ -1,0 +1,257 @@
+//! A bucket or a folder in memory. Its calls are slow, fail before or after they take effect, and let other work run.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_archive::{Bucket, BucketError, Creation, Listing, Object};
+use quorate_node::codec::frame::ClusterId;
+use quorate_wal::locks::Mutex;
+
+use crate::rng::{Chance, Rng};
+use crate::schedule::Time;
+
+thread_local! {
+    /// The steps of other loops that may run between two calls. A bucket is `Send`, so it cannot hold them.
+    pub(super) static MEANWHILE: RefCell<Vec<Box<dyn FnOnce()>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The storage service.
+#[derive(Clone)]
+pub(super) struct Store {
+    /// What is at the cluster's URL, and at another one.
+    pub(super) places: [Place; 2],
+    pub(super) is_folder: bool,
+    /// True if it ignores the condition that a name is free.
+    pub(super) overwrites: bool,
+    pub(super) failures: Chance,
+    /// The time until which all calls fail, and the time that a failure takes.
+    pub(super) outage: (Time, Duration),
+    pub(super) now: Time,
+    /// The time that the calls have taken since this was last reset.
+    pub(super) waited: Duration,
+    /// The changes that the judge has not seen yet.
+    pub(super) changes: Vec<Change>,
+    pub(super) rng: Rng,
+}
+
+/// The contents of a bucket.
+#[derive(Clone, Default)]
+pub(super) struct Place {
+    /// Each object, with the time of its creation.
+    pub(super) objects: BTreeMap<String, (Bytes, Time)>,
+    /// The folders in the root of a file system.
+    pub(super) folders: BTreeSet<String>,
+    /// The cluster that has begun each lineage, and the time at which it last added to its log.
+    pub(super) owners: BTreeMap<u64, (ClusterId, Time)>,
+    /// The objects whose creation has timed out, and may still take effect.
+    late: Vec<(String, Bytes, ClusterId)>,
+}
+
+/// The creation or the deletion of an object.
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    pub(super) name: String,
+    pub(super) is_deletion: bool,
+    pub(super) by: ClusterId,
+    /// The entry of its lineage in [`Place::owners`] before.
+    pub(super) owner: Option<(ClusterId, Time)>,
+}
+
+/// A cluster's connection to one place. The calls of a person, who has no cluster, never fail.
+pub(super) struct Client {
+    pub(super) store: Arc<Mutex<Store>>,
+    pub(super) place: usize,
+    pub(super) cluster: Option<ClusterId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Works,
+    FailsBefore,
+    FailsAfter,
+    /// A creation takes effect later, and a deletion in part.
+    Lingers,
+}
+
+impl Store {
+    /// Lets a creation that has timed out take effect.
+    pub(super) fn land(&mut self) {
+        if let Some((name, bytes, by)) = self.places[0].late.pop() {
+            self.create(0, name, bytes, by);
+        }
+    }
+
+    fn create(&mut self, place: usize, name: String, bytes: Bytes, by: ClusterId) -> Creation {
+        let (place, lineage) = (&mut self.places[place], lineage_of(&name));
+        if place.objects.contains_key(&name) && !self.overwrites {
+            return Creation::Exists;
+        }
+        let owner = place.owner_of(lineage);
+        if log_number(&name).is_some() && owner.is_none_or(|(owner, _)| owner == by) {
+            place.owners.insert(lineage, (by, self.now));
+        }
+        place.objects.insert(name.clone(), (bytes, self.now));
+        self.changes.push(Change {
+            name,
+            is_deletion: false,
+            by,
+            owner,
+        });
+        Creation::Created
+    }
+
+    /// Deletes an object, flips one of its bits, or cuts it short.
+    pub(super) fn harm(&mut self, name: &str) {
+        let (objects, rng) = (&mut self.places[0].objects, &mut self.rng);
+        let (bytes, time) = objects.remove(name).expect("it was just listed");
+        let mut bytes = bytes.to_vec();
+        let at = *rng.pick(&Vec::from_iter(0..bytes.len().max(1)));
+        match (rng.below(4), bytes.get_mut(at)) {
+            (0, Some(byte)) => *byte = byte.wrapping_add(1 << rng.below(8)),
+            (1, _) => bytes.truncate(at),
+            _ => return,
+        }
+        objects.insert(name.to_owned(), (bytes.into(), time));
+    }
+}
+
+impl Place {
+    /// The entry of a lineage in `owners`, while it has any object.
+    fn owner_of(&self, lineage: u64) -> Option<(ClusterId, Time)> {
+        let mut later = self.objects.range(format!("lineage-{lineage:06}")..);
+        let is_used = later.next().is_some_and(|(name, _)| lineage_of(name) == lineage);
+        self.owners.get(&lineage).copied().filter(|_| is_used)
+    }
+}
+
+impl Client {
+    fn call<T>(&self, work: impl FnOnce(&mut Store, Fate) -> T) -> Result<T, BucketError> {
+        let is_overtaken = || self.store.lock().rng.chance(Chance::percent(25));
+        if let Some(step) = MEANWHILE.with_borrow_mut(|steps| steps.pop_if(|_| is_overtaken())) {
+            step();
+        }
+        let store = &mut *self.store.lock();
+        let fate = match self.cluster {
+            None => return Ok(work(store, Fate::Works)),
+            Some(_) if store.now < store.outage.0 => Fate::FailsBefore,
+            Some(_) if !store.rng.chance(store.failures) => Fate::Works,
+            Some(_) => *store
+                .rng
+                .pick(&[Fate::FailsBefore, Fate::FailsAfter, Fate::Lingers]),
+        };
+        store.waited += if fate == Fate::Works {
+            LATENCY
+        } else {
+            store.outage.1
+        };
+        let outcome = work(store, fate);
+        (fate == Fate::Works).then_some(outcome).ok_or_else(failure)
+    }
+
+    fn writer(&self) -> ClusterId {
+        self.cluster.expect("a restore changes nothing")
+    }
+}
+
+impl Bucket for Client {
+    fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
+        self.call(|store, fate| {
+            let place = &mut store.places[self.place];
+            if store.is_folder && !place.folders.iter().any(|it| name.starts_with(it)) {
+                return Err(failure());
+            }
+            match fate {
+                Fate::Works | Fate::FailsAfter => {
+                    return Ok(store.create(self.place, name.into(), bytes, self.writer()));
+                }
+                Fate::Lingers if !store.is_folder => place.late.push((name.into(), bytes, self.writer())),
+                Fate::Lingers | Fate::FailsBefore => {}
+            }
+            Err(failure())
+        })?
+    }
+
+    fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
+        self.call(|store, _| {
+            let read = |it: &Object| Some(store.places[self.place].objects.get(&it.name)?.0.clone());
+            objects.iter().map(read).collect()
+        })
+    }
+
+    fn list(&self, folder: &str) -> Result<Listing, BucketError> {
+        let prefix = format!("{folder}/");
+        let prefix = prefix.trim_start_matches('/');
+        self.call(|store, _| {
+            let (place, mut listing) = (&store.places[self.place], Listing::default());
+            let mut folders =
+                BTreeSet::from_iter(place.folders.iter().map(|it| &**it).filter(|_| folder.is_empty()));
+            for (name, (bytes, _)) in place.objects.iter().rev() {
+                match name.strip_prefix(prefix).map(|rest| rest.find('/')) {
+                    Some(Some(end)) => _ = folders.insert(&name[..prefix.len() + end]),
+                    Some(None) => listing.objects.push(Object {
+                        name: name.clone(),
+                        bytes: bytes.len() as u64,
+                    }),
+                    None => {}
+                }
+            }
+            listing
+                .folders
+                .extend(folders.into_iter().rev().map(str::to_owned));
+            listing
+        })
+    }
+
+    fn delete(&self, names: &[String]) -> Result<(), BucketError> {
+        self.call(|store, fate| {
+            for name in names {
+                let place = &mut store.places[self.place];
+                let owner = place.owner_of(lineage_of(name));
+                let is_spared = fate == Fate::FailsBefore || fate == Fate::Lingers && store.rng.coin();
+                if !is_spared && place.objects.remove(name).is_some() {
+                    store.changes.push(Change {
+                        name: name.clone(),
+                        is_deletion: true,
+                        by: self.writer(),
+                        owner,
+                    });
+                }
+            }
+        })
+    }
+
+    fn is_file_system(&self) -> bool {
+        self.store.lock().is_folder
+    }
+
+    fn create_folder(&self, name: &str) -> Result<(), BucketError> {
+        self.call(|store, fate| {
+            let is_made = store.is_folder && fate != Fate::FailsBefore;
+            store.places[self.place]
+                .folders
+                .extend(is_made.then(|| name.to_owned()));
+        })
+    }
+}
+
+fn failure() -> BucketError {
+    BucketError {
+        problem: "the call has failed".to_owned(),
+        is_lasting: false,
+    }
+}
+
+pub(super) fn lineage_of(name: &str) -> u64 {
+    name["lineage-".len()..][..6]
+        .parse()
+        .expect("all objects are of lineages")
+}
+
+pub(super) fn log_number(name: &str) -> Option<u64> {
+    name.rsplit_once('/')?.1.parse().ok()
+}
+
+const LATENCY: Duration = Duration::from_millis(20);
