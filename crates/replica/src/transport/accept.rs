@@ -44,7 +44,7 @@ pub(super) async fn accept(shared: Arc<TransportContext>, listener: TcpListener,
         let Ok(permit) = Arc::clone(&room.permits).acquire_owned().await else {
             return;
         };
-        match listener.accept().await {
+        match quorate_connections::accept(&listener).await {
             Ok((stream, address)) => match room.limiter.enter(address.ip()) {
                 Ok(entered) => {
                     let shared = Arc::clone(&shared);

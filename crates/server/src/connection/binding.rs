@@ -55,7 +55,7 @@ impl Listener {
     /// Waits for the next connection. Returns it with the client's address.
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
-            Listener::Port(listener) => listener.accept().await,
+            Listener::Port(listener) => quorate_connections::accept(listener).await,
             Listener::Socket { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 // A `TcpStream` only reads and writes its descriptor, which works for Unix sockets too. That
@@ -98,8 +98,9 @@ pub(crate) fn bind_all(
             }
             continue;
         }
-        let listener = bind_port(wanted, reuse_port).map_err(not_bound)?;
-        let address = listener.local_addr().map_err(not_bound)?;
+        let listener = take_port(wanted, urls, reuse_port).and_then(|socket| socket.listen(BACKLOG));
+        let (listener, mut address) = (listener.map_err(not_bound)?, wanted);
+        address.set_port(listener.local_addr().map_err(not_bound)?.port());
         let binding = Binding {
             listener: Listener::Port(listener),
             urls: vec![Url::from_addr(address).with_scheme(url.scheme())],
@@ -119,7 +120,9 @@ impl PeerPorts {
     /// Takes the ports of all URLs.
     pub(crate) fn bind(urls: &[Url], reuse_port: bool) -> Result<Self, StartError> {
         let bind = |url: &Url| {
-            let socket = url.resolve().and_then(|address| take_port(address, reuse_port));
+            let socket = url
+                .resolve()
+                .and_then(|address| take_port(address, urls, reuse_port));
             let socket = socket.map_err(|source| not_bound(url, PEER_FLAG, source))?;
             Ok((url.clone(), socket))
         };
@@ -136,21 +139,12 @@ impl PeerPorts {
     }
 }
 
-fn bind_port(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    take_port(address, reuse_port)?.listen(BACKLOG)
-}
-
-fn take_port(address: SocketAddr, reuse_port: bool) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()
-    } else {
-        TcpSocket::new_v6()
-    }?;
-    // Allows a restart while old connections to the port are still closing.
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(reuse_port)?;
-    socket.bind(address)?;
-    Ok(socket)
+/// Binds `address`, which is that of one of the `urls`.
+fn take_port(address: SocketAddr, urls: &[Url], reuse_port: bool) -> io::Result<TcpSocket> {
+    let ports = urls.iter().filter(|url| url.socket().is_none());
+    let other: Vec<_> = ports.filter_map(|url| url.resolve().ok()).collect();
+    let socket = quorate_connections::bind(address, &other, |socket| socket.set_reuse_port(reuse_port))?;
+    Ok(TcpSocket::from_std_stream(socket.into()))
 }
 
 fn bind_socket(path: &Path) -> io::Result<Listener> {
