@@ -15,7 +15,7 @@ mod go_flags;
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{backup, called, dev, lab, learn, man, member, sim, snapshot, start, utl};
+use crate::{backup, called, dev, kubernetes, lab, learn, man, member, sim, snapshot, start, utl};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -73,6 +73,12 @@ pub(crate) enum Command {
     /// Check and restore backups, with etcdutl's commands
     #[command(hide = true)]
     Utl(utl::Options),
+    /// Do the work of the Helm chart's Jobs
+    #[command(hide = true, after_help = "Example:\n  quorate kubernetes setup")]
+    Kubernetes {
+        #[command(subcommand)]
+        action: kubernetes::Action,
+    },
     /// Measure a running cluster
     Bench(quorate_bench::Options),
     /// Run the simulator: the real code on simulated time, network and disks

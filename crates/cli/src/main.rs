@@ -11,6 +11,7 @@ mod args;
 mod backup;
 mod called;
 mod dev;
+mod kubernetes;
 mod lab;
 mod learn;
 mod logging;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         },
         Command::Dashboard(options) => block_on(quorate_ctl::dashboard::run(*options)),
         Command::Utl(options) => block_on(utl::run(options)),
+        Command::Kubernetes { action } => block_on(kubernetes::run(action)),
         Command::Bench(options) => block_on(quorate_bench::run(options)),
         Command::Sim(options) => sim::run(options),
         Command::Lab(options) => block_on(lab::run(options)),

@@ -1,5 +1,5 @@
 //! Self-signed certificates. They only keep data from being read on the way, and prove nothing about the other
-//! end.
+//! end. And the certificates of an [`Issuer`], which do.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -43,13 +43,48 @@ fn is_good(pair: &KeyPairFiles, hosts: &[String]) -> bool {
     pair.key_file.exists() && hosts.iter().all(|host| is_for(&chain[0], host))
 }
 
+/// A new authority, whose key is only in memory.
+pub struct Issuer(rcgen::CertifiedIssuer<'static, KeyPair>);
+
+impl Issuer {
+    /// Creates an authority with this common name.
+    ///
+    /// # Errors
+    /// If no key can be made.
+    pub fn new(name: &str) -> Result<Self, rcgen::Error> {
+        let mut params = describe(DnType::CommonName, name, &[])?;
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+        rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate()?).map(Self)
+    }
+
+    /// The authority's own certificate, in PEM form.
+    pub fn certificate(&self) -> String {
+        self.0.pem()
+    }
+
+    /// Creates a certificate with this common name for these hosts, and its key, in PEM form.
+    ///
+    /// # Errors
+    /// If a host cannot be in a certificate.
+    pub fn issue(&self, name: &str, hosts: &[String]) -> Result<(String, String), rcgen::Error> {
+        let (mut params, key) = (describe(DnType::CommonName, name, hosts)?, KeyPair::generate()?);
+        params.use_authority_key_identifier_extension = true;
+        Ok((params.signed_by(&key, &self.0)?.pem(), key.serialize_pem()))
+    }
+}
+
 /// Creates a certificate and its key, in PEM form.
 fn generate(hosts: &[String]) -> Result<(String, String), rcgen::Error> {
+    let key = KeyPair::generate()?;
+    let certificate = describe(DnType::OrganizationName, "quorate", hosts)?.self_signed(&key)?;
+    Ok((certificate.pem(), key.serialize_pem()))
+}
+
+fn describe(kind: DnType, name: &str, hosts: &[String]) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "quorate");
+    params.distinguished_name.push(kind, name);
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
@@ -57,9 +92,7 @@ fn generate(hosts: &[String]) -> Result<(String, String), rcgen::Error> {
     let year = this_year();
     params.not_before = date_time_ymd(year - 1, 1, 1);
     params.not_after = date_time_ymd(year + VALID_YEARS, 1, 1);
-    let key = KeyPair::generate()?;
-    let certificate = params.self_signed(&key)?;
-    Ok((certificate.pem(), key.serialize_pem()))
+    Ok(params)
 }
 
 fn this_year() -> i32 {
