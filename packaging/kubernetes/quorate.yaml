@@ -1,5 +1,5 @@
-# Three members of Quorate in the namespace quorate. They need a Secret that you make first: see "Without Helm" in
-# docs/kubernetes.md. packaging/kubernetes/generate makes this file from the Helm chart.
+# Three members of Quorate in the namespace quorate. See "Without Helm" in docs/kubernetes.md.
+# packaging/kubernetes/generate makes this file from the Helm chart.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -46,6 +46,24 @@ spec:
       app.kubernetes.io/instance: "quorate"
       app.kubernetes.io/component: member
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: quorate-setup
+  namespace: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: quorate-peer-tls
+  namespace: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+---
 # The members read this list while they run. It must have as many members as the StatefulSet has replicas.
 apiVersion: v1
 kind: ConfigMap
@@ -60,6 +78,46 @@ data:
     quorate-0=quorate-0.quorate-members.quorate.svc.cluster.local:2380
     quorate-1=quorate-1.quorate-members.quorate.svc.cluster.local:2380
     quorate-2=quorate-2.quorate-members.quorate.svc.cluster.local:2380
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate-begun
+  namespace: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: quorate-setup
+  namespace: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [quorate-begun]
+    verbs: [patch]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames:
+      - quorate-peer-tls
+    verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: quorate-setup
+  namespace: "quorate"
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: quorate-setup}
+subjects:
+  - {kind: ServiceAccount, name: quorate-setup, namespace: "quorate"}
 ---
 # It gives each pod its name in DNS. Members must find each other before they are ready.
 apiVersion: v1
@@ -110,7 +168,7 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
   annotations:
-    quorate/pod-checksum: "4b14a7289306af0b973c16b8ced9413a78ac4454290bf6b77532430aa6b05b5b"
+    quorate/pod-checksum: "29df5f388efd3518ed316268bcde426cba12bd2ee484b64bf81f3a546dc4ce21"
 spec:
   replicas: 3
   serviceName: quorate-members
@@ -186,7 +244,9 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # This ConfigMap is made once the cluster has begun. A container that starts after that begins no empty cluster.
+            # Restores need room for temporary files, and only the volume can be written to.
+            - {name: TMPDIR, value: /var/lib/quorate}
+            # This ConfigMap has a state once the cluster has begun. A container that starts after that begins no empty cluster.
             - name: QUORATE_INITIAL_CLUSTER_STATE
               valueFrom:
                 configMapKeyRef: {name: quorate-begun, key: state, optional: true}
@@ -225,7 +285,7 @@ spec:
         - name: list
           configMap: {name: quorate-members}
         - name: peer
-          secret: {secretName: quorate-peer-tls, defaultMode: 0440}
+          secret: {secretName: quorate-peer-tls, defaultMode: 0440, items: [{key: ca.crt, path: ca.crt}, {key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -236,3 +296,97 @@ spec:
         resources:
           requests:
             storage: 8Gi
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+  name: quorate-tls-0dcd71f0
+  namespace: quorate
+spec:
+  backoffLimit: 1000000
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: setup
+        app.kubernetes.io/instance: quorate
+        app.kubernetes.io/name: quorate
+    spec:
+      restartPolicy: OnFailure
+      terminationGracePeriodSeconds: 1
+      serviceAccountName: quorate-setup
+      automountServiceAccountToken: true
+      # The variables for a Service named quorate would look like settings.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: peer
+          command: [quorate, kubernetes, certificates]
+          args: ["quorate-peer-tls=*.quorate-members.quorate.svc.cluster.local"]
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 64Mi}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  labels:
+    app.kubernetes.io/instance: quorate
+    app.kubernetes.io/name: quorate
+  name: quorate-setup-90f2fa85
+  namespace: quorate
+spec:
+  backoffLimit: 1000000
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: setup
+        app.kubernetes.io/instance: quorate
+        app.kubernetes.io/name: quorate
+    spec:
+      restartPolicy: OnFailure
+      terminationGracePeriodSeconds: 1
+      serviceAccountName: quorate-setup
+      automountServiceAccountToken: true
+      # The variables for a Service named quorate would look like settings.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: setup
+          command: [quorate, kubernetes, setup]
+          args:
+            - --endpoints=http://quorate-0.quorate-members.quorate.svc.cluster.local:2379,http://quorate-1.quorate-members.quorate.svc.cluster.local:2379
+            - --config-map=quorate-begun
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 64Mi}

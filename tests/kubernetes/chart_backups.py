@@ -4,15 +4,13 @@ import json
 import os
 import re
 import signal
-import sys
 import tempfile
 import time
 from contextlib import suppress
 from datetime import datetime
-from pathlib import Path
 
 from load import Load, encoded, missing
-from release import CHART, Json, Pod, Release, attempt, expect, follow, run, wait_for
+from release import CHART, Json, Pod, Release, attempt, expect, follow, wait_for
 
 SETTINGS = (
     *("backup.url=s3://backups/quorate", "backup.secret=bucket", "backup.autoRestore=true"),
@@ -148,12 +146,11 @@ def from_a_file() -> None:
     load.check(3)
     load.stop()
     with tempfile.TemporaryDirectory() as folder:
-        backup = Path(folder, "backup.db")
-        run(sys.argv[1], "snapshot", "save", str(backup), "--endpoints", f"{release.ready(3)[0].address}:2379")
+        file = f"FILE={folder}/backup.db"
+        follow("Saving a file", file, "PASSWORD=unused")
         release.destroy(0, 1, 2)
         waits(release, "--initial-cluster-state existing")
-        (release.volume(0) / "backup.db").write_bytes(backup.read_bytes())
-    follow("Restoring a file")
+        follow("Restoring a file", file)
     release.voters(3)
     load.start()
     release.upgrade("backup.url=s3://backups/later", "backup.secret=bucket")

@@ -26,7 +26,8 @@ kinds() { sed -n 's/^kind: //p' | sort -u | xargs; }
 
 for settings in size=3 size=1,networkPolicy.enabled=false "witness=true,tls.clients=true,spread=required,$monitoring" \
     "monitoring.serviceMonitor=true,nodeSelector.a=b,podLabels.c=d,storage.className=e,image.pullSecrets={f},extraArgs={--g}" \
-    "$backup,backup.serviceAccountAnnotations.a=b,podAnnotations.c=d" backup.url=f,backup.claim=c backup.url=gs://b; do
+    "$backup,backup.serviceAccountAnnotations.a=b,podAnnotations.c=d" backup.url=f,backup.claim=c backup.url=gs://b \
+    auth.secret=r,tls.clients=true,tls.clientCertificates=false,setup.env.A=b; do
     check_like "helm lint with $settings" " 0 chart\(s\) failed" "$(helm lint --strict $chart --set "$settings" 2>&1)"
 done
 
@@ -64,25 +65,33 @@ check "another identity restarts the pods" 2 "$({ identity a && identity b; } | 
 check "an empty list of clients admits nobody" 1 \
     "$(render tls.source=existing --set-json 'networkPolicy.clients=[]' --show-only templates/network-policy.yaml | grep -c 'port: 2379')"
 check "cert-manager takes the place of the Secrets" \
-    "Certificate ConfigMap Issuer Job NetworkPolicy PodDisruptionBudget Service StatefulSet" \
+    "Certificate ConfigMap Issuer Job NetworkPolicy PodDisruptionBudget Role RoleBinding Service ServiceAccount StatefulSet" \
     "$(render tls.source=cert-manager,tls.clients=true | kinds)"
 with_cert_manager=$(render tls.source=cert-manager,tls.clients=true --api-versions cert-manager.io/v1,apps/v1/StatefulSet)
 check "cert-manager makes the Secrets that the pods mount" \
     "$(sed -n 's/.*{secretName: \(.*-tls\),.*/\1/p' <<<"$with_cert_manager" | sort -u | xargs)" \
     "$(sed -n 's/^  secretName: \(.*-tls\)$/\1/p' <<<"$with_cert_manager" | sort | xargs)"
 
+guarded=tls.clients=true,auth.secret=root
+check "rendering twice gives the same" "$(render $guarded)" "$(render $guarded)"
+check "a rendered chart has no hook, and no record of a beginning" 0 "$(render $guarded | grep -cE 'helm.sh/hook|state: existing')"
+check "another image gives the Jobs other names" 4 \
+    "$({ render image.tag=a && render image.tag=b; } | grep -E 'name: quorate-(tls|setup)-' | sort -u | wc -l)"
+check "clients need a certificate, unless that is turned off" "1 1 0" \
+    "$(for it in true null false; do render tls.clients=true,tls.clientCertificates=$it | grep -c client-cert-auth; done | xargs)"
+
 digest=sha256:$(printf '%064d' 7)
 check_like "a digest pins the image" "image: \"localhost/quorate/etcd:[^\"]*@$digest\"" "$(part statefulset.yaml "image.digest=$digest")"
 check_like "the history may be given in days" "--auto-compaction-retention=48h" "$(part statefulset.yaml history=2d)"
 check_like "a large number in a file stays a number" "--auto-compaction-retention=1000000"$'\n' "$(render size=3 -f <(echo 'history: 1000000'))"
 labeled=$(render "commonLabels.team=a,$monitoring,$backup")
-check "each object and the pods have the common labels" $(($(grep -c '^kind:' <<<"$labeled") + 1)) "$(grep -c ' team: a$' <<<"$labeled")"
+check "each object and the pods have the common labels" "$(grep -cE '^(kind|  template):' <<<"$labeled")" "$(grep -c ' team: a$' <<<"$labeled")"
 check "no common label takes the place of the chart's" quorate \
     "$(render 'commonLabels.app\.kubernetes\.io/name=other' | sed -n 's|^ *app.kubernetes.io/name: ||p' | sort -u)"
 check "an anti-affinity of one's own takes the place of the chart's" "1 0" \
     "$(render size=3 --set-json 'affinity={"podAntiAffinity":{}}' | awk '/podAntiAffinity/ {a++} /weight: 100/ {w++} END {print a, w + 0}')"
 check "the values of a release from before these keys still render" "$(part statefulset.yaml size=3)" \
-    "$(part statefulset.yaml fullnameOverride=null,commonLabels=null,extraEnv=null,service=null,affinity=null,image.digest=null)"
+    "$(part statefulset.yaml fullnameOverride=null,commonLabels=null,extraEnv=null,service=null,affinity=null,image.digest=null,auth=null,setup=null)"
 
 check "the dashboard is JSON with all panels" "$(grep -c '^- title' $chart/panels.yaml)" \
     "$(part dashboard.yaml "$monitoring" | sed '1,/\.json: |$/d' | python3 -c 'import json, sys; print(len(json.load(sys.stdin)["panels"]))')"
@@ -96,6 +105,5 @@ check "the chart names the image as it is called" "$(grep -o 'localhost/quorate/
     "$(part statefulset.yaml size=3 | sed -n 's/^ *image: "\(.*\)"/\1/p')"
 check "packaging/kubernetes/generate has made the plain manifests" "" \
     "$(packaging/kubernetes/generate 2>&1 | diff packaging/kubernetes/quorate.yaml -)"
-check "the plain manifests have no Secret" "ConfigMap NetworkPolicy PodDisruptionBudget Service StatefulSet" \
-    "$(kinds <packaging/kubernetes/quorate.yaml)"
+check "the plain manifests have no key" 0 "$(grep -cE 'tls\.key: ' packaging/kubernetes/quorate.yaml)"
 summary

@@ -10,13 +10,27 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import chart_backups as backups
+import chart_ways as ways
 from load import Load, encoded
-from release import CHART, Pod, Release, attempt, expect, follow, run, wait_for
+from release import (
+    CHART,
+    Pod,
+    Release,
+    Rendered,
+    attempt,
+    expect,
+    follow,
+    run,
+    wait_for,
+)
 
 RECOVER = re.compile(r"`recover (.*?)`")
+# The commit of release 0.2.0.
+RELEASED = "172da0d7"
 CTL = ["quorate", "ctl", "--dial-timeout=5m", "--command-timeout=5m"]
 
 
@@ -205,6 +219,41 @@ def plain_manifests() -> None:
     backups.waits(release, "--initial-cluster-state existing")
 
 
+def earlier_chart() -> None:
+    release = Release("quorate")
+    with tempfile.TemporaryDirectory() as folder:
+        run("bash", "-o", "pipefail", "-c", f"git archive {RELEASED} {CHART} | tar -x -C {folder}")
+        run("helm", "install", release.name, f"{folder}/{CHART}", "--set=size=1,tls.clients=true")
+    kept = ["get", "secret/quorate-peer-tls", "secret/quorate-client-tls", "configmap/quorate-begun", "-o", "jsonpath={.items[*].data}"]
+    before = release.kubectl(*kept)
+    release.upgrade()
+    release.upgrade("auth.secret=root")
+    release.kubectl("rollout", "status", "statefulset", release.name, "--timeout=5m")
+    expect("the certificates and the guard stay", "existing" in before and release.kubectl(*kept) == before)
+    status = release.kubectl("exec", "quorate-0", "--", *CTL, "auth", "status")
+    expect("an upgrade turns authentication on", "true" in status, status)
+    release.uninstall()
+
+
+def no_image() -> None:
+    release = Release("quorate-none")
+    done = attempt("helm", "install", release.name, CHART, "--timeout=15s", "--set=size=1,image.tag=none,image.pullPolicy=Never")
+    expect("Helm says where to look", done.returncode != 0 and "image-or-members-see-kubectl-get-pods" in done.stderr, done)
+    wait_for("that names the cause", lambda: "ErrImageNeverPull" in release.kubectl("get", "pods"))
+    release.uninstall()
+
+
+def ipv6() -> None:
+    """chart.sh gives the pods and Services only IPv6 for this."""
+    release = Rendered("quorate", password=os.environ["ROOT_PASSWORD"])
+    release.install()
+    expect("the pods have IPv6", all(":" in pod.address for pod in release.ready(3).values()))
+    load = Load(release)
+    load.check(3)
+    lost_volume(release, load)
+    load.stop()
+
+
 def no_call_has_failed(load: Load) -> None:
     expect("no call to a living member has failed", not load.failures, load.failures)
 
@@ -232,7 +281,14 @@ OF_ONE_RELEASE: dict[str, Callable[[Release, Load], None]] = {
 }
 APART: dict[str, Callable[[], None]] = {
     scene.__name__: scene
-    for scene in (backups.earlier_state, backups.from_a_file, witness, client_certificates, other_values, plain_manifests)
+    for scene in (
+        *(backups.earlier_state, backups.from_a_file, witness, client_certificates),
+        *(other_values, plain_manifests, no_image, earlier_chart),
+    )
+} | {
+    f"{scene.__name__}_{way}": partial(scene, kind("quorate", password=os.environ["ROOT_PASSWORD"]))
+    for scene in (ways.guarded, ways.staging, ways.back_in_time, ways.without_certificates)
+    for way, kind in (("installed", Release), ("rendered", Rendered))
 }
 
 
@@ -274,5 +330,7 @@ def main(names: list[str]) -> None:
 if __name__ == "__main__":
     if sys.argv[2:] == ["short"]:
         short()
+    elif sys.argv[2:] == ["ipv6"]:
+        ipv6()
     else:
         main(sys.argv[2:] or [*OF_ONE_RELEASE, *APART])

@@ -4,6 +4,7 @@
 # shellcheck source=tests/e2e/lib.sh
 . tests/e2e/lib.sh
 export KUBECONFIG=/etc/kubernetes/super-admin.conf
+node_address=10.0.0.1 api_port=6443 service_network=10.96.0.0/16
 
 # daemon NAME COMMAND...: runs it in the background until the machine is gone, with a log of that name.
 daemon() {
@@ -33,7 +34,7 @@ kubeadm_phase() {
     cat - "$LOGS/cluster.yaml" >"$LOGS/kubeadm.yaml" <<YAML
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
-localAPIEndpoint: {advertiseAddress: 10.0.0.1}
+localAPIEndpoint: {advertiseAddress: "$node_address", bindPort: $api_port}
 nodeRegistration: {name: a, criSocket: "unix:///run/containerd/containerd.sock"}
 patches: {directory: $LOGS/patches}
 ---
@@ -46,7 +47,7 @@ YAML
 
 # Makes the certificates, and the file for kubectl.
 make_credentials() {
-    printf 'apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n' >"$LOGS/cluster.yaml"
+    printf 'apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nnetworking: {serviceSubnet: "%s"}\n' "$service_network" >"$LOGS/cluster.yaml"
     kubeadm_phase certs all
     kubeadm_phase kubeconfig super-admin
 }
@@ -54,8 +55,8 @@ make_credentials() {
 # start_api_server WHAT [FLAG...]: starts one with the store at 127.0.0.1:2379, and waits for it. Its process is $api_server.
 start_api_server() {
     local started=$SECONDS pki=/etc/kubernetes/pki
-    daemon api-server kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address=10.0.0.1 \
-        --service-cluster-ip-range=10.96.0.0/16 --authorization-mode=RBAC --client-ca-file=$pki/ca.crt \
+    daemon api-server kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address="$node_address" --secure-port="$api_port" \
+        --service-cluster-ip-range="$service_network" --authorization-mode=RBAC --client-ca-file=$pki/ca.crt \
         --tls-cert-file=$pki/apiserver.crt --tls-private-key-file=$pki/apiserver.key --request-timeout=5m \
         --service-account-key-file=$pki/sa.pub --service-account-signing-key-file=$pki/sa.key \
         --service-account-issuer=https://kubernetes.default.svc "${@:2}"

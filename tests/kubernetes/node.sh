@@ -1,5 +1,7 @@
 # For the scripts beside it that run pods. Sourced after lib.sh, not run.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154,SC2034  # lib.sh sets and reads the other variables.
+
+pod_network=10.0.0.0/24 api_address=10.96.0.1
 
 # load_image TAG PROGRAM NAME...
 load_image() { tests/kubernetes/image.py "$@" | ctr -n k8s.io images import - >/dev/null; }
@@ -38,17 +40,21 @@ oomScoreAdj: 0
 imageGCHighThresholdPercent: 100
 evictionHard: {nodefs.available: 1%}
 YAML
-    daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip=10.0.0.1 "$@"
+    daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip="$node_address" "$@"
 }
 
 # start_whole_kubernetes QUORATE: starts a Kubernetes with a network for pods, DNS and volumes, whose store is that program.
-# It has no kube-proxy, so only the addresses of pods work, and nothing enforces network policies.
+# It has no kube-proxy, so only the addresses of pods and of the API work, and nothing enforces network policies.
 start_whole_kubernetes() {
+    # The API server itself listens at the address and the port of the Service `kubernetes`.
+    api_port=443
+    ip address add "$api_address" dev lo
     make_credentials
     mkdir -p /etc/cni/net.d
     cat >/etc/cni/net.d/10-pods.conflist <<JSON
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [
-  {"type": "bridge", "bridge": "node", "ipam": {"type": "host-local", "subnet": "10.0.0.0/24", "gateway": "10.0.0.1"}}]}
+  {"type": "bridge", "bridge": "node", "ipam": {"type": "host-local", "subnet": "$pod_network", "gateway": "$node_address",
+    "routes": [{"dst": "$service_network"}]}}]}
 JSON
     daemon store "$1" start --data-dir /var/lib/quorate
     start_containerd
@@ -59,9 +65,9 @@ JSON
         --root-ca-file=/etc/kubernetes/pki/ca.crt --pvclaimbinder-sync-period=2s
     daemon scheduler kube-scheduler --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0
     # By default, a changed ConfigMap would take a minute to reach the pods.
-    start_kubelet --kubeconfig="$KUBECONFIG" <<<$'clusterDNS: [10.0.0.1]\nclusterDomain: cluster.local\nsyncFrequency: 5s'
+    start_kubelet --kubeconfig="$KUBECONFIG" <<<"clusterDNS: ['$node_address']"$'\nclusterDomain: cluster.local\nsyncFrequency: 5s'
     start_dns
-    make_volumes 60
+    make_volumes "$VOLUMES"
     must "the node is ready" kubectl wait --for=condition=Ready node/a --timeout=1s
     must "the controllers run" kubectl get serviceaccount default
 }
@@ -69,13 +75,15 @@ JSON
 start_dns() {
     cat >"$LOGS/Corefile" <<COREFILE
 cluster.local {
-    bind 10.0.0.1
+    bind $node_address
     kubernetes cluster.local {
         kubeconfig $KUBECONFIG $(kubectl config current-context)
     }
 }
 COREFILE
     daemon dns coredns -conf "$LOGS/Corefile"
+    rm -f /etc/resolv.conf
+    echo "nameserver $node_address" >/etc/resolv.conf
 }
 
 # make_volumes COUNT: each is a folder in /var/lib/volumes that is used once, so a new claim always gets an empty one.

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any, TypeVar
@@ -18,6 +18,8 @@ T = TypeVar("T")
 CHART = "packaging/helm/quorate"
 PAGE = Path("docs/kubernetes.md")
 PATIENCE_SECONDS = 300
+# The token of root, by the id of the container that has issued it.
+TOKENS: dict[str, str] = {}
 
 
 class CallFailed(Exception):
@@ -74,11 +76,13 @@ class Pod:
     image: str
     is_ready: bool
     is_leaving: bool
+    password: str
 
-    def ask(self, port: int, path: str, body: Json | None = None) -> tuple[int, str]:
+    def ask(self, port: int, path: str, body: Json | None = None, token: str = "") -> tuple[int, str]:
         connection = HTTPConnection(self.address, port, timeout=60)
         try:
-            connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body))
+            headers = {"Authorization": token} if token else {}
+            connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             return response.status, response.read().decode()
         except (OSError, HTTPException) as error:
@@ -87,8 +91,12 @@ class Pod:
             connection.close()
 
     def call(self, method: str, **request: object) -> Json:
-        status, text = self.ask(2379, f"/v3/{method}", request)
+        token = TOKENS.get(self.container, "")
+        if self.password and not token and method != "auth/authenticate":
+            token = TOKENS[self.container] = self.call("auth/authenticate", name="root", password=self.password)["token"]
+        status, text = self.ask(2379, f"/v3/{method}", request, token)
         if status != 200:
+            TOKENS.pop(self.container, None)
             raise CallFailed(f"{self.name}: {status} {text}")
         answer: Json = json.loads(text)
         return answer
@@ -104,12 +112,17 @@ class Release:
 
     name: str
     namespace: str = "default"
+    # The one in the Secret `root`, if authentication is to be on.
+    password: str = ""
 
     def kubectl(self, *words: str) -> str:
         return run("kubectl", "--namespace", self.namespace, *words)
 
     def install(self, *settings: str) -> str:
-        return run("helm", "install", self.name, CHART, *(f"--set={setting}" for setting in settings))
+        return run("helm", "install", self.name, CHART, *self.first_flags(settings))
+
+    def first_flags(self, settings: tuple[str, ...]) -> list[str]:
+        return [f"--set={setting}" for setting in (*(["auth.secret=root"] if self.password else []), *settings)]
 
     def upgrade(self, *settings: str) -> str:
         return run(*self.upgrade_command(settings))
@@ -121,8 +134,12 @@ class Release:
     def upgrade_command(self, settings: tuple[str, ...]) -> list[str]:
         return ["helm", "upgrade", self.name, CHART, "--reuse-values", *(f"--set={setting}" for setting in settings)]
 
-    def uninstall(self) -> None:
+    def remove(self) -> None:
+        """Deletes all but the volumes."""
         run("helm", "uninstall", self.name)
+
+    def uninstall(self) -> None:
+        self.remove()
         self.kubectl("delete", "pvc", "--selector", f"app.kubernetes.io/instance={self.name}")
 
     def pods(self) -> dict[int, Pod]:
@@ -135,7 +152,7 @@ class Release:
                 if "running" in container["state"] and "podIP" in pod["status"]:
                     address, image = pod["status"]["podIP"], pod["spec"]["containers"][0]["image"]
                     identity, is_ready = container["containerID"].partition("://")[2], container["ready"] and not is_leaving
-                    pods[int(name.rpartition("-")[2])] = Pod(name, address, identity, image, is_ready, is_leaving)
+                    pods[int(name.rpartition("-")[2])] = Pod(name, address, identity, image, is_ready, is_leaving, self.password)
         return pods
 
     def ready(self, size: int) -> dict[int, Pod]:
@@ -170,6 +187,24 @@ class Release:
         pods = [f"{self.name}-{number}" for number in numbers]
         self.kubectl("delete", *(f"pvc/data-{pod}" for pod in pods), *(f"pod/{pod}" for pod in pods))
 
-    def volume(self, number: int) -> Path:
-        name = self.kubectl("get", "pvc", f"data-{self.name}-{number}", "-o", "jsonpath={.spec.volumeName}")
-        return Path("/var/lib/volumes", name)
+
+@dataclass(frozen=True)
+class Rendered(Release):
+    """A release of which Helm knows nothing: `helm template | kubectl apply`."""
+
+    flags: list[str] = field(default_factory=list, init=False)
+
+    def install(self, *settings: str) -> str:
+        self.flags[:] = self.first_flags(settings)
+        applied = self.upgrade()
+        selector = f"app.kubernetes.io/instance={self.name}"
+        self.kubectl("wait", "--for=condition=Complete", "jobs", "--selector", selector, "--timeout=5m")
+        return applied
+
+    def upgrade(self, *settings: str) -> str:
+        self.flags.extend(f"--set={setting}" for setting in settings)
+        return run("bash", "-o", "pipefail", "-c", 'helm template "$@" | kubectl apply -f -', "-", self.name, CHART, *self.flags)
+
+    def remove(self) -> None:
+        kinds = "statefulsets,jobs,services,configmaps,secrets,serviceaccounts,roles,rolebindings,pdb,networkpolicies"
+        self.kubectl("delete", kinds, "--selector", f"app.kubernetes.io/instance={self.name}")

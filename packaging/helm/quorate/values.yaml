@@ -9,8 +9,20 @@ witness: false
 recover: ""
 
 # Once the cluster has begun, members whose volumes are all empty wait instead of beginning an empty cluster.
-# This needs Helm's hooks. Turn it off if you apply the output of `helm template` yourself.
 preventEmptyRestart: true
+
+# Turns authentication on, with the user root. If it is on already, the password stays as it is.
+auth:
+  # The name of your Secret with root's password, and of the entry in it.
+  secret: ""
+  key: password
+
+# If the chart is only rendered, Jobs make the certificates and record that the cluster has begun, through Kubernetes' API.
+setup:
+  # Uses these Jobs with Helm too, as --no-hooks and --dry-run=server need. It counts only at the install.
+  jobs: false
+  # Variables for the Jobs, such as KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT where cluster IPs do not work.
+  env: {}
 
 # Allows an upgrade that restarts the pods although a pod is not ready, so that the cluster loses its majority meanwhile.
 allowDowntime: false
@@ -90,6 +102,8 @@ tls:
   source: helm
   # The client port uses TLS too, and admits only clients with a certificate. The Secret NAME-client-tls has one.
   clients: false
+  # With false, `clients` asks for no certificate. There is no NAME-client-tls then, and the CA is in NAME-server-tls.
+  clientCertificates: true
 
 # It works only if the network plugin of Kubernetes enforces network policies.
 networkPolicy:

@@ -56,6 +56,11 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* The use of the Secret that a client needs: `client` for a certificate, `server` for the CA alone, or nothing. */}}
+{{- define "quorate.clientUse" -}}
+{{- if .Values.tls.clients }}{{ eq (toString .Values.tls.clientCertificates) "false" | ternary "server" "client" }}{{ end -}}
+{{- end }}
+
 {{/* The certificates by their use, as YAML. The wildcard is valid for members that are added later. */}}
 {{- define "quorate.certificates" -}}
 {{- $name := include "quorate.name" . -}}
@@ -73,6 +78,8 @@ server:
     - {{ $service }}.svc
     - {{ $service }}.svc.{{ .Values.clusterDomain }}
     - localhost
+{{- end }}
+{{- if eq (include "quorate.clientUse" .) "client" }}
 client:
   authority: client
   hosts: []

@@ -34,6 +34,8 @@ spec:
         {{- if .Values.tls.clients }}
         - --cert-file=/etc/quorate/server/tls.crt
         - --key-file=/etc/quorate/server/tls.key
+        {{- end }}
+        {{- if eq (include "quorate.clientUse" .) "client" }}
         - --trusted-ca-file=/etc/quorate/server/ca.crt
         - --client-cert-auth
         {{- end }}
@@ -45,8 +47,10 @@ spec:
         - name: POD_NAME
           valueFrom:
             fieldRef: {fieldPath: metadata.name}
+        # Restores need room for temporary files, and only the volume can be written to.
+        - {name: TMPDIR, value: /var/lib/quorate}
         {{- if .Values.preventEmptyRestart }}
-        # This ConfigMap is made once the cluster has begun. A container that starts after that begins no empty cluster.
+        # This ConfigMap has a state once the cluster has begun. A container that starts after that begins no empty cluster.
         - name: QUORATE_INITIAL_CLUSTER_STATE
           valueFrom:
             configMapKeyRef: {name: {{ $name }}-begun, key: state, optional: true}
@@ -97,8 +101,7 @@ spec:
     - name: list
       configMap: {name: {{ $name }}-members}
     {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
-    - name: {{ $use }}
-      secret: {secretName: {{ $name }}-{{ $use }}-tls, defaultMode: 0440}
+    {{- include "quorate.certificateVolume" (list $ $use) | nindent 4 }}
     {{- end }}
     {{- range $backup.volumes }}
     - {{ toJson . }}
@@ -142,9 +145,22 @@ securityContext:
 
 {{/* They let `quorate ctl` in a pod use the certificate for clients. */}}
 {{- define "quorate.clientVariables" -}}
-- {name: ETCDCTL_CACERT, value: /etc/quorate/client/ca.crt}
+- {name: ETCDCTL_CACERT, value: /etc/quorate/{{ include "quorate.clientUse" . }}/ca.crt}
+{{- if eq (include "quorate.clientUse" .) "client" }}
 - {name: ETCDCTL_CERT, value: /etc/quorate/client/tls.crt}
 - {name: ETCDCTL_KEY, value: /etc/quorate/client/tls.key}
+{{- end }}
+{{- end }}
+
+{{/* The volume of a certificate, from a list of the context and its use. With `items`, a pod waits until a Job has filled the Secret. */}}
+{{- define "quorate.certificateVolume" -}}
+{{- $root := first . -}}
+- name: {{ last . }}
+  secret: {secretName: {{ include "quorate.name" $root }}-{{ last . }}-tls, defaultMode: 0440
+    {{- if and (eq $root.Values.tls.source "helm") (include "quorate.usesJobs" $root) -}}
+    , items: [{key: ca.crt, path: ca.crt}, {key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+    {{- end -}}
+  }
 {{- end }}
 
 {{- define "quorate.spreading" -}}

@@ -1,48 +1,29 @@
 {{- /*
-The ConfigMap NAME-begun records outside the volumes that the cluster has begun. It must not exist earlier, or the
-cluster would never begin. So Helm makes it after a Job has seen the cluster answer, and needs no pod with rights.
+Helm's hooks, which a chart that is only rendered does not have. The Job makes Helm wait until the cluster answers.
+The ConfigMap NAME-begun records outside the volumes that the cluster has begun. It must have no state earlier, or the
+cluster would never begin. Helm makes it after the Job, so an installed release needs no pod with rights.
 */ -}}
+{{- if include "quorate.isInstalled" . }}
 {{- $name := include "quorate.name" . -}}
-{{- if and .Values.preventEmptyRestart (not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-begun" $name))) }}
+{{- $isDue := and .Values.preventEmptyRestart (not (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-begun")).data) }}
+{{- if or $isDue (.Values.auth).secret }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "quorate.metadata" (list . "-wait") | nindent 2 }}
+  {{- /* If the image is missing, the Job has no log, and its name is all that Helm shows. */}}
+  {{- $ending := "-waits-for-image-or-members-see-kubectl-get-pods" | trunc (len $name | sub 63 | int) | trimSuffix "-" }}
+  {{- include "quorate.metadata" (list . $ending) | nindent 2 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: 20
   ttlSecondsAfterFinished: 3600
-  template:
-    metadata:
-      labels:
-        {{- include "quorate.labels" . | nindent 8 }}
-        app.kubernetes.io/component: wait
-    spec:
-      restartPolicy: OnFailure
-      {{- include "quorate.podSettings" . | nindent 6 }}
-      containers:
-        - name: wait
-          {{- include "quorate.containerSettings" . | nindent 10 }}
-          command: [quorate, ctl, endpoint, health]
-          args:
-            - --endpoints={{ include "quorate.scheme" . }}://{{ $name }}-0.{{ include "quorate.domain" . }}:2379
-            - --dial-timeout=5m
-            - --command-timeout=5m
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: 64Mi}
-          {{- if .Values.tls.clients }}
-          env:
-            {{- include "quorate.clientVariables" . | nindent 12 }}
-          volumeMounts:
-            - {name: client, mountPath: /etc/quorate/client, readOnly: true}
-      volumes:
-        - name: client
-          secret: {secretName: {{ $name }}-client-tls, defaultMode: 0440}
-          {{- end }}
+  {{- include "quorate.setupJob" (list . (ternary 1 2 .Release.IsInstall)) | nindent 2 }}
+{{- end }}
+{{- if not (include "quorate.usesJobs" .) }}
+{{- if $isDue }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -63,3 +44,7 @@ metadata:
   annotations:
     helm.sh/hook: post-delete
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data:
+  state: existing
+{{- end }}
+{{- end }}

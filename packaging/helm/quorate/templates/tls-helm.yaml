@@ -1,13 +1,14 @@
 {{- /*
 Certificates that Helm makes once. The key of an authority is not stored, so nobody can issue another certificate.
-If one Secret is missing, all of the same authority are made again.
+If one Secret is missing, all of the same authority are made again. With Jobs (setup.yaml), the Secrets are empty here.
 */ -}}
 {{- if eq .Values.tls.source "helm" }}
 {{- $name := include "quorate.name" . }}
 {{- $certificates := include "quorate.certificates" . | fromYaml }}
+{{- $usesJobs := include "quorate.usesJobs" . }}
 {{- $kept := dict }}
 {{- $authorities := dict }}
-{{- range $use, $certificate := $certificates }}
+{{- range $use, $certificate := empty $usesJobs | ternary $certificates dict }}
   {{- with (lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s-tls" $name $use)).data }}
     {{- $_ := set $kept $use . }}
   {{- else }}
@@ -20,6 +21,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   {{- include "quorate.metadata" (list $ (printf "-%s-tls" $use)) | nindent 2 }}
+{{- if not $usesJobs }}
 type: kubernetes.io/tls
 data:
   {{- with get $authorities $certificate.authority }}
@@ -30,5 +32,6 @@ data:
   {{- else }}
   {{- get $kept $use | toYaml | nindent 2 }}
   {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
