@@ -1,7 +1,6 @@
 //! `quorate kubernetes`: what the Jobs of the Helm chart run. It fills in objects that the chart has made empty.
 //!
-//! - Each command repeats its work until it succeeds, and may be interrupted or run twice at once.
-//! - It only gets and patches the objects that it is given, with the service account of its pod.
+//! Each command repeats its work until it succeeds, and may be interrupted or run twice at once.
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, Subcommand};
@@ -153,10 +152,8 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
     let response = channel.call(request.body(tonic::body::Body::new(body))?).await?;
     let status = response.status();
     // The text of a refusal can quote the patch, which has a key.
-    ensure!(
-        status.is_success(),
-        "Kubernetes answers {status} to {method} {kind}/{name}: apply the chart again if this lasts"
-    );
+    let refusal = format!("Kubernetes answers {status} for {name}: apply the chart again if this lasts");
+    ensure!(status.is_success(), refusal);
     let answer = response.into_body().collect().await?;
     Ok(serde_json::from_slice(&answer.to_bytes())?)
 }

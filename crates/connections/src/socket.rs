@@ -10,10 +10,7 @@ use socket2::{Domain, Socket, Type};
 /// # Errors
 /// If none can be used.
 pub fn listen(addresses: impl ToSocketAddrs) -> io::Result<TcpListener> {
-    let mut bound = Err(io::Error::new(
-        io::ErrorKind::InvalidInput,
-        "the name has no address",
-    ));
+    let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
     for address in addresses.to_socket_addrs()? {
         bound = bound.or_else(|_| bind(address, &[], |_| Ok(())));
     }
