@@ -1,9 +1,13 @@
 #!/usr/bin/env python3
-"""Tries the continuous backup on real processes, with a folder and with an S3 bucket.
+"""Tries the continuous backup on real processes, with a folder, an S3 bucket, and a container of Azure.
 
 The trials need Linux, `weed` of SeaweedFS, and etcd with `etcdutl` or `etcdctl` on the PATH. They keep their files
-under $TMPDIR. The short form gives each trial either the folder or the bucket, and only reports times. The long form
-runs each with both, and also fails if a time is too long, so it needs a machine that is not overloaded.
+under $TMPDIR. The short form runs the main trials, each with either the folder or the bucket, and only reports times.
+The long form runs all with both, and also fails if a time is too long, so it needs a machine that is not overloaded.
+
+`--store` runs every trial that makes sense with that store. Azure's needs `azurite-blob` of the npm package azurite.
+The trials that bring a server of their own count as those of the folder. A trial is skipped if it lacks what it needs:
+root, libfaketime (or its path in $LIBFAKETIME), rclone with FUSE, openssl, ssh-keygen, or `--old`.
 """
 
 import argparse
@@ -17,7 +21,8 @@ import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
+from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,18 +36,31 @@ import mistakes
 import outages
 import owners
 import restores
-from processes import Failure, claim_network, interrupted
+from azurite import Azurite, AzuriteError
+from processes import Failure, Skipped, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
+from stores import Service
 from trial import Trial
 
 LOG_LINES = 15
-FOLDER, BUCKET = "folder", "bucket"
+FOLDER, BUCKET, CONTAINER = "folder", "bucket", "container"
+STORES = {"folder": FOLDER, "s3": BUCKET, "azure": CONTAINER}
+SERVICES: dict[str, type[Seaweed] | type[Azurite]] = {BUCKET: Seaweed, CONTAINER: Azurite}
+
+
+class Outcome(Enum):
+    PASSED = auto()
+    FAILED = auto()
+    SKIPPED = auto()
 
 
 class Kind(NamedTuple):
     play: Callable[[Trial], None]
     short: list[str]
+    # What makes sense with a bucket also does with a container.
     long: tuple[str, ...] = (FOLDER, BUCKET)
+    # If true, it runs only in the long form or by its name.
+    is_heavy: bool = False
 
 
 KINDS = {
@@ -65,7 +83,7 @@ KINDS = {
         Kind(outages.dead, [BUCKET], (BUCKET,)),
         Kind(outages.hanging, [BUCKET], (BUCKET,)),
         Kind(outages.crawling, [BUCKET], (BUCKET,)),
-        Kind(outages.overflow, [], (BUCKET,)),
+        Kind(outages.overflow, [], (BUCKET,), is_heavy=True),
         Kind(outages.idle, [BUCKET], (BUCKET,)),
         Kind(mistakes.no_access, [BUCKET]),
         Kind(mistakes.wrong_key, [FOLDER]),
@@ -87,32 +105,42 @@ def main() -> int:
     network, claim = claim_network()
     with (
         claim,
-        tempfile.TemporaryDirectory(prefix="quorate-seaweed-") as folder,
-        closing(Seaweed(f"{network}.1", Path(folder))) as service,
+        tempfile.TemporaryDirectory(prefix="quorate-services-") as folder,
+        ExitStack() as services,
         ThreadPoolExecutor(options.jobs) as pool,
     ):
-        # The trials with a folder run while the service starts.
-        futures = [pool.submit(play, name, None, seed, options) for name, seed in chosen(options, FOLDER)]
-        try:
-            if with_bucket := chosen(options, BUCKET):
+        # The trials with a folder run while the services start.
+        futures = [pool.submit(play, name, FOLDER, None, seed, options) for name, seed in chosen(options, FOLDER)]
+        for place, service_type in SERVICES.items():
+            if not (trials := chosen(options, place)):
+                continue
+            try:
+                service = service_type(f"{network}.1", Path(folder, place))
+                services.callback(service.close)
                 service.start()
-        except SeaweedError as error:
-            interrupted.set()
-            sys.exit(str(error))
-        futures += [pool.submit(play, name, service, seed, options) for name, seed in with_bucket]
-        passed = sum(future.result() for future in as_completed(futures))
-    print(f"{passed} passed, {len(futures) - passed} {'unfinished' if interrupted.is_set() else 'failed'}")
-    return int(passed < len(futures))
+            except (SeaweedError, AzuriteError) as error:
+                interrupted.set()
+                sys.exit(str(error))
+            futures += [pool.submit(play, name, place, service, seed, options) for name, seed in trials]
+        outcomes = [future.result() for future in as_completed(futures)]
+    passed, failed, skipped = (outcomes.count(outcome) for outcome in Outcome)
+    ending = f", {skipped} skipped" if skipped else ""
+    print(f"{passed} passed, {failed} {'unfinished' if interrupted.is_set() else 'failed'}{ending}")
+    return int(failed > 0 or (skipped > 0 and bool(os.environ.get("NO_SKIPS"))))
 
 
 def chosen(options: argparse.Namespace, place: str) -> list[tuple[str, int]]:
     """The names and seeds of the trials to run with that place of the backup."""
-    return [
-        (name, seed)
-        for seed in range(options.seed, options.seed + options.trials)
-        for name in options.names or KINDS
-        if place in (KINDS[name].long if options.long or options.names else KINDS[name].short)
-    ]
+
+    def is_chosen(kind: Kind) -> bool:
+        if not (options.store or options.long or options.names):
+            return place in kind.short
+        is_wanted = place in [STORES[store] for store in options.store or ("folder", "s3")]
+        has_time = options.long or bool(options.names) or not kind.is_heavy
+        return is_wanted and has_time and (FOLDER if place == FOLDER else BUCKET) in kind.long
+
+    seeds = range(options.seed, options.seed + options.trials)
+    return [(name, seed) for seed in seeds for name in options.names or KINDS if is_chosen(KINDS[name])]
 
 
 def parse_options() -> argparse.Namespace:
@@ -122,42 +150,51 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("quorate", type=Path, metavar="QUORATE", help="the program to test")
     parser.add_argument("names", nargs="*", metavar="NAME", help="the kinds to run, with folder and bucket (all)")
+    parser.add_argument("--store", action="append", choices=STORES, help="run them with this store; may be repeated")
+    parser.add_argument("--old", type=Path, metavar="QUORATE", help="the program of release 0.2.0")
     parser.add_argument("--long", action="store_true", help="the long form, with more load and 1,000 restores")
     parser.add_argument("--restores", type=int, metavar="N", help="restores of each history (6, or 250 with --long)")
     parser.add_argument("--trials", type=int, default=1, metavar="N", help="trials of each kind (1)")
     parser.add_argument("--seed", type=int, default=1, metavar="N", help="the first of the consecutive seeds (1)")
-    parser.add_argument("--jobs", type=int, metavar="N", help="trials to run side by side (all, or 2 with --long)")
+    parser.add_argument("--jobs", type=int, metavar="N", help="trials side by side (all; --store: 16; --long: 2)")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="a folder for the whole logs of failed trials")
     options = parser.parse_intermixed_args()
     if unknown := [name for name in options.names if name not in KINDS]:
         parser.error(f"{unknown[0]} is no kind of trial; the kinds are {', '.join(KINDS)}")
     if any(number is not None and number < 1 for number in (options.restores, options.trials, options.jobs)):
         parser.error("--restores, --trials and --jobs must be at least 1")
-    if not (options.quorate.is_file() and os.access(options.quorate, os.X_OK)):
-        parser.error(f"{options.quorate} is not a program")
+    for program in filter(None, (options.quorate, options.old)):
+        if not (program.is_file() and os.access(program, os.X_OK)):
+            parser.error(f"{program} is not a program")
+    if not any(chosen(options, place) for place in STORES.values()):
+        parser.error("none of these trials makes sense with that store")
     options.restores = options.restores or (250 if options.long else 6)
-    options.jobs = options.jobs or (2 if options.long else len(KINDS))
+    options.jobs = options.jobs or (2 if options.long else 16 if options.store else len(KINDS))
     return options
 
 
-def play(name: str, service: Seaweed | None, seed: int, options: argparse.Namespace) -> bool:
-    """Runs one trial, prints its outcome, and removes its processes and files. Returns whether it has passed."""
+def play(name: str, place: str, service: Service | None, seed: int, options: argparse.Namespace) -> Outcome:
+    """Runs one trial, prints its outcome, and removes its processes and files."""
     if interrupted.is_set():
-        return False
-    title = f"{name} with a {BUCKET if service else FOLDER}, seed {seed}"
+        return Outcome.FAILED
+    title = f"{name} with a {place}, seed {seed}"
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="quorate-backup-") as folder, ExitStack() as cleanup:
         binary, chance = options.quorate.resolve(), random.Random(title)
         trial = Trial(binary, Path(folder), service, chance, options.long, options.restores, cleanup)
+        trial.old_binary = options.old and options.old.resolve()
         try:
             KINDS[name].play(trial)
+        except Skipped as lack:
+            report(f"skip   {title}: {lack}")
+            return Outcome.SKIPPED
         except Exception as error:  # noqa: BLE001 (the other trials go on)
             if not interrupted.is_set():
                 reason = str(error) if isinstance(error, Failure) else traceback.format_exc()
                 report(f"FAILED {title}: {reason}", *last_lines(trial, options.logs and options.logs / title))
-            return False
+            return Outcome.FAILED
     report("; ".join([f"ok     {title}: {time.monotonic() - began:.0f} s", *trial.figures]))
-    return True
+    return Outcome.PASSED
 
 
 def last_lines(trial: Trial, copies: Path | None) -> list[str]:

@@ -53,7 +53,7 @@ def restore_by_itself(trial: Trial, names: str) -> None:
     cluster.key = make_key(trial.folder / "wrong key")
     waits(cluster, "another key")
     cluster.key = key
-    cluster.url = "s3://missing/folder" if trial.service else str(trial.folder / "missing")
+    cluster.url = trial.missing_url()
     waits(cluster, "does not exist")
     cluster.url = cluster.store.url
     if gone := set(before) - set(cluster.store.names()):

@@ -45,14 +45,15 @@ def no_access(trial: Trial) -> None:
     cluster = trial.cluster()
     cluster.begin("a")
     stop_when_safe(cluster)
-    cluster.url = "s3://missing/folder" if trial.service else str(trial.folder / "missing")
+    cluster.url = trial.missing_url()
     commands_refused(cluster, "does not exist", "create it")
     is_refused(cluster, "does not exist", "create it")
     cluster.url = cluster.store.url
     if trial.service:
-        cluster.environment = {"AWS_SECRET_ACCESS_KEY": secrets.token_hex(20)}
-        commands_refused(cluster, "refuses the credentials", "check AWS_ACCESS_KEY_ID")
-        is_refused(cluster, "refuses the credentials", "check AWS_ACCESS_KEY_ID")
+        name, secret = trial.service.credentials
+        cluster.environment = {secret: secrets.token_hex(20)}
+        commands_refused(cluster, "refuses the credentials", f"check {name}")
+        is_refused(cluster, "refuses the credentials", f"check {name}")
         cluster.environment = {}
     cluster.start_all()
     stop_when_safe(cluster)

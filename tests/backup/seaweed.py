@@ -29,6 +29,10 @@ class SeaweedError(Exception):
 class Seaweed:
     """A service with the bucket BUCKET and random credentials, at `host` and `port`. Call `start`, and `close`."""
 
+    scheme = "s3"
+    # The variables with the name and the secret of the credentials.
+    credentials = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"
+
     def __init__(self, host: str, folder: Path) -> None:
         self.host = host
         self.folder = folder

@@ -11,7 +11,10 @@ from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 
+from azurite import Azurite
 from seaweed import BUCKET, Seaweed
+
+Service = Seaweed | Azurite
 
 CRAWLING_BYTES_A_SECOND = 2000
 REQUEST_LINE = re.compile(rb"(?:GET|PUT|POST|HEAD|DELETE) /\S* HTTP/1\.1\r\n")
@@ -61,10 +64,10 @@ class Folder(Store):
 
 
 class Bucket(Store):
-    def __init__(self, service: Seaweed) -> None:
+    def __init__(self, service: Service) -> None:
         self.service = service
         self.prefix = f"{secrets.token_hex(6)}/"
-        self.url = f"s3://{BUCKET}/{self.prefix[:-1]}"
+        self.url = f"{service.scheme}://{BUCKET}/{self.prefix[:-1]}"
         self.environment = service.environment()
 
     def names(self) -> list[str]:
@@ -89,10 +92,11 @@ class Fault(Enum):
 class BucketRelay:
     """Stands between the members and a bucket, and notes their requests."""
 
-    def __init__(self, host: str, service: Seaweed) -> None:
+    def __init__(self, host: str, service: Service) -> None:
         self.target = service.host, service.port
         self.listener = socket.create_server((host, 0))
-        self.environment = {"AWS_ENDPOINT_URL": f"http://{host}:{self.listener.getsockname()[1]}"}
+        direct, relayed = f"{service.host}:{service.port}", f"{host}:{self.listener.getsockname()[1]}"
+        self.environment = {name: value.replace(direct, relayed) for name, value in service.environment().items()}
         self.changed = threading.Condition()
         self.fault: Fault | None = None
         self.requests: list[str] = []

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from backed import BackedCluster, TimedWriter, run
 from processes import Failure, Node
-from seaweed import Seaweed
-from stores import Bucket, BucketRelay, Folder, Store
+from stores import Bucket, BucketRelay, Folder, Service, Store
 
 # How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 1.5
+SECRET_VARIABLES = "AWS_SECRET_ACCESS_KEY", "AZURE_STORAGE_ACCOUNT_KEY"
 
 
 @dataclass
@@ -19,13 +19,15 @@ class Trial:
     binary: Path
     folder: Path
     # Without a service, the backup goes to a folder.
-    service: Seaweed | None
+    service: Service | None
     chance: random.Random
     is_long: bool
     restores: int
     cleanup: ExitStack
     clusters: list[BackedCluster] = field(default_factory=list)
     figures: list[str] = field(default_factory=list)
+    # The program of release 0.2.0.
+    old_binary: Path | None = None
 
     def cluster(self, store: Store | None = None) -> BackedCluster:
         """A cluster without members, with a new place for its backup or that of another cluster."""
@@ -33,6 +35,10 @@ class Trial:
         store = store or (Bucket(self.service) if self.service else Folder(self.folder / f"backup-{number}"))
         self.clusters.append(BackedCluster(self.binary, self.folder / f"cluster-{number}", store))
         return self.cleanup.enter_context(closing(self.clusters[-1]))
+
+    def missing_url(self) -> str:
+        """The URL of a bucket or a folder that does not exist."""
+        return f"{self.service.scheme}://missing/folder" if self.service else str(self.folder / "missing")
 
     def members(self) -> str:
         """The names of the members of a trial for which one is enough in the short form."""
@@ -63,7 +69,7 @@ class Trial:
 def check_text(cluster: BackedCluster, text: str, *words: str) -> None:
     """Fails unless the text has the words, and no secret."""
     variables = (cluster.store.environment, cluster.environment)
-    secrets = [each["AWS_SECRET_ACCESS_KEY"] for each in variables if "AWS_SECRET_ACCESS_KEY" in each]
+    secrets = [each[name] for each in variables for name in SECRET_VARIABLES if name in each]
     secrets += cluster.key.read_text().split() if cluster.key else []
     if any(secret in text for secret in secrets):
         raise Failure(f"a secret is shown: {text}")
