@@ -75,7 +75,14 @@ class BackedCluster(Cluster):
 
     def begin(self, names: str, *flags: str) -> list[Node]:
         self.flags += flags
+        self.enlist(names)
+        return self.start_safely()
+
+    def enlist(self, names: str) -> list[Node]:
         self.write_file([self.add(name) for name in names])
+        return self.listed
+
+    def start_safely(self) -> list[Node]:
         self.start_all()
         self.settle()
         if self.url:
@@ -103,17 +110,27 @@ class BackedCluster(Cluster):
         return ["--initial-cluster", ",".join(f"{node.name}={peer_url(node)}" for node in self.listed)]
 
     def launch(self, node: Node, flags: list[str]) -> None:
-        command = [
-            *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
+        command = [*node.wrapper, str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)]
+        self.spawn(node, [*command, *self.listening(node), *flags], self.store.environment | self.environment)
+
+    def listening(self, node: Node) -> list[str]:
+        return [
             *("--listen-peer-urls", peer_url(node), "--listen-client-urls", client_url(node)),
-            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}", *flags),
+            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),
         ]
-        self.spawn(node, command, self.store.environment | self.environment)
 
     def spawn(self, node: Node, command: list[str], environment: dict[str, str]) -> None:
         with (node.folder / "log").open("ab") as log:
             node.log_start = log.tell()
             node.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+
+    def move_leader(self, node: Node) -> None:
+        def leads() -> bool:
+            if (leader := self.leader()) is not node:
+                leader.call("maintenance/transfer-leadership", {"targetID": node.status()["header"]["member_id"]})
+            return leader is node
+
+        self.wait(f"{node.name} to lead", leads)
 
     def put(self, key: str, value: str | bytes = "value") -> int:
         body = {"key": encode(key), "value": encode(value)}

@@ -29,13 +29,18 @@ from typing import NamedTuple
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
 
+import certificates
 import clouds
+import folders
 import honesty
+import keys
 import losses
 import mistakes
 import outages
 import owners
+import providers
 import restores
+import times
 from azurite import Azurite, AzuriteError
 from processes import Failure, Skipped, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
@@ -94,6 +99,30 @@ KINDS = {
         Kind(restores.retention, [FOLDER]),
         Kind(losses.recovered, [FOLDER]),
         Kind(losses.all_killed, [BUCKET]),
+        Kind(owners.staging_stays, []),
+        Kind(owners.forgetful_heir, []),
+        Kind(owners.upgraded, []),
+        Kind(times.clock_ahead, []),
+        Kind(times.clock_behind, []),
+        Kind(times.gap, []),
+        Kind(times.unwatched, []),
+        Kind(times.time_forms, [], (FOLDER,)),
+        Kind(restores.one_namespace, []),
+        Kind(keys.key_files, []),
+        Kind(keys.raw_key_changed, []),
+        Kind(keys.old_key_files, []),
+        Kind(folders.local_folders, [], (FOLDER,)),
+        Kind(folders.not_mounted, [], (FOLDER,)),
+        Kind(folders.no_hard_links, [], (FOLDER,)),
+        Kind(folders.several_users, [], (FOLDER,)),
+        Kind(clouds.backs_off, [], (FOLDER,)),
+        Kind(certificates.private_tls, [], (FOLDER,)),
+        Kind(certificates.wrong_tls, [], (FOLDER,)),
+        Kind(providers.azure_errors, [], (FOLDER,)),
+        Kind(providers.azure_deletions, [], (FOLDER,)),
+        Kind(providers.google_errors, [], (FOLDER,)),
+        Kind(providers.google_locked, [], (FOLDER,)),
+        Kind(providers.federated, [], (FOLDER,)),
     )
 }
 

@@ -1,8 +1,11 @@
 """Trials with a small S3 server of our own, which answers with the errors that the clouds document."""
 
 import html
+import itertools
 import re
 import secrets
+import signal
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +22,7 @@ from stores import Store
 from trial import Trial, complains, refused
 
 Answer = tuple[int, bytes]
+DENIAL = "<Error><Key>{}</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
 
 
 class Request(NamedTuple):
@@ -43,7 +47,7 @@ def deletion(request: Request, outcome: str) -> Answer:
 class Cloud(Store):
     """`fault` sees each request first, and may answer it."""
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, tls: ssl.SSLContext | None = None) -> None:
         self.objects: dict[str, bytes] = {}
         self.lock = threading.Lock()
         self.fault: Callable[[Request], Answer | None] = lambda _: None
@@ -59,22 +63,27 @@ class Cloud(Store):
                 with suppress(OSError):
                     self.send_response(status)
                     self.send_header("Content-Length", str(len(answer)))
+                    if answer.startswith(b"--batch"):
+                        self.send_header("Content-Type", "multipart/mixed; boundary=batch")
                     self.send_header("ETag", '"1"')
                     self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
                     self.end_headers()
                     self.wfile.write(answer)
 
-            do_GET = do_PUT = do_POST = serve
+            do_GET = do_PUT = do_POST = do_DELETE = serve
 
             def log_message(self, *_: object) -> None:
                 pass
 
         ThreadingHTTPServer.request_queue_size = 128
         self.server = ThreadingHTTPServer((host, 0), Handler)
+        if tls:
+            self.server.socket = tls.wrap_socket(self.server.socket, server_side=True)
+        self.address = f"{'https' if tls else 'http'}://{host}:{self.server.server_port}"
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
         self.url = "s3://bucket"
         self.environment = {
-            "AWS_ENDPOINT_URL": f"http://{host}:{self.server.server_port}",
+            "AWS_ENDPOINT_URL": self.address,
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": secrets.token_hex(20),
         }
@@ -121,9 +130,9 @@ class Cloud(Store):
         self.server.server_close()
 
 
-def in_cloud(trial: Trial) -> tuple[BackedCluster, Cloud]:
+def in_cloud(trial: Trial, kind: Callable[[str], Cloud] = Cloud) -> tuple[BackedCluster, Cloud]:
     cluster = trial.cluster()
-    cloud = trial.cleanup.enter_context(closing(Cloud(f"{cluster.network}.1")))
+    cloud = trial.cleanup.enter_context(closing(kind(f"{cluster.network}.1")))
     cluster.store, cluster.url = cloud, cloud.url
     return cluster, cloud
 
@@ -156,11 +165,10 @@ def undeletable(trial: Trial) -> None:
     """Deletions are denied with the status 200. That is a finding, which ends when they are allowed."""
     cluster, cloud = in_cloud(trial)
     requests: list[Request] = []
-    denial = "<Error><Key>{}</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
 
     def denied(request: Request) -> Answer | None:
         requests.append(request)
-        return deletion(request, denial) if request.method == "POST" else None
+        return deletion(request, DENIAL) if request.method == "POST" else None
 
     cloud.fault = denied
     (node,) = cluster.begin("a", "--backup-retention", "4s")
@@ -170,6 +178,43 @@ def undeletable(trial: Trial) -> None:
     cloud.fault = lambda _: None
     cluster.wait("old objects to go", lambda: cluster.put("next") and cluster.spans()[0].first > 1, every=0.5)
     cluster.wait_for_no_finding()
+
+
+def backs_off(trial: Trial) -> None:
+    """Denied deletions are tried ever more rarely, no full copy is read again, and SIGTERM still ships all writes."""
+    cluster, cloud = in_cloud(trial)
+    deletions: list[float] = []
+    reads: list[str] = []
+
+    def denied(request: Request) -> Answer | None:
+        if request.method == "GET" and ".part-" in request.name:
+            reads.append(request.name)
+        if request.method != "POST":
+            return None
+        deletions.append(time.monotonic())
+        return deletion(request, DENIAL)
+
+    cloud.fault = denied
+    (node,) = cluster.begin("a", "--backup-retention", "4s")
+    cluster.wait("a deletion", lambda: cluster.put("next") and deletions, every=0.3)
+    cluster.wait_until_safe()
+    # The full copy of the last writes comes within half the retention, and expires the others within the retention.
+    cluster.pause(8)
+    deletions.clear()
+    reads.clear()
+    cluster.pause(40)
+    pauses = [round(later - earlier, 1) for earlier, later in itertools.pairwise(deletions)]
+    trial.figures.append(f"in 40 s, {len(deletions)} deletions with the pauses {pauses}, and {len(reads)} downloads")
+    if len(deletions) > 8 or len(reads) > len(set(reads)):
+        raise Failure(trial.figures[-1])
+    complains(cluster, node, "refuses to delete objects")
+    for number in range(20):
+        last = cluster.put(f"last {number}")
+    node.send(signal.SIGTERM)
+    cluster.listed = []
+    cluster.wait("the member to stop", node.has_exited)
+    if (found := restored_revision(cluster)) != last:
+        raise Failure(f"the member has stopped at the revision {last}, and its backup at {found}")
 
 
 def hiccups(trial: Trial) -> None:

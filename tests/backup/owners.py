@@ -4,8 +4,9 @@ import json
 import shutil
 
 from backed import BackedCluster, peer_url, succeed
-from history import current_revision
-from processes import Failure
+from history import History, current_revision, read_keys
+from processes import Failure, encode
+from restored import Restorer, Way
 from trial import Trial, check_text, complains, refused, restore_refused
 
 BILLION = 1_000_000_000
@@ -31,6 +32,99 @@ def staging(trial: Trial) -> None:
         raise Failure(f"the copy has changed the backup: {cluster.spans()}")
     if finding := cluster.finding(node, "backup_shared"):
         raise Failure(f"the original has a finding: {finding}")
+
+
+def staging_stays(trial: Trial) -> None:
+    """A cluster loses its volumes while a copy for tests runs beside it, and restores its own data."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    (node,) = cluster.begin("a", "--backup-auto-restore", "--backup-retention", "60s")
+    cluster.put("production")
+    cluster.wait_until_safe()
+    copy = trial.cluster(cluster.store)
+    copy.is_managed, copy.flags = True, cluster.flags
+    copy.enlist("a")
+    copy.start_all()
+    copy.put("staging")
+    complains(copy, copy.listed[0], "a folder of its own")
+    node.destroy()
+    # A successor would wait 12 seconds with this retention. A restart must not make the copy forget what it has seen.
+    for _ in range(2):
+        copy.put("staging")
+        copy.pause(15)
+        copy.kill_all()
+        copy.start_all()
+    cluster.start(node)
+    cluster.settle()
+    if (keys := [each["key"] for each in read_keys(cluster, node, 0)]) != [encode("production")]:
+        raise Failure(f"production has restored the keys {keys} from {cluster.spans()}")
+    cluster.put("later")
+    cluster.wait_until_safe(lineage=2)
+    cluster.wait_for_no_finding()
+    complains(copy, copy.listed[0], "a folder of its own")
+    cluster.backup("verify")
+
+
+def forgetful_heir(trial: Trial) -> None:
+    """A successor with a short retention deletes its own old objects, and none of the cluster before it."""
+    old = trial.cluster()
+    old.begin("a", *trial.quick_heartbeats())
+    old.put("old")
+    last = old.wait_until_safe()
+    old.kill_all()
+    before = old.store.contents()
+    new = trial.cluster(old.store)
+    new.enlist("a")
+    new.flags = ["--backup-retention", "2s"]
+    restore(new)
+    for _ in range(2):
+        new.put("new")
+        safe = new.wait_until_safe(lineage=2)
+
+        def has_expired(safe: int = safe) -> bool:
+            new.put("next")
+            return any(span.first > safe for span in new.spans()[-1:])
+
+        new.wait("its own objects to expire", has_expired, every=0.5)
+        new.kill_all()
+        new.start_all()
+    new.kill_all()
+    if changed := before.items() - old.store.contents().items():
+        raise Failure(f"the successor has deleted or changed {[name for name, _ in changed]}")
+    if old.spans()[0] != (1, 1, last):
+        raise Failure(f"the first lineage is no longer whole: {old.spans()}")
+    old.backup("verify")
+
+
+def upgraded(trial: Trial) -> None:
+    """Release 0.2.0 begins the lineage, leaders of both releases take turns in it, and this one continues it."""
+    cluster = trial.cluster()
+    cluster.binary = trial.old()
+    nodes = cluster.begin("abc")
+    cluster.binary = trial.binary
+    history = History(cluster, trial.chance)
+    for upgrading in nodes:
+        history.write(10)
+        cluster.wait_until_safe()
+        upgrading.kill()
+        cluster.start(upgrading)
+        cluster.settle()
+        for leader in (upgrading, nodes[-1]):
+            cluster.move_leader(leader)
+            history.write(10)
+            cluster.wait_until_safe()
+    last = cluster.wait_until_safe()
+    history.note()
+    cluster.wait_for_no_finding()
+    if findings := [text for cause in ("backup_gap", "backup_shared") if (text := cluster.finding(nodes[0], cause))]:
+        raise Failure(f"the upgrade has left a finding: {findings}")
+    cluster.kill_all()
+    if [(span.lineage, span.first) for span in cluster.spans()] != [(1, 1)]:
+        raise Failure(f"the backup has a gap: {cluster.spans()}")
+    cluster.backup("verify", "--max-age", "5m")
+    restorer = Restorer(cluster)
+    for revision in (*trial.chance.sample(range(1, last), min(trial.restores, last - 1)), last):
+        restorer.check(Way.DIRECTORY, revision, history.states[revision])
 
 
 def two_histories(trial: Trial) -> None:

@@ -7,7 +7,7 @@ import shlex
 import time
 
 from backed import BackedCluster, client_url, make_key, succeed, utc
-from history import History, read_state
+from history import History, read_keys, read_state
 from processes import Failure, encode
 from restored import Restorer, Way
 from trial import Trial, check_text, refused, restore_refused
@@ -128,3 +128,35 @@ def one_prefix(trial: Trial) -> None:
         output = succeed(["/bin/sh", "-c", f"{shlex.join(source)} | {shlex.join(sink)}"], cluster.store.environment)
         if json.loads(output)["revision"] != last:
             raise Failure(f"the pipe has carried {output} instead of the revision {last}")
+
+
+def one_namespace(trial: Trial) -> None:
+    """A deleted namespace of Kubernetes comes back from an encrypted backup after a compaction, and nothing else."""
+    cluster = trial.cluster()
+    key = cluster.key = make_key(trial.folder / "key")
+    node, *_ = cluster.begin(trial.members())
+    shop = ["/registry/namespaces/shop", "/registry/configmaps/shop/a", "/registry/example.com/widgets/shop/b"]
+    others = ["/registry/namespaces/shop-2", "/registry/configmaps/shop-2/a", "/registry/configmaps/other/shop"]
+    early, late = (json.dumps({"metadata": {"labels": {"age": age}}}) for age in ("early", "late"))
+    for name in shop + others:
+        cluster.put(name, early)
+    cluster.pause(1.5)
+    moment = time.time()
+    cluster.pause(0.5)
+    for name in shop:
+        cluster.call(node, "kv/deleterange", {"key": encode(name)})
+    for name in others:
+        last = cluster.put(name, late)
+    cluster.call(node, "kv/compaction", {"revision": last})
+    cluster.wait_until_safe()
+    undo = [str(cluster.binary), "ctl", "--endpoints", client_url(node), "undo", "--namespace", "shop"]
+    undo += ["--from", cluster.store.url, "--to", utc(moment)]
+    refused(cluster, [*undo, "--yes"], "is encrypted")
+    undo += ["--backup-key-file", str(key)]
+    check_text(cluster, succeed([*undo, "--dry-run"], cluster.store.environment), "3 to restore")
+    if len(read_keys(cluster, node, 0)) != len(others):
+        raise Failure("the preview has written keys")
+    succeed([*undo, "--yes"], cluster.store.environment)
+    wanted = {encode(name): encode(early if name in shop else late) for name in shop + others}
+    if (found := {each["key"]: each["value"] for each in read_keys(cluster, node, 0)}) != wanted:
+        raise Failure(f"the undo has left {found} instead of {wanted}")

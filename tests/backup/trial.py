@@ -1,12 +1,14 @@
 """What one trial has, and the checks that several trials share."""
 
 import random
+import re
+import shutil
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from backed import BackedCluster, TimedWriter, run
-from processes import Failure, Node
+from processes import Failure, Node, Skipped
 from stores import Bucket, BucketRelay, Folder, Service, Store
 
 # How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
@@ -35,6 +37,11 @@ class Trial:
         store = store or (Bucket(self.service) if self.service else Folder(self.folder / f"backup-{number}"))
         self.clusters.append(BackedCluster(self.binary, self.folder / f"cluster-{number}", store))
         return self.cleanup.enter_context(closing(self.clusters[-1]))
+
+    def old(self) -> Path:
+        if not self.old_binary:
+            raise Skipped("it needs --old")
+        return self.old_binary
 
     def missing_url(self) -> str:
         """The URL of a bucket or a folder that does not exist."""
@@ -66,11 +73,18 @@ class Trial:
             raise Failure(f"{what}: {seconds:.2f} s instead of {limit} s at most")
 
 
+def needs(program: str) -> str:
+    """The path of a program without which the trial is skipped."""
+    if not (path := shutil.which(program)):
+        raise Skipped(f"the program {program} is not on the PATH")
+    return path
+
+
 def check_text(cluster: BackedCluster, text: str, *words: str) -> None:
     """Fails unless the text has the words, and no secret."""
     variables = (cluster.store.environment, cluster.environment)
     secrets = [each[name] for each in variables for name in SECRET_VARIABLES if name in each]
-    secrets += cluster.key.read_text().split() if cluster.key else []
+    secrets += re.findall(r"\S{32,}", cluster.key.read_text("latin-1").replace("\0", "")) if cluster.key else []
     if any(secret in text for secret in secrets):
         raise Failure(f"a secret is shown: {text}")
     if missing := [word for word in words if word not in text]:

@@ -1,0 +1,82 @@
+"""Trials with a bucket behind HTTPS, whose certificate no public authority has signed."""
+
+import ssl
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from backed import BackedCluster, succeed
+from clouds import Cloud, in_cloud
+from honesty import restored_revision
+from processes import Failure
+from providers import Azure, Google
+from trial import Trial, needs, refused
+
+Kind = Callable[[str, ssl.SSLContext], Cloud]
+SERVER, AUTHORITY = "basicConstraints=critical,CA:FALSE", "basicConstraints=critical,CA:TRUE"
+
+
+def certificate(trial: Trial, name: str, *extensions: str, issuer: Path | None = None) -> Path:
+    """Makes a certificate, with its key beside it. Without an issuer it is self-signed."""
+    file = trial.folder / f"{name}.pem"
+    command = [needs("openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    command += ["-subj", f"/CN={name}", "-days", "2", "-out", str(file), "-keyout", str(file.with_suffix(".key"))]
+    command += [word for extension in extensions for word in ("-addext", extension)]
+    command += ["-CA", str(issuer), "-CAkey", str(issuer.with_suffix(".key"))] if issuer else []
+    succeed(command, {})
+    return file
+
+
+def behind_tls(
+    trial: Trial, kind: Kind, issuer: Path | None, role: str = SERVER, name: str | None = None
+) -> tuple[BackedCluster, Path]:
+    """Returns a cluster with such a bucket, and the certificate that must be trusted for it."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    cluster, _ = in_cloud(trial, lambda host: kind(host, context))
+    address = f"subjectAltName={name or f'IP:{cluster.network}.1'}"
+    file = certificate(trial, cluster.folder.name, role, address, issuer=issuer)
+    context.load_cert_chain(file, file.with_suffix(".key"))
+    return cluster, issuer or file
+
+
+def private_tls(trial: Trial) -> None:
+    """A private authority and a self-signed certificate are trusted once a variable names them, and not before."""
+    authority = certificate(trial, "authority", AUTHORITY)
+    cases: list[tuple[Kind, str]] = [(Cloud, "AWS_CA_BUNDLE")]
+    cases += [(Cloud, "SSL_CERT_FILE"), (Azure, "SSL_CERT_FILE"), (partial(Google, trial), "SSL_CERT_FILE")]
+    for kind, variable in cases:
+        for issuer in (authority, None):
+            cluster, trusted = behind_tls(trial, kind, issuer)
+            refused(cluster, cluster.command("list"), "unknown authority", "SSL_CERT_FILE")
+            cluster.store.environment[variable] = str(trusted)
+            cluster.begin("a")
+            last = cluster.put("key")
+            cluster.wait_until_safe()
+            cluster.kill_all()
+            if (found := restored_revision(cluster)) != last:
+                raise Failure(f"with {variable}, the revision {found} was restored instead of {last}")
+
+
+def wrong_tls(trial: Trial) -> None:
+    """A certificate or a variable that cannot work gets its true cause."""
+    authority = certificate(trial, "authority", AUTHORITY)
+    # That is what `openssl req -x509` makes by default.
+    both, own = behind_tls(trial, Cloud, None, role=AUTHORITY)
+    misnamed, _ = behind_tls(trial, Cloud, authority, name="DNS:other.invalid")
+    right, _ = behind_tls(trial, Cloud, authority)
+    wrong = []
+    for variable in ("AWS_CA_BUNDLE", "SSL_CERT_FILE"):
+        for cluster, file, words in (
+            (both, own, "CA:FALSE"),
+            (misnamed, authority, "the certificate of"),
+            (right, own, "unknown authority"),
+            (right, trial.folder / "missing.pem", variable),
+            (right, authority.with_suffix(".key"), variable),
+        ):
+            cluster.environment = {variable: str(file)}
+            try:
+                refused(cluster, cluster.command("list"), words)
+            except Failure as failure:
+                wrong.append(f"\n  {variable}={file.name}: {str(failure).strip()}")
+    if wrong:
+        raise Failure(f"errors without their true cause:{''.join(wrong)}")

@@ -1,0 +1,157 @@
+"""Trials with folders as companies have them: local by mistake, not mounted, without hard links, of several users."""
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from backed import BackedCluster, run, succeed
+from history import read_keys, read_state
+from losses import waits
+from mistakes import is_refused
+from processes import Failure, Skipped, encode
+from restored import Restorer, Way
+from stores import Folder
+from trial import Trial, complains, needs, refused
+
+# Numbers are enough, so no user is created.
+GROUP, FIRST_USER = 54320, 54321
+
+
+def local_folders(trial: Trial) -> None:
+    """Each member has a folder of its own at the same path. The next leader writes nothing, and all say why."""
+    cluster = trial.cluster()
+    cluster.url = "/proc/self/cwd/backup"
+    nodes = cluster.enlist("abc")
+    folders = {node: Folder(node.folder / "backup") for node in nodes}
+    for node in nodes:
+        node.wrapper = ["/usr/bin/env", f"--chdir={node.folder}"]
+    cluster.start_all()
+    cluster.put("first")
+    owner = cluster.wait("a backup", lambda: next((node for node in nodes if folders[node].names()), None))
+    cluster.url = folders[owner].url
+    cluster.move_leader(owner)
+    cluster.wait_until_safe()
+    for other in [node for node in nodes if node is not owner]:
+        cluster.move_leader(other)
+        for node in nodes:
+            complains(cluster, node, "is empty", "the same on all members")
+        if not all(cluster.lag(node) for node in nodes) or folders[other].names():
+            raise Failure(f"the lags are {list(map(cluster.lag, nodes))}, and its folder has {folders[other].names()}")
+    cluster.move_leader(owner)
+    last = cluster.wait_until_safe()
+    cluster.wait_for_no_finding()
+    if cluster.spans() != [(1, 1, last)]:
+        raise Failure(f"the backup has a gap: {cluster.spans()}")
+
+
+def not_mounted(trial: Trial) -> None:
+    """A cluster that has begun loses all volumes, and its backup is not mounted. It waits, and restores it later."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    nodes = cluster.begin("abc", "--backup-auto-restore", *trial.quick_heartbeats())
+    cluster.put("kept")
+    cluster.wait_until_safe()
+    cluster.kill_all()
+    for node in nodes:
+        node.destroy()
+    folder = Path(cluster.store.url)
+    away = folder.rename(trial.folder / "away")
+    folder.mkdir()
+    cluster.flags += ["--initial-cluster-state", "existing"]
+    waits(cluster, "existing")
+    cluster.start_all()
+    cluster.pause(3)
+    if cluster.store.names():
+        raise Failure(f"the mount point has {cluster.store.names()}")
+    away.replace(folder)
+    cluster.settle()
+    if (keys := [each["key"] for each in read_keys(cluster, cluster.leader(), 0)]) != [encode("kept")]:
+        raise Failure(f"the restored cluster has the keys {keys}")
+
+
+def no_hard_links(trial: Trial) -> None:
+    """The folder is a FUSE mount without hard links. Leaders change, objects expire, and a stranger is refused."""
+    for cache in ("off", "writes"):
+        store = Folder(mount(trial, cache) / "backup")
+        store.put("file", b"content")
+        with suppress(OSError):
+            os.link(store.path / "file", store.path / "link")
+            raise Skipped("this rclone has hard links")
+        store.delete("file")
+        cluster = trial.cluster(store)
+        cluster.begin("abc", "--backup-retention", "6s")
+        each_leads(cluster)
+        other = trial.cluster(store)
+        other.enlist("a")
+        is_refused(other, "a folder of its own")
+
+
+def mount(trial: Trial, cache: str) -> Path:
+    """Mounts a local folder with rclone, until the trial ends."""
+    rclone, fusermount = needs("rclone"), needs("fusermount3")
+    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
+        raise Skipped("this user cannot use FUSE")
+    home = trial.folder / f"rclone-{cache}"
+    disk, point = home / "disk", home / "mount"
+    for folder in (disk, point):
+        folder.mkdir(parents=True)
+    command = [rclone, "mount", str(disk), str(point), "--vfs-cache-mode", cache, "--log-file", str(home / "log")]
+    process = subprocess.Popen(command, env={"HOME": str(home), "PATH": os.environ["PATH"]})
+    trial.cleanup.callback(process.wait)
+    trial.cleanup.callback(process.kill)
+    trial.cleanup.callback(run, [fusermount, "-u", "-z", str(point)], {})
+    trial.cluster().wait("the mount", lambda: point.is_mount() or process.poll() is not None)
+    if not point.is_mount():
+        raise Skipped(f"rclone cannot mount: {(home / 'log').read_text()}")
+    return point
+
+
+def several_users(trial: Trial) -> None:
+    """Each member has its own user id, and the folder is their group's. Only users of that group can restore."""
+    setpriv = needs("setpriv")
+    if os.geteuid():
+        raise Skipped("only root can change the user id")
+
+    def as_user(user: int, group: int = GROUP) -> list[str]:
+        return [setpriv, f"--reuid={user}", f"--regid={user}", f"--groups={group}"]
+
+    trial.folder.chmod(0o755)
+    trial.binary = Path(shutil.copy(trial.binary, trial.folder))
+    if run([*as_user(FIRST_USER), str(trial.binary), "--version"], {}).returncode:
+        raise Skipped(f"other users cannot run programs in {trial.folder}")
+    cluster = trial.cluster()
+    os.chown(cluster.store.url, 0, GROUP)
+    Path(cluster.store.url).chmod(0o775)
+    for user, node in enumerate(cluster.enlist("abc"), FIRST_USER):
+        os.chown(node.data, user, user)
+        node.wrapper = as_user(user)
+    cluster.flags += ["--backup-retention", "6s"]
+    cluster.start_safely()
+    each_leads(cluster)
+    operator, home = FIRST_USER + 3, trial.folder / "operator"
+    home.mkdir()
+    os.chown(home, operator, operator)
+    restore = cluster.command("restore", "--file", str(home / "state.db"))
+    refused(cluster, [*as_user(operator, operator), *restore], "permissions")
+    succeed([*as_user(operator), *restore], {})
+
+
+def each_leads(cluster: BackedCluster) -> None:
+    """Lets each member lead until it has deleted the full copies of the one before, and restores the last state."""
+    for node in cluster.listed:
+        cluster.move_leader(node)
+        revision = cluster.put("leader", node.name)
+
+        def has_expired(revision: int = revision) -> bool:
+            cluster.put("next")
+            return any(span.first > revision for span in cluster.spans()[:1])
+
+        cluster.wait(f"{node.name} to delete old objects", has_expired, every=0.5)
+    last = cluster.wait_until_safe()
+    cluster.wait_for_no_finding()
+    state = read_state(cluster, cluster.leader(), last)
+    cluster.kill_all()
+    cluster.backup("verify")
+    Restorer(cluster).check(Way.DIRECTORY, last, state)

@@ -1,0 +1,180 @@
+"""Trials of restores by time: with wrong clocks, with gaps, and with the ways in which people write a time."""
+
+import json
+import os
+import signal
+import time
+from datetime import UTC, datetime, timedelta, timezone
+from pathlib import Path
+
+from backed import BackedCluster, peer_url, run, utc
+from honesty import restored_revision
+from owners import restore
+from processes import Failure, Skipped
+from trial import Trial, refused, restore_refused
+
+DAY = 86_400
+# A minority of wrong clocks may move a date by one second, and a restore may lack the last quarter of a second.
+MARGIN_SECONDS = 1.5
+
+
+def clock_ahead(trial: Trial) -> None:
+    """The leader's clock is a month ahead for some seconds. Nothing expires, and all times are right."""
+    wrong_clock(trial, 30 * DAY)
+
+
+def clock_behind(trial: Trial) -> None:
+    """The same with a clock that is two days behind."""
+    wrong_clock(trial, -2 * DAY)
+
+
+def wrong_clock(trial: Trial, seconds: int) -> None:
+    installed = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    if not (library := os.environ.get("LIBFAKETIME") or next(installed, None)):
+        raise Skipped("libfaketime is not installed")
+    cluster = trial.cluster()
+    for node in cluster.enlist("abc"):
+        set_clock(node.folder, 0)
+        node.wrapper = ["/usr/bin/env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={node.folder / 'clock'}"]
+        node.wrapper += ["FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        # The library keeps a semaphore and shared memory, which outlive a killed process.
+        node.wrapper += ["FAKETIME_DISABLE_SHM=1"]
+    cluster.start_safely()
+    moments = dated_writes(cluster, 2)
+    before = cluster.store.names()
+    leader = cluster.leader()
+    set_clock(leader.folder, seconds)
+    moments |= dated_writes(cluster, 3)
+    cluster.wait_for_finding(leader, "clock_skew")
+    trial.figures.append(f"the wrong clock has {'kept' if cluster.leader() is leader else 'lost'} the lead")
+    set_clock(leader.folder, 0)
+    moments |= dated_writes(cluster, 2)
+    cluster.put("last")
+    last = cluster.wait_until_safe()
+    cluster.wait_for_no_finding()
+    if (gone := set(before) - set(cluster.store.names())) or cluster.spans() != [(1, 1, last)]:
+        raise Failure(f"young history has expired: {gone} are gone, and {cluster.spans()} is left")
+    check_moments(cluster, moments)
+    cluster.backup("verify", "--max-age", "5m")
+
+
+def set_clock(folder: Path, seconds: int) -> None:
+    (folder / "clock.new").write_text(f"{seconds:+}\n")
+    (folder / "clock.new").replace(folder / "clock")
+
+
+def dated_writes(cluster: BackedCluster, count: int) -> dict[int, float]:
+    """Writes slowly. Returns, for each revision, a time at which it was the latest."""
+    moments = {}
+    for _ in range(count):
+        revision = cluster.put("dated")
+        cluster.pause(MARGIN_SECONDS)
+        moments[revision] = time.time()
+        cluster.pause(MARGIN_SECONDS)
+    return moments
+
+
+def check_moments(cluster: BackedCluster, moments: dict[int, float]) -> None:
+    for revision, moment in moments.items():
+        if (found := restored_revision(cluster, "--time", utc(moment))) != revision:
+            raise Failure(f"the state at {utc(moment)} had the revision {revision}, and {found} was restored")
+
+
+def gap(trial: Trial) -> None:
+    """A cluster is lost with writes that it has not shipped. A time in that gap is refused with the nearest states."""
+    cluster = trial.cluster()
+    (node,) = cluster.begin("a", *trial.quick_heartbeats())
+    before = dated_writes(cluster, 1)
+    kept = cluster.put("kept")
+    cluster.wait_until_safe()
+    node.kill()
+    cluster.url = trial.missing_url()
+    cluster.start(node)
+    (lost,) = dated_writes(cluster, 1).values()
+    node.destroy()
+    cluster.url = cluster.store.url
+    restore_refused(cluster, ["--time", utc(lost)], f"revision {kept} ")
+    restore(cluster, "--bump-revision", "1000", "--mark-compacted")
+    cluster.wait_until_safe(lineage=2)
+    after = dated_writes(cluster, 1)
+    cluster.put("last")
+    cluster.wait_until_safe(lineage=2)
+    restore_refused(cluster, ["--time", utc(lost)], f"revision {kept} ", f"revision {cluster.spans()[-1].first} ")
+    check_moments(cluster, before | after)
+    if "Gap" not in (report := cluster.backup("verify")):
+        raise Failure(f"verify does not name the gap: {report}")
+
+
+def unwatched(trial: Trial) -> None:
+    """A member runs without its backup for a while. A time of that while gets its state, or the nearest ones."""
+    cluster = trial.cluster()
+    (node,) = cluster.begin("a", *trial.quick_heartbeats())
+    moments: dict[int, float] = {}
+    for url in (None, cluster.url):
+        moments |= dated_writes(cluster, 2)
+        node.send(signal.SIGTERM)
+        cluster.listed = []
+        cluster.wait("the member to stop", node.has_exited)
+        cluster.listed, cluster.url = [node], url
+        cluster.start(node)
+    last = cluster.put("last")
+    cluster.wait("the backup to go on", lambda: any(span.last == last for span in cluster.spans()), every=0.4)
+    *watched, first, second = moments
+    check_moments(cluster, {revision: moments[revision] for revision in watched})
+    for revision in (first, second):
+        flags = ["--time", utc(moments[revision])]
+        file = ["--file", str(trial.folder / "state.db")]
+        if run(cluster.command("restore", *flags, *file), cluster.store.environment).returncode:
+            restore_refused(cluster, flags, f"revision {watched[-1]} ")
+            trial.figures.append(f"the time of revision {revision} is refused")
+        else:
+            check_moments(cluster, {revision: moments[revision]})
+
+
+def time_forms(trial: Trial) -> None:
+    """A time is read as tools print it. A duration is refused for three members, with the time to give them all."""
+    cluster = trial.cluster()
+    nodes = cluster.begin("abc")
+    revision = cluster.put("wanted")
+    cluster.pause(4)
+    second = int(time.time()) - 1
+    cluster.pause(2)
+    cluster.put("mistake")
+    cluster.wait_until_safe()
+    cluster.kill_all()
+
+    def local(minutes: int, form: str) -> str:
+        return datetime.fromtimestamp(second, timezone(timedelta(minutes=minutes))).strftime(form)
+
+    for text in (
+        *(local(0, f"%FT%T{zone}") for zone in ("Z", ".000Z", "+00", "+00:00", "UTC")),
+        *(local(0, f"%F %T{zone}") for zone in ("+00", " UTC", ".000000000 +0000 UTC")),
+        *(local(60, f"%FT%T{zone}") for zone in ("+01", "+0100", "+01:00")),
+        local(60, "%F %T +0100"),
+        local(-330, "%FT%T-05:30"),
+    ):
+        if (found := restored_revision(cluster, "--time", text)) != revision:
+            raise Failure(f"--time {text} gives the revision {found} instead of {revision}")
+    restore_refused(cluster, ["--time", "1d"], "its earliest state is revision 1 ")
+    file = ["--file", str(trial.folder / "state.db")]
+    zoneless = run(cluster.command("restore", "--time", local(0, "%FT%T"), *file), cluster.store.environment)
+    if not zoneless.returncode or "with its zone" not in zoneless.stderr:
+        raise Failure(f"a time without a zone must be refused, but: {zoneless}")
+
+    members = []
+    for node in nodes:
+        node.destroy()
+        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
+        members.append([*member, *cluster.initial_cluster()])
+        refused(cluster, cluster.command("restore", "--time", "15s", *members[-1]), "give all of them --time 2")
+        if list(node.data.iterdir()):
+            raise Failure(f"a refused restore has left {list(node.data.iterdir())}")
+    ago = f"{round((time.time() - second) * 1000)}ms"
+    advice = run(cluster.command("restore", "--time", ago, *members[0]), cluster.store.environment).stderr.split()[-1]
+    if abs(datetime.fromisoformat(advice).astimezone(UTC).timestamp() - second) > 2:
+        raise Failure(f"the advice for {utc(second)} is {advice}")
+    for member in members:
+        if json.loads(cluster.backup("restore", "--time", advice, "--output", "json", *member))["revision"] != revision:
+            raise Failure(f"--time {advice} does not give the revision {revision}")
+    cluster.start_all()
+    cluster.settle()
