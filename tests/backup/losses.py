@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from functools import partial
 
 from backed import BackedCluster, TimedWriter, make_key, peer_url
-from history import read_state
+from history import current_revision, read_state
 from processes import Failure, Node, Unanswered
 from restored import Restorer, Way
 from trial import WATCH_SECONDS, Trial, check_text
@@ -63,6 +63,25 @@ def restore_by_itself(trial: Trial, names: str) -> None:
         cluster.start(node)
     if continues(cluster, writer) < BILLION:
         raise Failure("the revision has not jumped")
+
+
+def restored_beside(trial: Trial) -> None:
+    """A person restores into the directory of a member that waits. It waits for the end of that, and serves the data."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    (node,) = cluster.begin("a")
+    revision = cluster.put("kept")
+    cluster.wait_until_safe()
+    node.destroy()
+    cluster.start(node)
+    cluster.wait("the member to wait", lambda: "--backup-auto-restore" in node.probe("/readyz")[1])
+    (node.data / "unfinished-restore").mkdir()
+    cluster.wait("it to see the restore", lambda: "waits for the restore" in node.probe("/readyz")[1])
+    member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
+    cluster.backup("restore", *member)
+    cluster.settle()
+    if (found := current_revision(cluster)) != revision:
+        raise Failure(f"the member serves the revision {found} instead of {revision}")
 
 
 def recovered(trial: Trial) -> None:

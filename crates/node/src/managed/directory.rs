@@ -38,10 +38,12 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The folder in which the owner makes a backup of the old data, during a recovery.
+    /// The folder for the work of a recovery or a restore.
     pub const SCRATCH: &str = "set-aside/scratch";
     /// The folder in which the owner makes the new data directory of a recovery or a restore.
     pub const NEW_DATA: &str = "set-aside/scratch/data";
+    /// The folder in which a person's restore writes until it is complete.
+    pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
     /// The directory at the root of `disk`. `name` is its path in errors.
     pub fn new(disk: Arc<dyn Disk>, name: String, lock: Lock) -> Self {
@@ -53,6 +55,10 @@ impl Directory {
         let is_used = |names| identity::used_by(names, "").is_some();
         let has_etcd_data = self.disk.list(Path::new("member")).is_ok();
         self.exists(identity::FILE) || has_etcd_data || self.disk.list(Path::new("")).map_or(true, is_used)
+    }
+
+    pub(super) fn is_being_restored(&self) -> bool {
+        self.exists(Self::UNFINISHED_RESTORE) && !self.exists(identity::FILE)
     }
 
     pub(super) fn owner(&self) -> Option<Identity> {

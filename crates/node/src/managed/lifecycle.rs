@@ -186,7 +186,7 @@ impl Lifecycle {
             self.recovery.pending(*it, wanted).is_some() || self.recovery.survivor_of(*it).is_some()
         };
         self.state = match cluster.filter(is_held) {
-            _ if self.fate.is_some() || !self.directory.has_data() => {
+            _ if self.fate.is_some() || !self.directory.has_data() || self.directory.is_being_restored() => {
                 State::Unplaced(self.directory.former())
             }
             Some(cluster) => State::Held(cluster),
@@ -238,6 +238,9 @@ impl Lifecycle {
         let State::Applying(applying) = &mut self.state else {
             return Ok(Some(Next::Retry));
         };
+        if self.directory.is_being_restored() {
+            return Ok(None);
+        }
         // A person may have put data there, or taken back the line for which the old id was given up.
         let has_other_data = ![applying.found, Former::Nothing].contains(&self.directory.former());
         if has_other_data
@@ -316,6 +319,11 @@ impl Lifecycle {
                 "{name} waits, because its list has the line `{line}`, and {0} may have begun a new cluster: start {0}. \
                  Only if {0} has not done so, or has lost its data, delete the line",
                 line.survivor
+            ));
+        }
+        if self.directory.is_being_restored() {
+            return Some(format!(
+                "{name} waits for the restore into its directory; if that was interrupted, run it again"
             ));
         }
         let data = match self.applying()?.found {

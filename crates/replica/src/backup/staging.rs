@@ -12,6 +12,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
+use quorate_node::managed::Directory;
+
 use super::BackupError;
 
 /// The temporary directory of a restore. Dropping it removes all that was written, unless it was finished.
@@ -230,8 +232,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
 
 /// The suffix of the temporary directory beside a missing data directory.
 const BESIDE: &str = ".restoring";
-/// The temporary folder within a data directory that exists.
-const WITHIN: &str = "unfinished-restore";
+const WITHIN: &str = Directory::UNFINISHED_RESTORE;
 /// The file in that folder with the names of what is moved up.
 const MOVED: &str = "moved";
 /// The file by which a directory becomes that of a member.
