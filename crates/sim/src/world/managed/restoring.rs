@@ -122,6 +122,10 @@ impl World {
                 .entries(replay.last().index.next(), old.last.index, u64::MAX)?;
             entries.into_iter().try_for_each(|entry| replay.apply(entry))?;
         }
+        // No member has applied the entries that were not committed.
+        for (index, states) in replay.machine_mut().machine_mut().take_states() {
+            self.note_applied(machine(host), index, states);
+        }
         let (cluster, end) = (old.cluster, None);
         Ok((
             chunks_of(replay.machine_mut()),
