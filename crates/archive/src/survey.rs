@@ -21,7 +21,7 @@ pub struct Survey {
     pub damage: Vec<Damage>,
     /// The spans that this damage costs, and the lineages that have entries and no base.
     pub losses: Vec<Loss>,
-    /// The spans between two lineages of one cluster, which never reached the backup.
+    /// The spans between two lineages, whose writes, if there were any, never reached the backup.
     pub gaps: Vec<Loss>,
     /// The numbers of the lineages that no other one has replaced. A restore asks if there are several.
     pub open: Vec<u64>,
@@ -221,8 +221,11 @@ impl Archive {
             survey.damage.append(&mut contents.damage);
         }
         for (earlier, later) in survey.spans.iter().zip(survey.spans.iter().skip(1)) {
-            let is_resumed = earlier.cluster == later.cluster && earlier.lineage < later.lineage;
-            if is_resumed && later.first.revision > earlier.last.revision.saturating_add(1) {
+            let is_apart = match earlier.cluster == later.cluster {
+                true => later.first.revision > earlier.last.revision.saturating_add(1),
+                false => later.first.time > earlier.until,
+            };
+            if is_apart && earlier.lineage < later.lineage {
                 let (lineage, after, before) = (later.lineage, Some(earlier.last), Some(later.first));
                 survey.gaps.push(Loss {
                     lineage,

@@ -98,7 +98,15 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "there are no credentials for {location}: set {credentials}"
         ));
     }
-    let is_meant = |(words, _): &&(&str, _)| code.is_some_and(|code| code.contains(words));
+    // Azure has no code for a wrong clock.
+    let meant = code.map(|code| {
+        if text.contains("Request date header too") {
+            SKEWED
+        } else {
+            code
+        }
+    });
+    let is_meant = |(words, _): &&(&str, _)| meant.is_some_and(|code| code.contains(words));
     if let Some((_, cause)) = CAUSES.iter().find(is_meant) {
         return lasting(format!("{location} refuses requests{said}, because {cause}"));
     }
@@ -112,7 +120,10 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "the certificate of {location} is marked as an authority, and cannot be a server's too: make one with CA:FALSE"
         )),
         _ if text.contains("UnknownIssuer") => lasting(format!(
-            "the certificate of {location} is of an unknown authority: name that in SSL_CERT_FILE"
+            "the certificate of {location} is of an unknown authority: set SSL_CERT_FILE to a readable file that has that in PEM"
+        )),
+        _ if text.contains("invalid peer certificate") => lasting(format!(
+            "the certificate of {location} is for another name, or not valid now: check it, this machine's clock, and {endpoint}"
         )),
         (None, _) if text.contains("(code: ") && !matches!(code, Some("InternalError" | "SlowDown")) => {
             lasting(format!(
@@ -165,10 +176,12 @@ fn code_of(text: &str) -> Option<&str> {
 }
 
 /// Parts of the clouds' codes for errors, each with its cause and its cure.
-const CAUSES: [(&str, &str); 12] = [
+const CAUSES: [(&str, &str); 14] = [
+    (SKEWED, "this machine's clock is wrong: set the clock"),
+    ("AccountProblem", "its account has a problem: check the billing"),
     (
-        "RequestTimeTooSkewed",
-        "this machine's clock is wrong: set the clock",
+        "SecurityPolicy",
+        "a policy of the organization forbids them: change it",
     ),
     (
         "ExpiredToken",
@@ -203,6 +216,7 @@ const CAUSES: [(&str, &str); 12] = [
         "its quota is used up: raise that, or shorten the retention",
     ),
 ];
+const SKEWED: &str = "RequestTimeTooSkewed";
 const COLD: &str = "objects are in cold storage: bring them back, and end the lifecycle rule that moves them";
 const LOCKED: &str = "a policy locks its objects: make the backup's retention longer than that policy's";
 /// The codes for a request that has gone to another region or service.

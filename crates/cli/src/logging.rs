@@ -249,7 +249,7 @@ fn filter(rust_log: Option<&str>, level: Level) -> Targets {
 fn directive(level: Level) -> &'static str {
     match level {
         Level::Debug => "debug,h2=info,hyper=info,tower=info,tonic=info",
-        Level::Info => "info,h2=warn,hyper=warn,tower=warn",
+        Level::Info => "info,h2=warn,hyper=warn,tower=warn,rustls_platform_verifier=off",
         Level::Warn => "warn",
         Level::Error => "error",
         Level::Off => "off",

@@ -24,7 +24,7 @@ impl Moment {
             .strip_suffix(" UTC")
             .filter(|rest| rest.contains('+'))
             .unwrap_or(text);
-        let mut forms = ["%+", "%FT%T%.f%#z", "%F %T%.f%#z"].into_iter();
+        let mut forms = ["%+", "%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"].into_iter();
         match forms.find_map(|form| DateTime::parse_from_str(zoned, form).ok()).map(SystemTime::from) {
             Some(time) if time > SystemTime::now() + Duration::from_secs(60) => Err("that is in the future: check the zone"),
             Some(time) => Ok(Moment::At(time)),
@@ -64,6 +64,7 @@ mod tests {
         let noon = Moment::At(SystemTime::UNIX_EPOCH + Duration::from_secs(12 * 3600));
         for rest in [
             "T12:00:00Z",
+            "T12:00Z",
             " 12:00:00+00",
             "T13:00:00+0100",
             " 12:00:00 UTC",

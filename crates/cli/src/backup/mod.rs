@@ -19,6 +19,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+use tracing_subscriber::{filter::Targets, prelude::*};
 
 /// The arguments of `quorate backup`.
 #[derive(Args)]
@@ -151,11 +152,12 @@ fn temporary_scratch() -> anyhow::Result<Scratch> {
 
 /// Shows the requests that are repeated, and that a restored state is not the last one that was written.
 fn show_warnings() {
-    let warnings = tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::WARN)
-        .with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false);
+    let own = Targets::new().with_target("quorate", tracing::Level::WARN);
     // This fails if the process has a log already.
-    let _ = warnings.with_ansi(false).with_target(false).try_init();
+    let _ = lines.with_target(false).finish().with(own).try_init();
 }
 
 impl Source {

@@ -120,6 +120,10 @@ pub(crate) async fn interruptible<T: Send + 'static>(
         code = caught => code,
     };
     STOP.store(true, Ordering::Relaxed);
+    tokio::spawn(async {
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        output::print_error("the restore stops after its present step, and a second signal ends it at once");
+    });
     tokio::select! {
         // It may have been too late to stop it.
         written = writing => if let Ok(Ok(restored)) = written {
