@@ -80,7 +80,7 @@ def restored_beside(trial: Trial) -> None:
     member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
     cluster.backup("restore", *member)
     cluster.settle()
-    if (found := current_revision(cluster)) != revision:
+    if (found := current_revision(cluster, node)) != revision:
         raise Failure(f"the member serves the revision {found} instead of {revision}")
 
 

@@ -60,27 +60,21 @@ fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
     let (mut keys, mut others) = (Vec::new(), Vec::new());
     let is_utf8 = str::from_utf8(file).is_ok();
     // The characters of a key are ASCII. UTF-16 pads them with zeros and puts two marks before them, which no UTF-8 has.
-    let mut text = file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).to_vec();
-    text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+    let unpadded = Vec::from_iter(
+        file.iter()
+            .copied()
+            .filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)),
+    );
+    // The mark of UTF-8 is not at the start if a line was put before it.
+    let text = String::from_utf8_lossy(&unpadded).replace('\u{feff}', "");
     // Release 0.2.0 has trimmed the blanks of Unicode too.
-    let lines_of = |bytes: &[u8]| {
-        Vec::from_iter(
-            String::from_utf8_lossy(bytes)
-                .lines()
-                .map(|line| line.trim().to_owned()),
-        )
-    };
+    let lines_of = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
     let is_blank = |line: &String| line.is_empty() || line.starts_with('#');
     let (mut is_framed, mut is_doubtful) = (false, false);
     // The lines as release 0.2.0 has read them, and as they are meant.
-    for bytes in [
-        str::from_utf8(file)
-            .unwrap_or_default()
-            .trim_start_matches('\u{feff}')
-            .as_bytes(),
-        &text,
-    ] {
-        let long = lines_of(bytes)
+    let as_read = str::from_utf8(file).unwrap_or_default();
+    for text in [as_read.trim_start_matches('\u{feff}'), &text] {
+        let long = lines_of(text)
             .into_iter()
             .filter(|line| !is_blank(line) && line.len() >= SHORTEST);
         others.extend(long.filter(|line| is_utf8 || line.is_ascii()).map(Vec::from));
@@ -169,6 +163,7 @@ mod tests {
             (&[frame, new, b"-----END", hex], Some(hex), frame),
             (&[frame, new, b"short"], None, frame),
             (&[hex, frame, new], Some(hex), frame),
+            (&[new, &[b"\xef\xbb\xbf", hex].concat()], Some(new), hex),
             (&[&utf16], Some(hex), &utf16),
             (&[new, &utf16], Some(new), hex),
             (&[&utf16, new], Some(hex), new),
