@@ -189,6 +189,16 @@ step_continuous_backup() {
     needs_s3 && build_release && check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
 }
 
+# All trials of the continuous backup with a folder, S3 and Azure's emulator, and beside release 0.2.0.
+step_backup_stores() {
+    needs npm:nodejs,npm faketime rclone fusermount3:fuse3 openssl ssh-keygen:openssh-client && needs_s3 || return
+    local azurite=$target/programs/azurite
+    [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.35.0
+    step_build_releases && build_release || return
+    PATH=$PATH:$azurite/node_modules/.bin check "backups in all stores" timeout 1800 tests/backup/backup_trials.py "$quorate" \
+        --old "$scratch/${releases[2]}/quorate" --store folder --store s3 --store azure
+}
+
 needs_s3() { have weed || needs_conda seaweedfs=4.18; }
 
 # The same random calls get the same answers from Debian's etcd and from Quorate.
@@ -365,6 +375,7 @@ step_many_seeds() {
     simulate keyspace 10000
     simulate filling 2000
     simulate healing 100000
+    simulate backup 50000
 }
 
 # A lone member serves again after each of a few hundred flipped bits.
@@ -383,5 +394,6 @@ step_kubernetes() {
     check "1 GB of Secrets in 512 MiB" tests/kubernetes/secrets.sh "$quorate"
     check "a deleted namespace comes back" tests/kubernetes/undo.sh "$quorate"
     check "kubeadm" tests/kubernetes/kubeadm.sh "$quorate"
-    check "the Helm chart" tests/kubernetes/chart.sh "$quorate"
+    needs_s3 && check "the Helm chart" tests/kubernetes/chart.sh "$quorate"
+    check "the Helm chart with IPv6" tests/kubernetes/chart.sh "$quorate" ipv6
 }
