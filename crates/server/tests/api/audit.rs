@@ -1,18 +1,21 @@
 //! The audit log: the caller, the method, the keys and the outcome of each call, and never any secret.
 
 use std::fmt::{Debug, Write};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, Once};
 
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::harness::{Cluster, check_says, eventually, put, range, watch};
-use crate::users::{cluster, guard};
+use crate::harness::{Cluster, check_says, put, range, until, watch};
+use crate::users::guarded_cluster;
 use crate::watch::Stream;
 
 /// Part of every value, password and token in this file. No log line may contain it.
 const SECRET: &str = "x7-secret-x7";
+
+const ALICE: &str = "user=\"alice\"";
+const LOOPBACK: &str = "client=\"127.0.0.1:";
 
 /// The log of the process, which all of its tests share.
 struct Log {
@@ -22,15 +25,15 @@ struct Log {
     leaks: Mutex<Vec<String>>,
 }
 
+static LOG: Log = Log {
+    audit: Mutex::new(Vec::new()),
+    leaks: Mutex::new(Vec::new()),
+};
+
 fn log() -> &'static Log {
-    static LOG: OnceLock<Log> = OnceLock::new();
-    static STARTED: OnceLock<()> = OnceLock::new();
-    let log = LOG.get_or_init(|| Log {
-        audit: Mutex::default(),
-        leaks: Mutex::default(),
-    });
-    STARTED.get_or_init(|| tracing::subscriber::set_global_default(log).expect("there is no other"));
-    log
+    static STARTED: Once = Once::new();
+    STARTED.call_once(|| tracing::subscriber::set_global_default(&LOG).expect("there is no other"));
+    &LOG
 }
 
 impl Subscriber for &'static Log {
@@ -76,11 +79,9 @@ impl Visit for Line {
 async fn lines(parts: &[&str]) -> Vec<String> {
     let has_all = |line: &&String| parts.iter().all(|part| line.contains(part));
     let look = async || Vec::from_iter(log().audit.lock().unwrap().iter().filter(has_all).cloned());
-    eventually(&format!("a line with {parts:?}"), async || {
-        !look().await.is_empty()
-    })
-    .await;
-    look().await
+    until(async || (parts, look().await), |(_, found)| !found.is_empty())
+        .await
+        .1
 }
 
 /// The only line that contains all of these texts.
@@ -88,6 +89,12 @@ async fn line(parts: &[&str]) -> String {
     let mut found = lines(parts).await;
     assert_eq!(found.len(), 1, "{found:?}");
     found.remove(0)
+}
+
+/// Checks the level of the only line that contains all of `parts`, and that it names this caller.
+async fn check_line(parts: &[&str], level: &str, caller: &str) {
+    let line = line(parts).await;
+    assert!(line.starts_with(level) && line.contains(caller), "{line}");
 }
 
 fn check_no_leak() {
@@ -98,8 +105,7 @@ fn check_no_leak() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
     log();
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     client.put("audit-off", SECRET).await;
     client.range(range("audit-off-a", "audit-off-b")).await;
     let done = line(&["KV/Put", "put audit-off\""]).await;
@@ -109,7 +115,7 @@ async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
         &[
             "user=\"-\"",
             "certificate=\"-\"",
-            "client=\"127.0.0.1:",
+            LOOPBACK,
             "call=\"/etcdserverpb.KV/Put\"",
             "result=Ok",
         ],
@@ -120,43 +126,23 @@ async fn data_calls_are_logged_with_an_address_while_authentication_is_off() {
     line(&["LeaseGrant", "lease ", "result=Ok", &format!("{:x}", granted.id)]).await;
     let mut stream = Stream::open(&mut client).await;
     stream.create(watch("audit-off-w", "z")).await;
-    line(&[
-        "Watch/Watch create",
-        "[audit-off-w to z)",
-        "client=\"127.0.0.1:",
-        "result=Ok",
-    ])
-    .await;
+    line(&["Watch/Watch create", "[audit-off-w to z)", LOOPBACK, "result=Ok"]).await;
     check_no_leak();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_is_refused_or_is_root_is_logged_as_news() {
     log();
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
-    let mut root = cluster.user(0, "root").await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     root.user_add_with("audit-user", SECRET).await.unwrap();
-    let added = line(&["UserAdd", "user audit-user"]).await;
-    assert!(
-        added.starts_with("INFO") && added.contains("user=\"root\""),
-        "{added}"
-    );
+    check_line(&["UserAdd", "user audit-user"], "INFO", "user=\"root\"").await;
 
     alice.put_value("a/audit-allowed", SECRET).await.unwrap();
-    let allowed = line(&["put a/audit-allowed", "result=Ok"]).await;
-    assert!(
-        allowed.starts_with("DEBUG") && allowed.contains("user=\"alice\""),
-        "{allowed}"
-    );
+    check_line(&["put a/audit-allowed", "result=Ok"], "DEBUG", ALICE).await;
 
     alice.put_value("audit-denied", SECRET).await.unwrap_err();
-    let denied = line(&["put audit-denied", "result=PermissionDenied"]).await;
-    assert!(
-        denied.starts_with("INFO") && denied.contains("user=\"alice\""),
-        "{denied}"
-    );
+    check_line(&["put audit-denied", "result=PermissionDenied"], "INFO", ALICE).await;
 
     let mut nobody = cluster.client(0);
     nobody.kv.put(put("audit-nobody", SECRET)).await.unwrap_err();
@@ -164,11 +150,7 @@ async fn whoever_is_refused_or_is_root_is_logged_as_news() {
     assert!(refused.iter().all(|line| line.starts_with("INFO")), "{refused:?}");
 
     alice.log_in("audit-login", SECRET).await.unwrap_err();
-    let failed = line(&["Authenticate", "user=\"audit-login\""]).await;
-    assert!(
-        failed.starts_with("INFO") && failed.contains("client=\"127.0.0.1:"),
-        "{failed}"
-    );
+    check_line(&["Authenticate", "user=\"audit-login\""], "INFO", LOOPBACK).await;
     let token = root.token().unwrap();
     for line in log().audit.lock().unwrap().iter() {
         assert!(!line.contains(token), "{line}");
@@ -186,8 +168,5 @@ async fn a_header_does_not_say_where_a_client_is() {
     }
     cluster.client(0).kv.put(request).await.unwrap();
     let line = line(&["put audit-forwarded"]).await;
-    assert!(
-        line.contains("client=\"127.0.0.1:") && !line.contains("10.9.8.7"),
-        "{line}"
-    );
+    assert!(line.contains(LOOPBACK) && !line.contains("10.9.8.7"), "{line}");
 }

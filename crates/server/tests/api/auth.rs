@@ -6,27 +6,24 @@ use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3lockpb::LockRequest;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
 
-use crate::harness::{check_error, leased_put, op, put_op, range, txn_of, watch, with_metadata};
-use crate::users::{cluster, guard};
+use crate::harness::{
+    Client, check_error, leased_put, put_op, range_op, txn_if, txn_of, txn_op, watch, with_metadata,
+};
+use crate::users::{check_denied, cluster, guard, guarded_cluster};
 use crate::watch::Stream;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_is_turned_on_and_off_as_in_etcd() {
     let cluster = cluster(1).await;
     let mut nobody = cluster.client(0);
-    check_error(
-        nobody.auth.auth_enable(AuthEnableRequest {}).await,
-        EtcdError::RootUserNotExist,
-    );
+    check_error(nobody.enable_auth().await, EtcdError::RootUserNotExist);
+    assert!(!nobody.auth_status().await.enabled);
     check_error(nobody.log_in("root", "x").await, EtcdError::AuthNotEnabled);
     nobody.user_add("root").await.unwrap();
-    check_error(
-        nobody.auth.auth_enable(AuthEnableRequest {}).await,
-        EtcdError::RootRoleNotExist,
-    );
+    check_error(nobody.enable_auth().await, EtcdError::RootRoleNotExist);
     nobody.grant_role("root", "root").await.unwrap();
     nobody.try_put("k").await.unwrap();
-    nobody.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+    nobody.enable_auth().await.unwrap();
 
     check_error(nobody.try_put("k").await, EtcdError::UserEmpty);
     check_error(nobody.count("k", "").await, EtcdError::UserEmpty);
@@ -44,42 +41,39 @@ async fn it_is_turned_on_and_off_as_in_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_may_what_its_roles_may() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     root.try_put("b").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     alice.try_put("a/1").await.unwrap();
     assert_eq!(alice.count("a/", "a0").await.unwrap(), 1);
-    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
-    check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
-    check_error(alice.count("a/", "b").await, EtcdError::PermissionDenied);
-    check_error(alice.count("a/", "\0").await, EtcdError::PermissionDenied);
+    check_denied(alice.try_put("b").await);
+    check_denied(alice.count("b", "").await);
+    check_denied(alice.count("a/", "b").await);
+    check_denied(alice.count("a/", "\0").await);
 
     // Changed permissions apply at once, without another login.
     root.permit("r", Type::Read, "b", "").await.unwrap();
     assert_eq!(alice.count("b", "").await.unwrap(), 1);
-    check_error(alice.count("b", "\0").await, EtcdError::PermissionDenied);
-    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
+    check_denied(alice.count("b", "\0").await);
+    check_denied(alice.try_put("b").await);
     root.forbid("r", "b", "").await.unwrap();
-    check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
+    check_denied(alice.count("b", "").await);
     check_error(root.forbid("r", "b", "").await, EtcdError::PermissionNotGranted);
 }
 
 /// Attempts of a user to exceed its rights within a transaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_are_no_way_around() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     root.try_put("secret").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
 
-    let nest = |inner| {
-        op(request_op::Request::RequestTxn(TxnRequest {
-            failure: vec![inner],
-            ..Default::default()
-        }))
+    let otherwise = |op| TxnRequest {
+        failure: vec![op],
+        ..Default::default()
     };
-    let read = op(request_op::Request::RequestRange(range("secret", "")));
+    let nest = |inner| txn_op(otherwise(inner));
+    let read = range_op("secret", "");
     let compare = Compare {
         key: "secret".into(),
         ..Default::default()
@@ -87,25 +81,18 @@ async fn transactions_are_no_way_around() {
     let attempts = [
         txn_of(vec![read.clone()]),
         txn_of(vec![nest(nest(read))]),
-        TxnRequest {
-            compare: vec![compare],
-            ..Default::default()
-        },
-        TxnRequest {
-            failure: vec![nest(put_op("secret", "x"))],
-            ..Default::default()
-        },
+        txn_if(compare),
+        otherwise(nest(put_op("secret", "x"))),
     ];
     for attempt in attempts {
-        check_error(alice.kv.txn(attempt).await, EtcdError::PermissionDenied);
+        check_denied(alice.kv.txn(attempt).await);
     }
     alice.txn(txn_of(vec![put_op("a/x", "x")])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_guard_the_keys_they_hold() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     alice.grant(600, 7).await;
     let attached = |key: &str| leased_put(key, "value", 7);
@@ -114,27 +101,17 @@ async fn leases_guard_the_keys_they_hold() {
     assert_eq!(alice.time_to_live(7).await.keys, ["a/1"]);
 
     root.kv.put(attached("secret")).await.unwrap();
-    check_error(
-        alice.lease.lease_time_to_live(time_to_live(true)).await,
-        EtcdError::PermissionDenied,
-    );
+    check_denied(alice.lease.lease_time_to_live(time_to_live(true)).await);
     assert!(alice.lease.lease_time_to_live(time_to_live(false)).await.is_ok());
-    check_error(
-        alice.lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await,
-        EtcdError::PermissionDenied,
-    );
-    check_error(
-        alice.keep_alive(&[7]).await.remove(0),
-        EtcdError::PermissionDenied,
-    );
+    check_denied(alice.try_revoke(7).await);
+    check_denied(alice.keep_alive(&[7]).await.remove(0));
     assert_eq!(root.count("secret", "").await.unwrap(), 1);
 }
 
 /// A refused keep-alive of one client affects neither other clients nor its other leases.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_keep_alive_refuses_no_other() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     for (id, key) in [(7, "a/1"), (8, "secret")] {
         root.grant(600, id).await;
         root.kv.put(leased_put(key, "value", id)).await.unwrap();
@@ -144,7 +121,7 @@ async fn a_refused_keep_alive_refuses_no_other() {
     for _ in 0..10 {
         let answers = alice.keep_alive(&[7, 7, 7, 8]).await;
         mine += answers.iter().filter(|answer| answer.is_ok()).count();
-        check_error(answers.last().unwrap().clone(), EtcdError::PermissionDenied);
+        check_denied(answers.last().unwrap().clone());
     }
     assert_eq!(mine, 30);
 }
@@ -153,8 +130,7 @@ const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: perm
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_may_see_what_a_range_may() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     root.permit("r", Type::Read, "k", "").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     let mut stream = Stream::open(&mut alice).await;
@@ -167,20 +143,13 @@ async fn a_watcher_may_see_what_a_range_may() {
     for key in ["k2", "z", "k"] {
         root.try_put(key).await.unwrap();
     }
-    let response = stream.next().await;
-    let keys: Vec<_> = response
-        .events
-        .iter()
-        .map(|event| event.kv.clone().unwrap().key)
-        .collect();
-    assert_eq!(keys, ["k"]);
+    assert_eq!(stream.next_keys().await, ["k"]);
 }
 
 /// A revoked right ends the watchers that need it, and no others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_ends_with_its_right() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     root.permit("r", Type::Read, "k", "").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     let mut stream = Stream::open(&mut alice).await;
@@ -218,8 +187,7 @@ async fn watchers_of_nobody_end_when_it_is_turned_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_roles_are_listed_to_whom_they_concern() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     let listed = root.auth.user_list(AuthUserListRequest {}).await.unwrap();
     assert_eq!(listed.into_inner().users, ["alice", "root"]);
@@ -230,25 +198,25 @@ async fn users_and_roles_are_listed_to_whom_they_concern() {
     };
     let own = alice.auth.user_get(get("alice")).await.unwrap();
     assert_eq!(own.into_inner().roles, ["r"]);
-    check_error(
-        alice.auth.user_get(get("root")).await,
-        EtcdError::PermissionDenied,
-    );
+    check_denied(alice.auth.user_get(get("root")).await);
     let role = |name: &str| AuthRoleGetRequest {
         role: name.to_owned(),
     };
-    let permissions = alice.auth.role_get(role("r")).await.unwrap().into_inner().perm;
-    assert_eq!(
-        (&permissions[0].key[..], &permissions[0].range_end[..]),
-        (&b"a/"[..], &b"a0"[..])
-    );
+    let first_right = async |client: &mut Client, name| {
+        let right = client
+            .auth
+            .role_get(role(name))
+            .await
+            .unwrap()
+            .into_inner()
+            .perm
+            .remove(0);
+        [right.key, right.range_end]
+    };
+    assert_eq!(first_right(&mut alice, "r").await, ["a/", "a0"]);
     check_error(root.auth.role_get(role("root")).await, EtcdError::RoleNotFound);
     root.role_add("root").await.unwrap();
-    let permissions = root.auth.role_get(role("root")).await.unwrap().into_inner().perm;
-    assert_eq!(
-        (&permissions[0].key[..], &permissions[0].range_end[..]),
-        (&b""[..], &b"\0"[..])
-    );
+    assert_eq!(first_right(&mut root, "root").await, ["", "\0"]);
     check_error(root.auth.role_get(role("s")).await, EtcdError::RoleNotFound);
     check_error(root.auth.user_get(get("bob")).await, EtcdError::UserNotFound);
 }
@@ -257,14 +225,12 @@ async fn users_and_roles_are_listed_to_whom_they_concern() {
 /// first.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_name_is_one_that_is_not_there() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
-    let mut root = cluster.user(0, "root").await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     let user = || AuthUserGetRequest { name: String::new() };
     let role = || AuthRoleGetRequest { role: String::new() };
-    check_error(alice.auth.user_get(user()).await, EtcdError::PermissionDenied);
-    check_error(alice.auth.role_get(role()).await, EtcdError::PermissionDenied);
+    check_denied(alice.auth.user_get(user()).await);
+    check_denied(alice.auth.role_get(role()).await);
     check_error(root.auth.user_get(user()).await, EtcdError::UserNotFound);
     check_error(root.auth.role_get(role()).await, EtcdError::RoleNotFound);
     for (name, granted, revoked) in [
@@ -283,8 +249,7 @@ async fn an_empty_name_is_one_that_is_not_there() {
 /// Services built on other services act with the rights of their caller.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_for_who_may_write_its_key() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
+    let (cluster, _) = guarded_cluster(1).await;
     let alice = cluster.user(0, "alice").await;
     let mut locks = LockClient::new(alice.channel.clone());
     let token = alice.token().unwrap();
@@ -296,6 +261,6 @@ async fn a_lock_is_for_who_may_write_its_key() {
     let key = locks.lock(request).await.unwrap().into_inner().key;
     assert!(key.starts_with(b"a/lock/"), "{key:?}");
     let request = with_metadata(lock("secret"), "token", token);
-    check_error(locks.lock(request).await, EtcdError::PermissionDenied);
+    check_denied(locks.lock(request).await);
     check_error(locks.lock(lock("a/other")).await, EtcdError::UserEmpty);
 }

@@ -3,19 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_server::{Backup, HashCheck, Restore, RestoreError, Restored, ServerConfig};
+use quorate_server::{Backup, BackupStatus, HashCheck, Restore, RestoreError, Restored, ServerConfig};
 use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use crate::harness::{
     Client, Cluster, Scratch, check_says, leased_put, name_only_itself, put, range, range_at, refusal_of,
 };
-use crate::users::guard;
+use crate::users::guarded_cluster;
 
 /// Reads all parts of a backup, with the same checks as etcd's client.
 async fn saved(mut client: Client) -> Vec<u8> {
-    let stream = client.maintenance.snapshot(SnapshotRequest {}).await;
-    let mut stream = stream.unwrap().into_inner();
+    let mut stream = client.backup().await.unwrap();
     let (mut file, mut remaining) = (Vec::new(), None);
     while let Some(piece) = stream.message().await.unwrap() {
         assert!(piece.blob.len() <= 32 << 10);
@@ -38,6 +37,12 @@ fn written(dir: &Scratch, name: &str, bytes: &[u8]) -> PathBuf {
     let file = dir.path().join(name);
     std::fs::write(&file, bytes).unwrap();
     file
+}
+
+fn status_of(bytes: &[u8]) -> BackupStatus {
+    let dir = Scratch::new();
+    let backup = Backup::open(&written(&dir, "backup.db", bytes), HashCheck::Required);
+    backup.unwrap().status().unwrap()
 }
 
 fn restore(file: &Path, member: &ServerConfig, dir: &Scratch) -> Restore {
@@ -179,21 +184,17 @@ async fn a_member_of_the_old_cluster_stays_outside() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_roles_come_back_and_only_root_takes_backups() {
-    let mut old = crate::users::cluster(1).await;
-    guard(&old).await;
-    let root = old.user(0, "root").await;
+    let (mut old, root) = guarded_cluster(1).await;
     let mut alice = old.user(0, "alice").await;
-    let refused = old.client(0).maintenance.snapshot(SnapshotRequest {}).await;
+    let refused = old.client(0).backup().await;
     assert_eq!(refused.map(|_| ()).unwrap_err().code(), Code::InvalidArgument);
-    let refused = alice.maintenance.snapshot(SnapshotRequest {}).await;
+    let refused = alice.backup().await;
     assert_eq!(refused.map(|_| ()).unwrap_err().code(), Code::PermissionDenied);
     let bytes = saved(root).await;
     old.stop(0).await;
 
     let again = again(&old, &bytes, 1).await;
-    let mut auth = again.client(0).auth;
-    let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
-    assert!(status.enabled);
+    assert!(again.client(0).auth_status().await.enabled);
     assert!(again.client(0).log_in("alice", "not hers").await.is_err());
     let denied = again.client(0).kv.put(put("anything", "1")).await;
     assert!(denied.is_err());
@@ -249,8 +250,7 @@ async fn a_restored_member_starts_again_whatever_its_settings_say() {
     for change in changes {
         again.stop(0).await;
         again.change(0, change);
-        again.restart(0).await;
-        again.server(0).ready().await;
+        again.restart_ready(0).await;
         assert_eq!(
             again.server(0).identity().cluster_id,
             restored.identity.cluster_id
@@ -261,39 +261,21 @@ async fn a_restored_member_starts_again_whatever_its_settings_say() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_while_a_backup_waits_for_its_client() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    for n in 0..40 {
-        client.put(&format!("k{n}"), &"x".repeat(50_000)).await;
-    }
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
+    client.put_many("k", 40, &"x".repeat(50_000)).await;
     let before = client.range(range("\0", "\0")).await;
-    let mut stream = cluster
-        .client(0)
-        .maintenance
-        .snapshot(SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut stream = cluster.client(0).backup().await.unwrap();
     let mut file = stream.message().await.unwrap().unwrap().blob.to_vec();
     // The rest of the backup waits. Its contents do not change, although the keys are overwritten and
     // compacted.
-    let mut revision = 0;
-    for n in 0..40 {
-        revision = client.put(&format!("k{n}"), "overwritten").await;
-    }
+    let revision = client.put_many("k", 40, "overwritten").await;
     client.compact(revision).await;
     while let Some(piece) = stream.message().await.unwrap() {
         file.extend_from_slice(&piece.blob);
     }
-    let dir = Scratch::new();
-    let file = written(&dir, "backup.db", &file);
-    let status = Backup::open(&file, HashCheck::Required)
-        .unwrap()
-        .status()
-        .unwrap();
-    assert_eq!(status.revision, before.header.unwrap().revision);
+    assert_eq!(status_of(&file).revision, before.header.unwrap().revision);
     // A backup whose client disconnects ends, and compacted history is removed again.
-    let abandoned = cluster.client(0).maintenance.snapshot(SnapshotRequest {}).await;
+    let abandoned = cluster.client(0).backup().await;
     drop(abandoned);
     let revision = client.put("k0", "once more").await;
     client.compact(revision).await;
@@ -362,12 +344,7 @@ async fn files_of_every_release_are_summed_up_and_restored() {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
     for (name, bytes, hash, total_key) in GOLDEN {
-        let dir = Scratch::new();
-        let file = written(&dir, "golden.db", bytes);
-        let status = Backup::open(&file, HashCheck::Required)
-            .unwrap()
-            .status()
-            .unwrap();
+        let status = status_of(bytes);
         assert_eq!(
             (status.hash, status.revision, status.total_key),
             (hash, 34, total_key),

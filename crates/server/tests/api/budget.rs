@@ -17,9 +17,10 @@ use tower::ServiceExt;
 
 use crate::grpc::framed;
 use crate::harness::{
-    Client, Cluster, PATIENCE, create_watcher, delete, eventually, op, put, range, retry, txn_of, watch_from,
+    Client, Cluster, PATIENCE, create_watcher, delete, eventually, op, put, put_op, range, range_op, retry,
+    txn_of, txn_op, watch_from,
 };
-use crate::http::{ask, fetch, send};
+use crate::http::{ask, get, send};
 
 const KEYS: usize = 80;
 const VALUE_BYTES: usize = 250_000;
@@ -75,12 +76,9 @@ fn raw_range(content_type: &str) -> http::Request<Body> {
 }
 
 async fn metric(cluster: &Cluster, name: &str) -> usize {
-    let page = fetch(cluster, 0, "GET", "/metrics", "").await.body;
-    let line = page.lines().find_map(|line| line.strip_prefix(name));
-    line.unwrap_or_else(|| panic!("{name} is missing"))
-        .trim()
-        .parse()
-        .unwrap()
+    let (_, page) = get(cluster, 0, "/metrics").await;
+    let value = page.lines().find_map(|line| line.strip_prefix(name));
+    value.expect(name).trim().parse().unwrap()
 }
 
 async fn held(cluster: &Cluster, share: &str) -> usize {
@@ -134,14 +132,8 @@ async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form(
 
 /// Reads all keys, and deletes them in a nested transaction that returns them.
 async fn check_transaction(mut client: Client) {
-    let nested = txn_of(vec![op(request_op::Request::RequestDeleteRange(delete(
-        "k", "l",
-    )))]);
-    let success = [
-        request_op::Request::RequestRange(range("k", "l")),
-        request_op::Request::RequestTxn(nested),
-    ];
-    let txn = txn_of(success.map(op).into());
+    let deletion = op(request_op::Request::RequestDeleteRange(delete("k", "l")));
+    let txn = txn_of(vec![range_op("k", "l"), txn_op(txn_of(vec![deletion]))]);
     let responses = client.txn(txn).await.responses;
     let mut responses = responses.into_iter().map(|one| one.response);
     let (
@@ -178,9 +170,8 @@ async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
         .await
         .unwrap();
     let everything = DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
         prev_kv: false,
+        ..delete("k", "l")
     };
     client.kv.delete_range(everything).await.unwrap();
     let revision = client.put("other", "").await;
@@ -270,11 +261,7 @@ async fn more_large_requests_than_fit_wait_for_each_other() {
     let puts = (0..20).map(|_| async { client.clone().kv.put(put("a", &value)).await.unwrap() });
     futures::future::join_all(puts).await;
     // The range in each of these needs memory of the same share as the request.
-    let requests = [
-        request_op::Request::RequestPut(put("a", &value)),
-        request_op::Request::RequestRange(range("b", "c")),
-    ];
-    let txn = txn_of(requests.map(op).into());
+    let txn = txn_of(vec![put_op("a", &value), range_op("b", "c")]);
     let txns = (0..10).map(|_| async { client.clone().kv.txn(txn.clone()).await.unwrap() });
     futures::future::join_all(txns).await;
     assert_eq!(client.clone().get("a").await.unwrap().version, 30);

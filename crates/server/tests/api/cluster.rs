@@ -75,8 +75,7 @@ async fn a_learner_that_lags_is_not_promoted_until_it_is_asked_again() {
 
 #[tokio::test]
 async fn what_cannot_become_of_the_members_is_refused_as_etcd_does() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     let taken = peer_url(cluster.config(1));
     for (urls, expected) in [
         (vec![], EtcdError::MemberBadURLs),
@@ -196,8 +195,7 @@ async fn a_learner_serves_its_clients() {
 /// The removal would wait until the new member has caught up.
 #[tokio::test]
 async fn no_voter_leaves_before_a_new_one_was_started_and_that_is_said_at_once() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     let url = peer_url(&cluster.room("m4"));
     let request = with_metadata(add(&[&url]), "quorate-name", "m4");
     let added = client.cluster.member_add(request).await.unwrap().into_inner();
@@ -226,8 +224,7 @@ async fn the_last_member_cannot_be_removed() {
 
 #[tokio::test]
 async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
-    let mut cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::start_with_client(3).await;
     client.put("a", "1").await;
     let joining = cluster.room("m4");
     let url = peer_url(&joining);
@@ -262,8 +259,7 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
 
 #[tokio::test]
 async fn the_peer_urls_of_a_member_can_be_changed() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     let id = cluster.id(0);
     let url = own_url();
     // etcd ignores the space as well.
@@ -273,15 +269,13 @@ async fn the_peer_urls_of_a_member_can_be_changed() {
 
 #[tokio::test]
 async fn writes_go_on_without_the_leader() {
-    let mut cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::start_with_client(3).await;
     client.put("a", "1").await;
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     let mut other = cluster.client((leader + 1) % 3);
     other.put_again_and_again("a", "2").await;
-    cluster.restart(leader).await;
-    cluster.server(leader).ready().await;
+    cluster.restart_ready(leader).await;
     let kv = cluster.client(leader).get("a").await.unwrap();
     assert_eq!(text(&kv.value), "2");
 }
@@ -293,11 +287,7 @@ async fn leadership_is_handed_over_on_request() {
     let mut client = cluster.client(leader);
     let target = (leader + 1) % 3;
     let target_id = cluster.client(target).status().await.header.unwrap().member_id;
-    client
-        .maintenance
-        .move_leader(MoveLeaderRequest { target_id })
-        .await
-        .unwrap();
+    client.move_leader(target_id).await.unwrap();
     eventually("the new leader", async || cluster.server(target).is_leader()).await;
 }
 
@@ -313,10 +303,7 @@ async fn a_member_whose_log_is_gone_catches_up_by_a_snapshot_while_writes_go_on(
         client.kv.put(request).await.unwrap();
     }
     cluster.restart(behind).await;
-    let mut revision = 0;
-    for n in 0..100 {
-        revision = client.put(&format!("l{n}"), "v").await;
-    }
+    let revision = client.put_many("l", 100, "v").await;
     cluster.server(behind).ready().await;
     let mut late = cluster.client(behind);
     assert_eq!(late.range(range("\0", "\0")).await.count, 500);
@@ -329,10 +316,7 @@ async fn a_member_whose_log_is_gone_catches_up_by_a_snapshot_while_writes_go_on(
 async fn all_members_find_what_was_acknowledged_after_they_all_stopped() {
     let mut cluster = Cluster::start_with(3, |config| config.snapshot_count = 40).await;
     let mut client = cluster.client(0);
-    let mut revision = 0;
-    for n in 0..100 {
-        revision = client.put(&format!("k{n}"), "v").await;
-    }
+    let revision = client.put_many("k", 100, "v").await;
     let hash = client.hash(revision).await.hash;
     cluster.stop_all().await;
     cluster.restart_all().await;

@@ -4,7 +4,7 @@
 use quorate_etcd_api::EtcdError;
 
 use crate::grpc::{Method, error_of, methods};
-use crate::users::{cluster, guard};
+use crate::users::guarded_cluster;
 
 /// The methods that need no login. Watch refuses each watcher instead, which `tokens.rs` tests.
 const OPEN: [&str; 3] = ["AuthStatus", "Authenticate", "Watch"];
@@ -40,15 +40,14 @@ const OBSERVE: &str = "Observe";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_is_refused_to_whom_it_is_not_declared_for() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
+    let (cluster, _) = guarded_cluster(1).await;
     let channel = cluster.client(0).channel;
     let alice = cluster.user(0, "alice").await;
     let token = alice.token();
     let all = methods();
     assert!(all.len() > 40, "{}", all.len());
-    for Method { path, .. } in &all {
-        let (_, name) = path.rsplit_once('/').unwrap();
+    for Method { name, path, .. } in &all {
+        let name = name.as_str();
         let answer = error_of(&channel, path, None, &[]).await;
         let is_refused = answer == EtcdError::UserEmpty.message();
         assert_eq!(is_refused, !OPEN.contains(&name), "{path} to nobody: {answer:?}");

@@ -130,15 +130,14 @@ async fn candidates_lead_in_turn() {
 
 #[tokio::test]
 async fn an_old_leader_cannot_speak_for_its_successor_under_the_same_key() {
-    let cluster = Cluster::start(1).await;
-    cluster.client(0).grant(100, 1).await;
+    let (cluster, mut client) = Cluster::start_with_leases(1, &[1]).await;
     let old = win(&cluster, 1, "old").await;
     resign(&cluster, &old).await;
     let new = win(&cluster, 1, "new").await;
     assert_eq!((&old.key, old.rev < new.rev), (&new.key, true));
     check_text(proclaim(&cluster, &old, "late").await, "election: not leader");
     resign(&cluster, &old).await;
-    assert_eq!(cluster.client(0).get("e/1").await.unwrap().value, "new");
+    assert_eq!(client.get("e/1").await.unwrap().value, "new");
 }
 
 #[tokio::test]
@@ -165,8 +164,7 @@ async fn observers_see_every_leader_and_what_it_proclaims() {
 
 #[tokio::test]
 async fn observers_miss_nothing_that_happens_at_once() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     let mut observer = elections(&cluster, 0).observe(name()).await.unwrap().into_inner();
     for round in 0..20 {
         let value = round.to_string();
@@ -221,22 +219,14 @@ async fn an_observation_ends_with_the_server() {
 #[tokio::test]
 async fn bad_requests_get_etcds_errors() {
     let cluster = Cluster::start(1).await;
+    let mut service = elections(&cluster, 0);
     let missing = "\"leader\" field must be provided";
-    check_text(
-        elections(&cluster, 0).resign(ResignRequest::default()).await,
-        missing,
-    );
-    check_text(
-        elections(&cluster, 0).proclaim(ProclaimRequest::default()).await,
-        missing,
-    );
+    check_text(service.resign(ResignRequest::default()).await, missing);
+    check_text(service.proclaim(ProclaimRequest::default()).await, missing);
     let request = CampaignRequest {
         name: "e".into(),
         lease: 404,
         ..Default::default()
     };
-    check_error(
-        elections(&cluster, 0).campaign(request).await,
-        EtcdError::LeaseNotFound,
-    );
+    check_error(service.campaign(request).await, EtcdError::LeaseNotFound);
 }

@@ -33,6 +33,11 @@ impl Connection {
         self.write.write_all(text.as_bytes()).await.unwrap();
     }
 
+    /// Sends the next part of a chunked body.
+    async fn chunk(&mut self, text: &str) {
+        self.send(&format!("{:x}\r\n{text}\r\n", text.len())).await;
+    }
+
     async fn send_request(&mut self, method: &str, path: &str, headers: &str, body: &str) {
         let length = body.len();
         let head =
@@ -61,6 +66,14 @@ impl Connection {
         }
     }
 
+    /// Like [`Connection::head`], for a response that must be JSON.
+    async fn json_head(&mut self) -> (u16, Vec<String>) {
+        let (status, headers) = self.head().await;
+        let is_json = |line: &String| line == "content-type: application/json";
+        assert!(headers.iter().any(is_json), "{headers:?}");
+        (status, headers)
+    }
+
     /// Reads the next chunk of a chunked body; `None` at its end.
     async fn piece(&mut self) -> Option<String> {
         let length = usize::from_str_radix(&self.line().await, 16).unwrap();
@@ -84,11 +97,7 @@ impl Connection {
     }
 
     async fn body(&mut self) -> (u16, Vec<u8>) {
-        let (status, headers) = self.head().await;
-        assert!(
-            headers.contains(&"content-type: application/json".to_owned()),
-            "{headers:?}"
-        );
+        let (status, headers) = self.json_head().await;
         let length = headers
             .iter()
             .find_map(|line| line.strip_prefix("content-length: "));
@@ -98,7 +107,11 @@ impl Connection {
     }
 
     async fn post(&mut self, path: &str, body: &str) -> (u16, Value) {
-        self.send_request("POST", path, "", body).await;
+        self.post_with(path, "", body).await
+    }
+
+    async fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, Value) {
+        self.send_request("POST", path, headers, body).await;
         self.answer().await
     }
 }
@@ -128,6 +141,23 @@ fn check_error((status, answer): (u16, Value), expected: (u16, i64, &str)) {
     assert_eq!(status, expected_status);
 }
 
+/// Checks the status and the code of an error, and that it has the same text under both names.
+#[track_caller]
+fn check_refusal((status, answer): (u16, Value), expected: (u16, i64), case: &str) {
+    let code = answer["code"].as_i64().expect(case);
+    assert_eq!((status, code), expected, "{case}: {answer}");
+    assert!(answer["error"].is_string(), "{case}: {answer}");
+    assert_eq!(answer["error"], answer["message"], "{case}");
+}
+
+/// Checks that an object has these fields with these values, whatever else it has.
+#[track_caller]
+fn check_has(object: &Value, fields: Value) {
+    for (name, value) in fields.as_object().unwrap() {
+        assert_eq!(object[name], *value, "{name} in {object}");
+    }
+}
+
 #[tokio::test]
 async fn the_fields_of_an_error_are_in_etcds_order() {
     let cluster = Cluster::start(1).await;
@@ -140,7 +170,7 @@ async fn the_fields_of_an_error_are_in_etcds_order() {
 
 #[tokio::test]
 async fn keys_and_transactions_are_served_as_json() {
-    let cluster = Cluster::start(3).await;
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     let put = ok(&cluster, "/v3/kv/put", json!({"key": "YQ==", "value": "MQ=="})).await;
     let header = &put["header"];
     assert!(
@@ -150,13 +180,7 @@ async fn keys_and_transactions_are_served_as_json() {
     assert_eq!(header["revision"], "2");
     // The first election may have had no winner.
     let term: u64 = header["raft_term"].as_str().unwrap().parse().unwrap();
-    let now = cluster
-        .client(0)
-        .range(range("a", ""))
-        .await
-        .header
-        .unwrap()
-        .raft_term;
+    let now = client.range(range("a", "")).await.header.unwrap().raft_term;
     assert!((1..=now).contains(&term), "{put}");
     assert_eq!(put.as_object().unwrap().len(), 1, "{put}");
 
@@ -210,22 +234,19 @@ async fn keys_and_transactions_are_served_as_json() {
 async fn the_other_services_are_served_as_json() {
     let cluster = Cluster::start(1).await;
     let granted = ok(&cluster, "/v3/lease/grant", json!({"TTL": 100, "ID": "7"})).await;
-    assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("7"), &json!("100")));
+    check_has(&granted, json!({"ID": "7", "TTL": "100"}));
     let leases = ok(&cluster, "/v3/kv/lease/leases", json!({})).await;
     assert_eq!(leases["leases"], json!([{"ID": "7"}]));
     let lock = json!({"name": "bA==", "lease": 7});
     let locked = ok(&cluster, "/v3/lock/lock", lock).await;
     assert_eq!(locked["key"], "bC83");
     let lease = ok(&cluster, "/v3/lease/timetolive", json!({"ID": 7, "keys": true})).await;
-    assert_eq!(
-        (&lease["grantedTTL"], &lease["keys"]),
-        (&json!("100"), &json!(["bC83"]))
-    );
+    check_has(&lease, json!({"grantedTTL": "100", "keys": ["bC83"]}));
     ok(&cluster, "/v3/lock/unlock", json!({"key": locked["key"]})).await;
     let campaign = json!({"name": "ZQ==", "lease": 7, "value": "djE="});
     let won = ok(&cluster, "/v3/election/campaign", campaign).await;
     let leader = &won["leader"];
-    assert_eq!((&leader["key"], &leader["lease"]), (&json!("ZS83"), &json!("7")));
+    check_has(leader, json!({"key": "ZS83", "lease": "7"}));
     ok(
         &cluster,
         "/v3/election/proclaim",
@@ -248,10 +269,7 @@ async fn the_other_services_are_served_as_json() {
         (&json!("m1"), true)
     );
     let status = ok(&cluster, "/v3/maintenance/status", json!({})).await;
-    assert_eq!(
-        (&status["leader"], &status["version"]),
-        (&member["ID"], &json!("3.7.1"))
-    );
+    check_has(&status, json!({"leader": member["ID"], "version": "3.7.1"}));
     let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": member["ID"]});
     let raised = ok(&cluster, "/v3/maintenance/alarm", alarm).await;
     assert_eq!(
@@ -275,12 +293,7 @@ async fn a_watch_is_a_stream_of_lines() {
     let create =
         json!({"create_request": {"key": "YQ==", "rangeEnd": "Yg==", "filters": ["NOPUT"], "prev_kv": true}});
     let mut connection = Connection::begin(&cluster, "/v3/watch", &create.to_string()).await;
-    let (status, headers) = connection.head().await;
-    assert_eq!(status, 200);
-    assert!(
-        headers.contains(&"content-type: application/json".to_owned()),
-        "{headers:?}"
-    );
+    assert_eq!(connection.json_head().await.0, 200);
     let created = connection.json_piece().await;
     assert_eq!(created["result"]["created"], true, "{created}");
     cluster.client(0).put("a", "1").await;
@@ -298,32 +311,21 @@ async fn a_client_may_go_on_asking_while_it_is_answered() {
     let mut connection = Connection::open(&cluster).await;
     let head = "POST /v3/watch HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
     connection.send(head).await;
-    let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());
     // An object in two parts, the second of which also contains another whole object.
+    connection.chunk(r#"{"create_request":{"key":"YQ==","wa"#).await;
     connection
-        .send(&chunk(r#"{"create_request":{"key":"YQ==","wa"#))
-        .await;
-    connection
-        .send(&chunk(r#"tch_id":"5"}} {"create_request":{"key":"Yg=="}}"#))
+        .chunk(r#"tch_id":"5"}} {"create_request":{"key":"Yg=="}}"#)
         .await;
     assert_eq!(connection.head().await.0, 200);
     assert_eq!(connection.json_piece().await["result"]["watch_id"], "5");
     assert_eq!(connection.json_piece().await["result"]["created"], true);
-    connection
-        .send(&chunk(r#"{"cancel_request":{"watch_id":"5"}}"#))
-        .await;
+    connection.chunk(r#"{"cancel_request":{"watch_id":"5"}}"#).await;
     let canceled = connection.json_piece().await;
-    assert_eq!(
-        (&canceled["result"]["canceled"], &canceled["result"]["watch_id"]),
-        (&json!(true), &json!("5"))
-    );
+    check_has(&canceled["result"], json!({"canceled": true, "watch_id": "5"}));
     // An unreadable message ends the stream with an error.
-    connection.send(&chunk(r#"{"create_request":{"key":"?"}}"#)).await;
+    connection.chunk(r#"{"create_request":{"key":"?"}}"#).await;
     let error = connection.json_piece().await;
-    assert_eq!(
-        (&error["error"]["grpc_code"], &error["error"]["http_code"]),
-        (&json!(3), &json!(400))
-    );
+    check_has(&error["error"], json!({"grpc_code": 3, "http_code": 400}));
     assert_eq!(connection.piece().await, None);
 }
 
@@ -348,10 +350,7 @@ async fn keep_alives_are_answered_line_by_line_and_end() {
     let mut connection = Connection::begin(&cluster, "/v3/lease/keepalive", body).await;
     assert_eq!(connection.head().await.0, 200);
     let alive = connection.json_piece().await;
-    assert_eq!(
-        (&alive["result"]["ID"], &alive["result"]["TTL"]),
-        (&json!("7"), &json!("100"))
-    );
+    check_has(&alive["result"], json!({"ID": "7", "TTL": "100"}));
     let missing = connection.json_piece().await;
     assert_eq!(
         (&missing["result"]["ID"], missing["result"].get("TTL")),
@@ -385,14 +384,8 @@ async fn a_stream_that_begins_unreadable_is_refused_as_any_call() {
         ("/v3/election/observe", "{"),
         ("/v3/maintenance/snapshot", "5"),
     ] {
-        let (status, answer) = Connection::open(&cluster).await.post(path, body).await;
-        assert_eq!(
-            (status, &answer["code"]),
-            (400, &json!(3)),
-            "{path} {body}: {answer}"
-        );
-        assert!(answer["error"].is_string(), "{path} {body}: {answer}");
-        assert_eq!(answer["error"], answer["message"], "{path} {body}");
+        let refusal = Connection::open(&cluster).await.post(path, body).await;
+        check_refusal(refusal, (400, 3), &format!("{path} {body}"));
     }
 }
 
@@ -426,13 +419,8 @@ async fn what_cannot_be_read_is_refused_and_the_connection_goes_on() {
         ("/v3/", "{}", 404, 5),
         ("/v3beta/kv", "{}", 404, 5),
     ] {
-        let (status, answer) = connection.post(path, body).await;
-        assert_eq!(
-            (status, &answer["code"]),
-            (expected, &json!(code)),
-            "{path} {body}: {answer}"
-        );
-        assert_eq!(answer["error"], answer["message"]);
+        let refusal = connection.post(path, body).await;
+        check_refusal(refusal, (expected, code), &format!("{path} {body}"));
     }
     connection.send_request("GET", "/v3/kv/range", "", "").await;
     let (status, headers) = connection.head().await;
@@ -466,19 +454,16 @@ async fn headers_become_metadata() {
     let (status, _) = connection.post("/v3/kv/range", body).await;
     assert_eq!(status, 200);
     let headers = "Grpc-Metadata-hasleader: true\r\n";
-    connection
-        .send_request("POST", "/v3/kv/range", headers, body)
-        .await;
-    check_error(connection.answer().await, (503, 14, "etcdserver: no leader"));
+    let refused = connection.post_with("/v3/kv/range", headers, body).await;
+    check_error(refused, (503, 14, "etcdserver: no leader"));
 }
 
 #[tokio::test]
 async fn a_waiter_that_goes_away_leaves_the_queue() {
     let (cluster, mut client) = Cluster::start_with_leases(1, &[7, 8]).await;
     ok(&cluster, "/v3/lock/lock", json!({"name": "bA==", "lease": 7})).await;
-    let mut waiting = Connection::open(&cluster).await;
     let lock = json!({"name": "bA==", "lease": 8}).to_string();
-    waiting.send_request("POST", "/v3/lock/lock", "", &lock).await;
+    let waiting = Connection::begin(&cluster, "/v3/lock/lock", &lock).await;
     client.wait_for_keys(range("l/", "l0"), &["l/7", "l/8"]).await;
     drop(waiting);
     client.wait_for_keys(range("l/", "l0"), &["l/7"]).await;
@@ -506,20 +491,12 @@ async fn a_lock_is_wanted_for_as_long_as_its_client_waits() {
     let mut connection = Connection::open(&cluster).await;
     assert_eq!(connection.post("/v3/lock/lock", &name).await.0, 200);
     let patience = "Grpc-Timeout: 300m\r\n";
-    connection
-        .send_request("POST", "/v3/lock/lock", patience, &name)
-        .await;
-    let (status, answer) = connection.answer().await;
+    let (status, answer) = connection.post_with("/v3/lock/lock", patience, &name).await;
     assert_eq!((status, &answer["code"]), (504, &json!(4)), "{answer}");
     let queue = json!({"key": "bC8=", "range_end": "bDA=", "count_only": true});
     let look = async || ok(&cluster, "/v3/kv/range", queue.clone()).await;
     until(look, |found| found["count"] == "1").await;
     let malformed = "Grpc-Timeout: soon\r\n";
-    connection
-        .send_request("POST", "/v3/kv/range", malformed, r#"{"key":"YQ=="}"#)
-        .await;
-    assert_eq!(
-        connection.answer().await.1["message"],
-        "malformed grpc-timeout: \"soon\""
-    );
+    let refused = connection.post_with("/v3/kv/range", malformed, r#"{"key":"YQ=="}"#);
+    assert_eq!(refused.await.1["message"], "malformed grpc-timeout: \"soon\"");
 }

@@ -10,6 +10,7 @@ use tower::ServiceExt;
 
 /// A method in the service definitions.
 pub(crate) struct Method {
+    pub(crate) name: String,
     pub(crate) path: String,
     pub(crate) input: MessageDescriptor,
 }
@@ -19,6 +20,7 @@ pub(crate) fn methods() -> Vec<Method> {
     let services: Vec<_> = pool.services().collect();
     let methods = services.iter().flat_map(|service| {
         service.methods().map(|method| Method {
+            name: method.name().to_owned(),
             path: format!("/{}/{}", service.full_name(), method.name()),
             input: method.input(),
         })

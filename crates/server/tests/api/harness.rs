@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 
 /// The servers of one cluster, with their data directories.
 pub(crate) struct Cluster {
@@ -37,10 +37,16 @@ impl Cluster {
         Cluster::start_with(size, |_| {}).await
     }
 
+    /// Starts a cluster, and returns it with a client of its first member.
+    pub(crate) async fn start_with_client(size: usize) -> (Cluster, Client) {
+        let cluster = Cluster::start(size).await;
+        let client = cluster.client(0);
+        (cluster, client)
+    }
+
     /// Starts a cluster, and grants leases of 100 seconds through a client of its first member.
     pub(crate) async fn start_with_leases(size: usize, ids: &[i64]) -> (Cluster, Client) {
-        let cluster = Cluster::start(size).await;
-        let mut client = cluster.client(0);
+        let (cluster, mut client) = Cluster::start_with_client(size).await;
         for id in ids {
             client.grant(100, *id).await;
         }
@@ -105,6 +111,12 @@ impl Cluster {
     pub(crate) async fn restart(&mut self, member: usize) {
         let server = Server::start(self.configs[member].clone()).await.unwrap();
         self.servers[member] = Some(server);
+    }
+
+    /// Like [`Cluster::restart`], and waits until the member is ready.
+    pub(crate) async fn restart_ready(&mut self, member: usize) {
+        self.restart(member).await;
+        self.server(member).ready().await;
     }
 
     /// Stops all members and waits until their ports are free, which dropping them does not.
@@ -375,6 +387,15 @@ impl Client {
         response.header.unwrap().revision
     }
 
+    /// Puts the keys `{prefix}0` and so on, and returns the revision of the last.
+    pub(crate) async fn put_many(&mut self, prefix: &str, count: usize, value: &str) -> i64 {
+        let mut revision = 0;
+        for n in 0..count {
+            revision = self.put(&format!("{prefix}{n}"), value).await;
+        }
+        revision
+    }
+
     /// Repeats a put until it is acknowledged. During a change of leader, the outcome of a put may be
     /// unknown.
     pub(crate) async fn put_again_and_again(&mut self, key: &str, value: &str) {
@@ -417,12 +438,21 @@ impl Client {
     }
 
     pub(crate) async fn grant(&mut self, ttl: i64, id: i64) -> LeaseGrantResponse {
+        self.try_grant(ttl, id).await.unwrap()
+    }
+
+    pub(crate) async fn try_grant(&mut self, ttl: i64, id: i64) -> Result<LeaseGrantResponse, Status> {
         let request = LeaseGrantRequest { ttl, id };
-        self.lease.lease_grant(request).await.unwrap().into_inner()
+        Ok(self.lease.lease_grant(request).await?.into_inner())
     }
 
     pub(crate) async fn revoke(&mut self, id: i64) {
-        self.lease.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+        self.try_revoke(id).await.unwrap();
+    }
+
+    pub(crate) async fn try_revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Status> {
+        let request = LeaseRevokeRequest { id };
+        Ok(self.lease.lease_revoke(request).await?.into_inner())
     }
 
     pub(crate) async fn time_to_live(&mut self, id: i64) -> LeaseTimeToLiveResponse {
@@ -442,6 +472,11 @@ impl Client {
     pub(crate) async fn status(&mut self) -> StatusResponse {
         let response = self.maintenance.status(StatusRequest {});
         response.await.unwrap().into_inner()
+    }
+
+    /// Begins a backup, and returns the stream of its parts.
+    pub(crate) async fn backup(&mut self) -> Result<Streaming<SnapshotResponse>, Status> {
+        Ok(self.maintenance.snapshot(SnapshotRequest {}).await?.into_inner())
     }
 
     pub(crate) async fn auth_status(&mut self) -> AuthStatusResponse {
@@ -489,6 +524,13 @@ impl Client {
         let peer_ur_ls = urls.iter().map(ToString::to_string).collect();
         let response = self.cluster.member_update(MemberUpdateRequest { id, peer_ur_ls });
         Ok(response.await?.into_inner().members)
+    }
+
+    pub(crate) async fn move_leader(&mut self, target_id: u64) -> Result<(), Status> {
+        self.maintenance
+            .move_leader(MoveLeaderRequest { target_id })
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn alarms(&mut self) -> Vec<AlarmMember> {
@@ -572,6 +614,14 @@ pub(crate) fn txn_of(success: Vec<RequestOp>) -> TxnRequest {
     }
 }
 
+/// A transaction that only compares.
+pub(crate) fn txn_if(compare: Compare) -> TxnRequest {
+    TxnRequest {
+        compare: vec![compare],
+        ..Default::default()
+    }
+}
+
 pub(crate) fn op(request: request_op::Request) -> RequestOp {
     RequestOp {
         request: Some(request),
@@ -580,6 +630,14 @@ pub(crate) fn op(request: request_op::Request) -> RequestOp {
 
 pub(crate) fn put_op(key: &str, value: &str) -> RequestOp {
     op(request_op::Request::RequestPut(put(key, value)))
+}
+
+pub(crate) fn range_op(key: &str, range_end: &str) -> RequestOp {
+    op(request_op::Request::RequestRange(range(key, range_end)))
+}
+
+pub(crate) fn txn_op(txn: TxnRequest) -> RequestOp {
+    op(request_op::Request::RequestTxn(txn))
 }
 
 pub(crate) fn watch(key: &str, range_end: &str) -> WatchCreateRequest {

@@ -37,7 +37,7 @@ impl Dice {
 }
 
 /// Counts the panics of this process except for failed assertions of tests.
-pub(crate) fn panics() -> usize {
+fn panics() -> usize {
     static SEEN: AtomicUsize = AtomicUsize::new(0);
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -51,6 +51,15 @@ pub(crate) fn panics() -> usize {
         }));
     });
     SEEN.load(Ordering::SeqCst)
+}
+
+/// Runs a test on a cluster of one member. Nothing may panic, and the client's connection must still take a put.
+pub(crate) async fn check_unharmed(test: impl AsyncFnOnce(&Cluster, &Channel)) {
+    let before = panics();
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
+    test(&cluster, &client.channel).await;
+    client.put("a", "1").await;
+    assert_eq!(panics(), before);
 }
 
 /// Bytes that are invalid for every message type: field number 0 and wire type 7 do not exist.
@@ -114,90 +123,78 @@ async fn call(channel: &Channel, path: &str, headers: &[(&str, &str)], body: Vec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_messages_are_refused_by_every_method() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let methods = methods();
-    assert!(methods.len() > 40, "{}", methods.len());
-    for method in &methods {
-        for body in malformed_bodies() {
-            let start = body[..body.len().min(12)].to_vec();
-            let code = call(&client.channel, &method.path, &[], body).await;
-            // The size of a message is checked before its bytes arrive.
-            let is_sane = matches!(code, Code::Internal | Code::OutOfRange);
-            assert!(is_sane, "{}: {start:?}: {code:?}", method.path);
+    check_unharmed(async |_, channel| {
+        let methods = methods();
+        assert!(methods.len() > 40, "{}", methods.len());
+        for method in &methods {
+            for body in malformed_bodies() {
+                let start = body[..body.len().min(12)].to_vec();
+                let code = call(channel, &method.path, &[], body).await;
+                // The size of a message is checked before its bytes arrive.
+                let is_sane = matches!(code, Code::Internal | Code::OutOfRange);
+                assert!(is_sane, "{}: {start:?}: {code:?}", method.path);
+            }
         }
-    }
-    client.put("a", "1").await;
-    assert_eq!(panics(), before);
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_bytes_are_refused_by_every_method() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let mut dice = Dice(0x5eed);
-    let mut refused = 0;
-    for method in &methods() {
-        for _ in 0..40 {
-            let length = 1 + dice.below(40);
-            let message = dice.bytes(length);
-            if DynamicMessage::decode(method.input.clone(), message.as_slice()).is_ok() {
-                continue;
+    check_unharmed(async |_, channel| {
+        let mut dice = Dice(0x5eed);
+        let mut refused = 0;
+        for method in &methods() {
+            for _ in 0..40 {
+                let length = 1 + dice.below(40);
+                let message = dice.bytes(length);
+                if DynamicMessage::decode(method.input.clone(), message.as_slice()).is_ok() {
+                    continue;
+                }
+                let code = call(channel, &method.path, &[], framed(&message)).await;
+                assert_eq!(code, Code::Internal, "{}: {message:?}", method.path);
+                refused += 1;
             }
-            let code = call(&client.channel, &method.path, &[], framed(&message)).await;
-            assert_eq!(code, Code::Internal, "{}: {message:?}", method.path);
-            refused += 1;
         }
-    }
-    assert!(refused > 1000, "{refused}");
-    client.put("a", "1").await;
-    assert_eq!(panics(), before);
+        assert!(refused > 1000, "{refused}");
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_of_grpc_that_make_no_sense_are_told_of() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    for method in &methods() {
-        let headers = [("grpc-encoding", "zip")];
-        let code = call(&client.channel, &method.path, &headers, vec![1, 0, 0, 0, 1, 0]).await;
-        assert_eq!(code, Code::Unimplemented, "{}", method.path);
-    }
-    for path in [
-        "/etcdserverpb.KV/Nothing",
-        "/etcdserverpb.KV",
-        "/Nothing",
-        "/",
-        "/a/b/c",
-    ] {
-        let code = call(&client.channel, path, &[], framed(&[])).await;
-        assert_eq!(code, Code::Unimplemented, "{path}");
-    }
-    for (name, value) in [
-        ("grpc-timeout", "abc"),
-        ("grpc-timeout", "99999999999999999999H"),
-        ("token", "no token"),
-        ("hasleader", "perhaps"),
-        ("some-bin", "%%%"),
-        ("authorization", "Bearer"),
-    ] {
-        // Unknown fields are ignored where that cannot change the meaning of the request.
-        let code = call(
-            &client.channel,
-            "/etcdserverpb.KV/Compact",
-            &[(name, value)],
-            framed(&[]),
-        )
-        .await;
-        let is_sane = matches!(
-            code,
-            Code::Ok | Code::OutOfRange | Code::Internal | Code::InvalidArgument
-        );
-        assert!(is_sane, "{name}: {value}: {code:?}");
-    }
-    client.put("a", "1").await;
-    assert_eq!(panics(), before);
+    check_unharmed(async |_, channel| {
+        for method in &methods() {
+            let headers = [("grpc-encoding", "zip")];
+            let code = call(channel, &method.path, &headers, vec![1, 0, 0, 0, 1, 0]).await;
+            assert_eq!(code, Code::Unimplemented, "{}", method.path);
+        }
+        for path in [
+            "/etcdserverpb.KV/Nothing",
+            "/etcdserverpb.KV",
+            "/Nothing",
+            "/",
+            "/a/b/c",
+        ] {
+            let code = call(channel, path, &[], framed(&[])).await;
+            assert_eq!(code, Code::Unimplemented, "{path}");
+        }
+        for (name, value) in [
+            ("grpc-timeout", "abc"),
+            ("grpc-timeout", "99999999999999999999H"),
+            ("token", "no token"),
+            ("hasleader", "perhaps"),
+            ("some-bin", "%%%"),
+            ("authorization", "Bearer"),
+        ] {
+            // Unknown fields are ignored where that cannot change the meaning of the request.
+            let code = call(channel, "/etcdserverpb.KV/Compact", &[(name, value)], framed(&[])).await;
+            let is_sane = matches!(
+                code,
+                Code::Ok | Code::OutOfRange | Code::Internal | Code::InvalidArgument
+            );
+            assert!(is_sane, "{name}: {value}: {code:?}");
+        }
+    })
+    .await;
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::grpc::methods;
 use crate::harness::{Cluster, PATIENCE};
-use crate::hostile::{Dice, panics};
+use crate::hostile::{Dice, check_unharmed};
 
 /// The routes of the gateway: one for each method except `RangeStream`, and a second one for three of them.
 const ROUTES: [&str; 51] = [
@@ -116,92 +116,89 @@ async fn check_refused(cluster: &Cluster, path: &str, body: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_json_is_refused_by_every_route() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    assert_eq!(
-        ROUTES.len(),
-        methods().len() - 1 + 3,
-        "a method has no route here"
-    );
-    let deep = "[".repeat(100_000);
-    let deep_objects = r#"{"a":"#.repeat(100_000);
-    let deep_closed = format!("{deep}{}", "]".repeat(100_000));
-    let bodies: [&[u8]; 17] = [
-        b"{",
-        b"}",
-        b"[]",
-        b"1",
-        b"\"{}\"",
-        b"nul",
-        b"{\"a\":}",
-        b"{\"a\" 1}",
-        b"{'a':1}",
-        b"{\"a\":1,}",
-        b"{\"a\":1e999999}",
-        b"{\"a\":\"\\ud800\"}",
-        b"{\"a\":\"\xff\"}",
-        b"\xef\xbb\xbf{}",
-        deep.as_bytes(),
-        deep_objects.as_bytes(),
-        deep_closed.as_bytes(),
-    ];
-    for route in ROUTES {
-        for body in bodies {
-            check_refused(&cluster, &format!("/v3/{route}"), body).await;
+    check_unharmed(async |cluster, _| {
+        assert_eq!(
+            ROUTES.len(),
+            methods().len() - 1 + 3,
+            "a method has no route here"
+        );
+        let deep = "[".repeat(100_000);
+        let deep_objects = r#"{"a":"#.repeat(100_000);
+        let deep_closed = format!("{deep}{}", "]".repeat(100_000));
+        let bodies: [&[u8]; 17] = [
+            b"{",
+            b"}",
+            b"[]",
+            b"1",
+            b"\"{}\"",
+            b"nul",
+            b"{\"a\":}",
+            b"{\"a\" 1}",
+            b"{'a':1}",
+            b"{\"a\":1,}",
+            b"{\"a\":1e999999}",
+            b"{\"a\":\"\\ud800\"}",
+            b"{\"a\":\"\xff\"}",
+            b"\xef\xbb\xbf{}",
+            deep.as_bytes(),
+            deep_objects.as_bytes(),
+            deep_closed.as_bytes(),
+        ];
+        for route in ROUTES {
+            for body in bodies {
+                check_refused(cluster, &format!("/v3/{route}"), body).await;
+            }
         }
-    }
-    cluster.client(0).put("a", "1").await;
-    assert_eq!(panics(), before);
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_of_the_wrong_kind_is_refused() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let nested = |depth: usize| {
-        let mut txn = "{}".to_owned();
-        for _ in 0..depth {
-            txn = format!(r#"{{"success":[{{"requestTxn":{txn}}}]}}"#);
+    check_unharmed(async |cluster, _| {
+        let nested = |depth: usize| {
+            let mut txn = "{}".to_owned();
+            for _ in 0..depth {
+                txn = format!(r#"{{"success":[{{"requestTxn":{txn}}}]}}"#);
+            }
+            txn
+        };
+        let deep = nested(1000);
+        let cases = [
+            ("kv/range", r#"{"key":"***"}"#),
+            ("kv/range", r#"{"key":"YQ=YQ"}"#),
+            ("kv/range", r#"{"key":1}"#),
+            ("kv/range", r#"{"key":{}}"#),
+            ("kv/range", r#"{"key":["YQ=="]}"#),
+            ("kv/range", r#"{"limit":"99999999999999999999"}"#),
+            ("kv/range", r#"{"limit":99999999999999999999}"#),
+            ("kv/range", r#"{"limit":1.5}"#),
+            ("kv/range", r#"{"limit":"x"}"#),
+            ("kv/range", r#"{"limit":true}"#),
+            ("kv/range", r#"{"sort_order":"SIDEWAYS"}"#),
+            ("kv/range", r#"{"serializable":"yes"}"#),
+            ("kv/put", r#"{"key":"YQ==","lease":"1e3x"}"#),
+            ("kv/txn", r#"{"success":{}}"#),
+            ("kv/txn", r#"{"success":[1]}"#),
+            ("kv/txn", deep.as_str()),
+            ("lease/grant", r#"{"TTL":9223372036854775808}"#),
+            ("lease/keepalive", r#"{"ID":"-9223372036854775809"}"#),
+            ("watch", r#"{"create_request":{"key":"***"}}"#),
+            ("watch", r#"{"create_request":1}"#),
+            ("auth/user/add", r#"{"name":1}"#),
+            ("cluster/member/remove", r#"{"ID":-1}"#),
+            ("election/observe", r#"{"name":"***"}"#),
+        ];
+        for (route, body) in cases {
+            check_refused(cluster, &format!("/v3/{route}"), body.as_bytes()).await;
         }
-        txn
-    };
-    let deep = nested(1000);
-    let cases = [
-        ("kv/range", r#"{"key":"***"}"#),
-        ("kv/range", r#"{"key":"YQ=YQ"}"#),
-        ("kv/range", r#"{"key":1}"#),
-        ("kv/range", r#"{"key":{}}"#),
-        ("kv/range", r#"{"key":["YQ=="]}"#),
-        ("kv/range", r#"{"limit":"99999999999999999999"}"#),
-        ("kv/range", r#"{"limit":99999999999999999999}"#),
-        ("kv/range", r#"{"limit":1.5}"#),
-        ("kv/range", r#"{"limit":"x"}"#),
-        ("kv/range", r#"{"limit":true}"#),
-        ("kv/range", r#"{"sort_order":"SIDEWAYS"}"#),
-        ("kv/range", r#"{"serializable":"yes"}"#),
-        ("kv/put", r#"{"key":"YQ==","lease":"1e3x"}"#),
-        ("kv/txn", r#"{"success":{}}"#),
-        ("kv/txn", r#"{"success":[1]}"#),
-        ("kv/txn", deep.as_str()),
-        ("lease/grant", r#"{"TTL":9223372036854775808}"#),
-        ("lease/keepalive", r#"{"ID":"-9223372036854775809"}"#),
-        ("watch", r#"{"create_request":{"key":"***"}}"#),
-        ("watch", r#"{"create_request":1}"#),
-        ("auth/user/add", r#"{"name":1}"#),
-        ("cluster/member/remove", r#"{"ID":-1}"#),
-        ("election/observe", r#"{"name":"***"}"#),
-    ];
-    for (route, body) in cases {
-        check_refused(&cluster, &format!("/v3/{route}"), body.as_bytes()).await;
-    }
-    cluster.client(0).put("a", "1").await;
-    assert_eq!(panics(), before);
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_by_http_1_are_answered() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
+    check_unharmed(async |cluster, _| {
     let long_uri = format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(70_000));
     let many_headers = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(200));
     let cases = [
@@ -220,12 +217,11 @@ async fn malformed_requests_by_http_1_are_answered() {
         many_headers.as_str(),
     ];
     for case in cases {
-        let answer = exchange(&cluster, case.as_bytes()).await;
+        let answer = exchange(cluster, case.as_bytes()).await;
         let is_told = answer.starts_with(b"HTTP/1.1 4") || answer.starts_with(b"HTTP/1.0 4");
         assert!(is_told, "{:?}: {:?}", shown(case.as_bytes()), Bytes::from(answer));
     }
-    cluster.client(0).put("a", "1").await;
-    assert_eq!(panics(), before);
+    }).await;
 }
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -260,63 +256,60 @@ fn is_told(mut answer: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_that_break_the_protocol_end_the_connection_with_a_word() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let cases = [
-        (
-            "a frame longer than allowed",
-            [&[1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 100]].concat(),
-        ),
-        ("headers on no stream", frame(1, 4, 0, &[0x82])),
-        ("headers on a server's stream", frame(1, 5, 2, &[0x82])),
-        ("headers that are no HPACK", frame(1, 5, 1, &[0xff; 20])),
-        ("padding longer than the frame", frame(1, 0xd, 1, &[200, 0x82])),
-        ("data on no stream", frame(0, 0, 0, b"x")),
-        ("data on an idle stream", frame(0, 0, 5, b"x")),
-        ("a continuation of nothing", frame(9, 4, 1, &[0x82])),
-        ("settings with an odd length", frame(4, 0, 0, &[1, 2, 3])),
-        ("settings on a stream", frame(4, 0, 1, &[])),
-        (
-            "a window of no size",
-            frame(4, 0, 0, &[0, 4, 0xff, 0xff, 0xff, 0xff]),
-        ),
-        ("a window that grows by nothing", frame(8, 0, 0, &[0; 4])),
-        (
-            "a window that overflows",
-            frame(8, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
-        ),
-        ("a ping of the wrong length", frame(6, 0, 0, &[0; 7])),
-        ("a reset of an idle stream", frame(3, 0, 7, &[0; 4])),
-        ("a priority of the wrong length", frame(2, 0, 1, &[0; 3])),
-        ("a promise by a client", frame(5, 4, 1, &[0, 0, 0, 2, 0x82])),
-    ];
-    for (what, bad) in cases {
-        let sent = [PREFACE, &frame(4, 0, 0, &[]), &bad].concat();
-        let answer = send_all(&cluster, &sent).await;
-        assert!(is_told(&answer), "{what}: {:?}", Bytes::from(answer));
-    }
-    cluster.client(0).put("a", "1").await;
-    assert_eq!(panics(), before);
+    check_unharmed(async |cluster, _| {
+        let cases = [
+            (
+                "a frame longer than allowed",
+                [&[1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 100]].concat(),
+            ),
+            ("headers on no stream", frame(1, 4, 0, &[0x82])),
+            ("headers on a server's stream", frame(1, 5, 2, &[0x82])),
+            ("headers that are no HPACK", frame(1, 5, 1, &[0xff; 20])),
+            ("padding longer than the frame", frame(1, 0xd, 1, &[200, 0x82])),
+            ("data on no stream", frame(0, 0, 0, b"x")),
+            ("data on an idle stream", frame(0, 0, 5, b"x")),
+            ("a continuation of nothing", frame(9, 4, 1, &[0x82])),
+            ("settings with an odd length", frame(4, 0, 0, &[1, 2, 3])),
+            ("settings on a stream", frame(4, 0, 1, &[])),
+            (
+                "a window of no size",
+                frame(4, 0, 0, &[0, 4, 0xff, 0xff, 0xff, 0xff]),
+            ),
+            ("a window that grows by nothing", frame(8, 0, 0, &[0; 4])),
+            (
+                "a window that overflows",
+                frame(8, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
+            ),
+            ("a ping of the wrong length", frame(6, 0, 0, &[0; 7])),
+            ("a reset of an idle stream", frame(3, 0, 7, &[0; 4])),
+            ("a priority of the wrong length", frame(2, 0, 1, &[0; 3])),
+            ("a promise by a client", frame(5, 4, 1, &[0, 0, 0, 2, 0x82])),
+        ];
+        for (what, bad) in cases {
+            let sent = [PREFACE, &frame(4, 0, 0, &[]), &bad].concat();
+            let answer = send_all(cluster, &sent).await;
+            assert!(is_told(&answer), "{what}: {:?}", Bytes::from(answer));
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_frames_harm_nobody() {
-    let before = panics();
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    for seed in 1..=300 {
-        let mut dice = Dice(seed);
-        let mut sent = [PREFACE, &frame(4, 0, 0, &[])].concat();
-        for _ in 0..1 + dice.below(8) {
-            let kind = dice.bytes(1)[0] % 11;
-            let flags = dice.bytes(1)[0];
-            let stream = u32::try_from(dice.below(6)).unwrap();
-            let length = dice.below(60);
-            sent.extend(frame(kind, flags, stream, &dice.bytes(length)));
+    check_unharmed(async |cluster, _| {
+        for seed in 1..=300 {
+            let mut dice = Dice(seed);
+            let mut sent = [PREFACE, &frame(4, 0, 0, &[])].concat();
+            for _ in 0..1 + dice.below(8) {
+                let kind = dice.bytes(1)[0] % 11;
+                let flags = dice.bytes(1)[0];
+                let stream = u32::try_from(dice.below(6)).unwrap();
+                let length = dice.below(60);
+                sent.extend(frame(kind, flags, stream, &dice.bytes(length)));
+            }
+            let cut = sent.len() - dice.below(5);
+            send_all(cluster, &sent[..cut]).await;
         }
-        let cut = sent.len() - dice.below(5);
-        send_all(&cluster, &sent[..cut]).await;
-    }
-    client.put("a", "1").await;
-    assert_eq!(panics(), before);
+    })
+    .await;
 }

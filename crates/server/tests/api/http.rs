@@ -82,6 +82,12 @@ async fn get_checks(cluster: &Cluster, member: usize, path: &str) -> (u16, Strin
     (status, lines.filter(|line| !line.starts_with("[!]")).collect())
 }
 
+/// Checks that a member answers a request for this path with the status 200 and this body.
+async fn check_page(cluster: &Cluster, member: usize, path: &str, body: &str) {
+    let found = get(cluster, member, path).await;
+    assert_eq!(found, (200, body.to_owned()), "{path}");
+}
+
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
 #[tokio::test]
@@ -93,11 +99,7 @@ async fn a_healthy_member_says_so() {
             "/health?serializable=true",
             "/health?exclude=NOSPACE&exclude=CORRUPT&exclude=",
         ] {
-            assert_eq!(
-                get(&cluster, member, path).await,
-                (200, HEALTHY.to_owned()),
-                "{path}"
-            );
+            check_page(&cluster, member, path, HEALTHY).await;
         }
         for path in [
             "/livez",
@@ -109,11 +111,7 @@ async fn a_healthy_member_says_so() {
             "/readyz/non_learner",
             "/readyz?exclude=linearizable_read&exclude=no_check_at_all",
         ] {
-            assert_eq!(
-                get(&cluster, member, path).await,
-                (200, "ok\n".to_owned()),
-                "{path}"
-            );
+            check_page(&cluster, member, path, "ok\n").await;
         }
     }
 }
@@ -147,35 +145,23 @@ async fn each_check_is_told_of_if_that_is_asked_for() {
 
 #[tokio::test]
 async fn an_alarm_makes_a_member_unhealthy_unless_it_is_excluded() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
         client.raise_alarm(1, alarm).await;
     }
+    let short = "it is short of space, or somebody raised the alarm by hand";
+    let differs = "its data differ from those of the others";
     for (query, alarm, cause) in [
-        (
-            "",
-            "NOSPACE",
-            "it is short of space, or somebody raised the alarm by hand",
-        ),
-        (
-            "?exclude=NOSPACE",
-            "CORRUPT",
-            "its data differ from those of the others",
-        ),
-        (
-            "?exclude=CORRUPT",
-            "NOSPACE",
-            "it is short of space, or somebody raised the alarm by hand",
-        ),
+        ("", "NOSPACE", short),
+        ("?exclude=NOSPACE", "CORRUPT", differs),
+        ("?exclude=CORRUPT", "NOSPACE", short),
     ] {
         let told = format!(
             "{{\"health\":\"false\",\"reason\":\"ALARM {alarm}\",\"source\":\"0000000000000001: {cause}\"}}\n"
         );
         assert_eq!(get(&cluster, 0, &format!("/health{query}")).await, (503, told));
     }
-    let both = get(&cluster, 0, "/health?exclude=NOSPACE&exclude=CORRUPT").await;
-    assert_eq!(both, (200, HEALTHY.to_owned()));
+    check_page(&cluster, 0, "/health?exclude=NOSPACE&exclude=CORRUPT", HEALTHY).await;
 
     let corrupt = "[-]data_corruption failed: alarm activated: CORRUPT\n";
     let all = format!("{corrupt}[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n\n");

@@ -6,10 +6,19 @@ use quorate_etcd_api::etcdserverpb::*;
 
 use crate::harness::{Cluster, check_error, keys, leased_put, put, range, range_at, text};
 
+fn keeping_value(mut put: PutRequest) -> PutRequest {
+    put.ignore_value = true;
+    put
+}
+
+fn keeping_lease(mut put: PutRequest) -> PutRequest {
+    put.ignore_lease = true;
+    put
+}
+
 #[tokio::test]
 async fn a_put_is_read_back_with_its_revisions() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let first = client.put("a", "1").await;
     let second = client.put("a", "2").await;
     assert_eq!(second, first + 1);
@@ -29,8 +38,7 @@ async fn a_put_is_read_back_with_its_revisions() {
 
 #[tokio::test]
 async fn the_first_write_has_revision_2() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let response = client.range(range("a", "")).await;
     assert_eq!((response.header.unwrap().revision, response.count), (1, 0));
     assert_eq!(client.put("a", "1").await, 2);
@@ -38,8 +46,7 @@ async fn the_first_write_has_revision_2() {
 
 #[tokio::test]
 async fn a_put_returns_what_was_before_if_asked() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     client.put("a", "1").await;
     let request = PutRequest {
         prev_kv: true,
@@ -51,33 +58,23 @@ async fn a_put_returns_what_was_before_if_asked() {
 
 #[tokio::test]
 async fn a_put_can_keep_the_value_or_the_lease() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let lease = client.grant(100, 7).await.id;
     let request = leased_put("a", "1", lease);
     client.kv.put(request).await.unwrap();
 
-    let keep_lease = PutRequest {
-        ignore_lease: true,
-        ..put("a", "2")
-    };
-    client.kv.put(keep_lease).await.unwrap();
+    client.kv.put(keeping_lease(put("a", "2"))).await.unwrap();
     let kv = client.get("a").await.unwrap();
     assert_eq!((text(&kv.value), kv.lease), ("2".to_owned(), 7));
 
-    let keep_value = PutRequest {
-        ignore_value: true,
-        ..put("a", "")
-    };
-    client.kv.put(keep_value).await.unwrap();
+    client.kv.put(keeping_value(put("a", ""))).await.unwrap();
     let kv = client.get("a").await.unwrap();
     assert_eq!((text(&kv.value), kv.lease), ("2".to_owned(), 0));
 }
 
 #[tokio::test]
 async fn a_delete_says_what_it_deleted_and_spends_a_revision_only_then() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for key in ["a", "b", "c"] {
         client.put(key, key).await;
     }
@@ -95,63 +92,43 @@ async fn a_delete_says_what_it_deleted_and_spends_a_revision_only_then() {
 
 #[tokio::test]
 async fn a_range_is_limited_sorted_and_filtered_as_etcd_does() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2")] {
         client.put(key, value).await;
     }
-    let limited = RangeRequest {
-        limit: 2,
-        ..range("a", "z")
+    let mut read = async |change: fn(&mut RangeRequest)| {
+        let mut request = range("a", "z");
+        change(&mut request);
+        client.range(request).await
     };
-    let response = client.range(limited).await;
+    let response = read(|all| all.limit = 2).await;
     assert_eq!(
         (keys(&response), response.more, response.count),
         (vec!["a".into(), "b".into()], true, 3)
     );
 
-    let by_value = RangeRequest {
-        sort_order: SortOrder::Descend.into(),
-        sort_target: SortTarget::Value.into(),
-        ..range("a", "z")
-    };
-    assert_eq!(keys(&client.range(by_value).await), ["a", "c", "b"]);
+    let by_value = read(|all| {
+        all.set_sort_order(SortOrder::Descend);
+        all.set_sort_target(SortTarget::Value);
+    });
+    assert_eq!(keys(&by_value.await), ["a", "c", "b"]);
 
-    let newer = RangeRequest {
-        min_mod_revision: 3,
-        ..range("a", "z")
-    };
-    let response = client.range(newer).await;
+    let response = read(|all| all.min_mod_revision = 3).await;
     assert_eq!(
         (keys(&response), response.count),
         (vec!["b".into(), "c".into()], 3)
     );
 
-    let keys_only = RangeRequest {
-        keys_only: true,
-        ..range("a", "z")
-    };
-    assert!(
-        client
-            .range(keys_only)
-            .await
-            .kvs
-            .iter()
-            .all(|kv| kv.value.is_empty())
-    );
+    let response = read(|all| all.keys_only = true).await;
+    assert!(response.kvs.iter().all(|kv| kv.value.is_empty()));
 
-    let count_only = RangeRequest {
-        count_only: true,
-        ..range("a", "z")
-    };
-    let response = client.range(count_only).await;
+    let response = read(|all| all.count_only = true).await;
     assert_eq!((response.count, response.kvs.len()), (3, 0));
 }
 
 #[tokio::test]
 async fn a_range_reads_the_past_until_it_is_compacted() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let first = client.put("a", "1").await;
     let second = client.put("a", "2").await;
     let third = client.put("a", "3").await;
@@ -168,8 +145,7 @@ async fn a_range_reads_the_past_until_it_is_compacted() {
 
 #[tokio::test]
 async fn compaction_refuses_what_is_compacted_and_what_is_to_come() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     client.put("a", "1").await;
     let revision = client.put("a", "2").await;
     client.compact(revision).await;
@@ -186,32 +162,21 @@ async fn compaction_refuses_what_is_compacted_and_what_is_to_come() {
 
 #[tokio::test]
 async fn bad_requests_get_etcds_errors() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    check_error(client.kv.put(put("", "x")).await, EtcdError::EmptyKey);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     check_error(client.kv.range(range("", "")).await, EtcdError::EmptyKey);
     check_error(
         client.kv.delete_range(DeleteRangeRequest::default()).await,
         EtcdError::EmptyKey,
     );
-    let value_given = PutRequest {
-        ignore_value: true,
-        ..put("a", "x")
-    };
-    check_error(client.kv.put(value_given).await, EtcdError::ValueProvided);
-    let lease_given = PutRequest {
-        ignore_lease: true,
-        lease: 1,
-        ..put("a", "x")
-    };
-    check_error(client.kv.put(lease_given).await, EtcdError::LeaseProvided);
-    let nothing_to_keep = PutRequest {
-        ignore_value: true,
-        ..put("missing", "")
-    };
-    check_error(client.kv.put(nothing_to_keep).await, EtcdError::KeyNotFound);
-    let unknown_lease = leased_put("a", "x", 404);
-    check_error(client.kv.put(unknown_lease).await, EtcdError::LeaseNotFound);
+    for (request, error) in [
+        (put("", "x"), EtcdError::EmptyKey),
+        (keeping_value(put("a", "x")), EtcdError::ValueProvided),
+        (keeping_lease(leased_put("a", "x", 1)), EtcdError::LeaseProvided),
+        (keeping_value(put("missing", "")), EtcdError::KeyNotFound),
+        (leased_put("a", "x", 404), EtcdError::LeaseNotFound),
+    ] {
+        check_error(client.kv.put(request).await, error);
+    }
     let unknown_sort = RangeRequest {
         sort_order: 9,
         ..range("a", "")
@@ -242,8 +207,7 @@ async fn a_restarted_member_finds_its_data() {
     let mut cluster = Cluster::start(1).await;
     let revision = cluster.client(0).put("a", "1").await;
     cluster.stop(0).await;
-    cluster.restart(0).await;
-    cluster.server(0).ready().await;
+    cluster.restart_ready(0).await;
     let kv = cluster.client(0).get("a").await.unwrap();
     assert_eq!((text(&kv.value), kv.mod_revision), ("1".to_owned(), revision));
 }

@@ -18,8 +18,7 @@ async fn restart_with(cluster: &mut Cluster, member: usize, change: impl FnOnce(
     let other = (0..3).find(|other| *other != member).unwrap();
     cluster.client(other).put_again_and_again("meanwhile", "1").await;
     cluster.change(member, change);
-    cluster.restart(member).await;
-    cluster.server(member).ready().await;
+    cluster.restart_ready(member).await;
     assert_eq!(cluster.id(member), id);
     assert!(cluster.client(member).get("meanwhile").await.is_some());
 }

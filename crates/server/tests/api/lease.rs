@@ -40,35 +40,24 @@ async fn a_lease_is_granted_listed_and_revoked_with_its_keys() {
     assert_eq!(ids, [granted.id]);
 
     let before = client.range(range("a", "")).await.header.unwrap().revision;
-    let revoke = LeaseRevokeRequest { id: granted.id };
-    let revoked = client.lease.lease_revoke(revoke).await.unwrap().into_inner();
+    let revoked = client.try_revoke(granted.id).await.unwrap();
     assert_eq!(revoked.header.unwrap().revision, before + 1);
     assert_eq!(client.range(range("\0", "\0")).await.count, 0);
 }
 
 #[tokio::test]
 async fn bad_lease_requests_get_etcds_errors() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let revoke = LeaseRevokeRequest { id: 404 };
-    check_error(client.lease.lease_revoke(revoke).await, EtcdError::LeaseNotFound);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
+    check_error(client.try_revoke(404).await, EtcdError::LeaseNotFound);
     client.grant(100, 7).await;
-    let again = LeaseGrantRequest { ttl: 100, id: 7 };
-    check_error(client.lease.lease_grant(again).await, EtcdError::LeaseExist);
-    let endless = LeaseGrantRequest {
-        ttl: 9_000_000_001,
-        id: 8,
-    };
-    check_error(
-        client.lease.lease_grant(endless).await,
-        EtcdError::LeaseTtlTooLarge,
-    );
+    check_error(client.try_grant(100, 7).await, EtcdError::LeaseExist);
+    let endless = client.try_grant(9_000_000_001, 8).await;
+    check_error(endless, EtcdError::LeaseTtlTooLarge);
 }
 
 #[tokio::test]
 async fn an_unknown_lease_has_no_time_to_live() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     assert_eq!(keep_alive(&mut client, 404).await, 0);
     let lease = client.time_to_live(404).await;
     assert_eq!((lease.ttl, lease.granted_ttl), (-1, 0));
@@ -85,8 +74,7 @@ async fn a_short_lease_is_made_to_outlast_an_election() {
 
 #[tokio::test]
 async fn an_expired_lease_takes_its_keys_along() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(3).await;
     // On a slow machine a lease can expire before it has its key.
     let has_expired = |refused: &Status| check_error::<()>(Err(refused.clone()), EtcdError::LeaseNotFound);
     let lease = retry(async || {
@@ -157,8 +145,7 @@ async fn check_restart_of_all(snapshot_count: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_leases_that_expire_together_end_with_a_revision_each() {
     const LEASES: i64 = 1500;
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(3).await;
     let grant = async |id: i64| {
         let mut client = client.clone();
         client.grant(5, id).await;

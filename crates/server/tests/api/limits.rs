@@ -3,7 +3,6 @@
 use std::net::TcpListener;
 
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::AutoCompaction;
 use quorate_server::StartError;
 use tokio::io::AsyncReadExt;
@@ -18,8 +17,7 @@ use crate::watch::Stream;
 
 #[tokio::test]
 async fn a_request_above_the_limit_is_too_large_and_one_below_is_not() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for megabytes in [2, 4] {
         let value = "x".repeat(megabytes << 20);
         check_error(client.kv.put(put("a", &value)).await, EtcdError::RequestTooLarge);
@@ -31,8 +29,7 @@ async fn a_request_above_the_limit_is_too_large_and_one_below_is_not() {
 
 #[tokio::test]
 async fn a_message_far_above_the_limit_is_refused_before_it_is_read() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let status = client.kv.put(put("a", &"x".repeat(8 << 20))).await.unwrap_err();
     assert_eq!(status.code(), Code::OutOfRange);
     client.put("a", "1").await;
@@ -61,8 +58,7 @@ async fn start_error(change: impl FnOnce(&mut quorate_server::ServerConfig)) -> 
     change(&mut config);
     let error = refusal_of(config).await;
     assert!(!error.to_string().contains('\n'), "{error}");
-    cluster.restart(0).await;
-    cluster.server(0).ready().await;
+    cluster.restart_ready(0).await;
     error
 }
 
@@ -74,10 +70,7 @@ async fn a_port_in_use_is_named() {
         config.listen_client_urls = vec![format!("http://127.0.0.1:{port}").parse().unwrap()];
     })
     .await;
-    assert!(
-        error.to_string().contains(&format!("127.0.0.1:{port}")),
-        "{error}"
-    );
+    check_says(error, &[&format!("127.0.0.1:{port}")]);
 }
 
 #[tokio::test]
@@ -152,8 +145,7 @@ async fn leases_are_bounded() {
     let mut client = cluster.client(0);
     client.grant(60, 1).await;
     client.grant(60, 2).await;
-    let third = LeaseGrantRequest { ttl: 60, id: 3 };
-    let status = client.lease.lease_grant(third).await.unwrap_err();
+    let status = client.try_grant(60, 3).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(status.message().contains("--max-leases"), "{status}");
     client.revoke(1).await;

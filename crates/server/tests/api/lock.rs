@@ -61,10 +61,7 @@ async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
         "its holder has it already"
     );
 
-    let unlocked = locks(&cluster, 0)
-        .unlock(UnlockRequest { key: locked.key })
-        .await
-        .unwrap();
+    let unlocked = service.unlock(UnlockRequest { key: locked.key }).await.unwrap();
     assert_eq!(
         unlocked.into_inner().header.unwrap().revision,
         kv.create_revision + 1
@@ -74,8 +71,7 @@ async fn a_lock_is_a_key_of_the_lease_and_free_again_without_it() {
 
 #[tokio::test]
 async fn those_who_wait_get_the_lock_in_turn() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     let mut waiting = Vec::new();
     // The keys are chosen so that their order is the reverse of the order in the queue.
     let names = ["l/3", "l/2", "l/1"];
@@ -101,8 +97,7 @@ async fn those_who_wait_get_the_lock_in_turn() {
 
 #[tokio::test]
 async fn only_the_first_of_many_holds_a_lock() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     let mut tasks = Vec::new();
     for (place, lease) in (1..=12).enumerate() {
         client.grant(100, lease).await;
@@ -126,8 +121,7 @@ async fn only_the_first_of_many_holds_a_lock() {
 
 #[tokio::test]
 async fn a_lock_whose_lease_ends_goes_to_the_next() {
-    let cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(3).await;
     client.grant(100, 2).await;
     // This lease must last until both are in the queue.
     client.grant(10, 1).await;
@@ -140,8 +134,7 @@ async fn a_lock_whose_lease_ends_goes_to_the_next() {
 
 #[tokio::test]
 async fn a_lock_without_a_lease_gets_one() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     let key = wait(&cluster, 0, 0).await.unwrap().unwrap();
     let id = client.get(&key).await.unwrap().lease;
     assert_eq!(key, format!("l/{id:x}"));

@@ -46,8 +46,7 @@ async fn a_cluster_without_keys_has_a_size() {
 /// ask for one.
 #[tokio::test]
 async fn history_is_in_use() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for _ in 0..20 {
         client.put("a", &"x".repeat(10_000)).await;
     }
@@ -75,10 +74,7 @@ async fn members_agree_on_hashes_right_after_a_compaction() {
     let cluster = Cluster::start(3).await;
     let mut clients: Vec<_> = (0..3).map(|member| cluster.client(member)).collect();
     for round in 0..50 {
-        let mut revision = 0;
-        for n in 0..5 {
-            revision = clients[round % 3].put(&format!("k{n}"), "v").await;
-        }
+        let revision = clients[round % 3].put_many("k", 5, "v").await;
         let before = clients[(round + 1) % 3].hash(revision).await.hash;
         clients[round % 3].compact(revision).await;
         for (member, client) in clients.iter_mut().enumerate() {
@@ -124,20 +120,13 @@ async fn all_members_have_the_same_hash() {
 
 #[tokio::test]
 async fn an_alarm_of_space_stops_writes_until_it_is_disarmed() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     client.put("a", "1").await;
     assert!(client.alarms().await.is_empty());
 
     client.raise_alarm(0, AlarmType::Nospace).await;
     check_error(client.kv.put(put("b", "1")).await, EtcdError::NoSpace);
-    check_error(
-        client
-            .lease
-            .lease_grant(LeaseGrantRequest { ttl: 10, id: 0 })
-            .await,
-        EtcdError::NoSpace,
-    );
+    check_error(client.try_grant(10, 0).await, EtcdError::NoSpace);
     assert!(client.get("a").await.is_some());
     assert_eq!(client.delete("a", "").await.deleted, 1);
     assert_eq!(client.alarms().await[0].alarm(), AlarmType::Nospace);
@@ -165,8 +154,7 @@ async fn alarms_are_listed_by_a_majority() {
 
 #[tokio::test]
 async fn status_tells_alarms_as_etcd_does() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for member_id in [0, 7] {
         client.raise_alarm(member_id, AlarmType::Nospace).await;
     }
@@ -176,8 +164,7 @@ async fn status_tells_alarms_as_etcd_does() {
 
 #[tokio::test]
 async fn there_is_no_alarm_of_no_kind() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let deactivate = alarm(AlarmAction::Deactivate, 0, AlarmType::None);
     let ended = client.maintenance.alarm(deactivate).await.unwrap();
     assert!(ended.into_inner().alarms.is_empty());
@@ -188,13 +175,8 @@ async fn there_is_no_alarm_of_no_kind() {
 
 #[tokio::test]
 async fn defragmentation_has_nothing_to_do_and_no_header() {
-    let cluster = Cluster::start(1).await;
-    let response = cluster
-        .client(0)
-        .maintenance
-        .defragment(DefragmentRequest {})
-        .await
-        .unwrap();
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
+    let response = client.maintenance.defragment(DefragmentRequest {}).await.unwrap();
     assert!(response.into_inner().header.is_none());
 }
 
@@ -202,15 +184,12 @@ async fn defragmentation_has_nothing_to_do_and_no_header() {
 async fn leadership_moves_from_the_leader_only_and_to_members_only() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let request = MoveLeaderRequest { target_id: 404 };
-    let bad_target = cluster.client(leader).maintenance.move_leader(request).await;
-    check_error(bad_target, EtcdError::BadLeaderTransferee);
-    let not_leader = cluster
-        .client((leader + 1) % 3)
-        .maintenance
-        .move_leader(request)
-        .await;
-    check_error(not_leader, EtcdError::NotLeader);
+    check_error(
+        cluster.client(leader).move_leader(404).await,
+        EtcdError::BadLeaderTransferee,
+    );
+    let mut follower = cluster.client((leader + 1) % 3);
+    check_error(follower.move_leader(404).await, EtcdError::NotLeader);
 }
 
 #[tokio::test]
@@ -236,13 +215,4 @@ async fn there_is_no_version_to_go_back_to() {
     let unknown = downgrade(7, "3.4").await.unwrap_err();
     let etcds = (Code::Unknown, "etcdserver: unknown method");
     assert_eq!((unknown.code(), unknown.message()), etcds);
-}
-
-#[tokio::test]
-async fn what_is_not_served_says_so() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
-    let status = client.auth_status().await;
-    assert!(!status.enabled);
-    check_error(client.log_in("root", "x").await, EtcdError::AuthNotEnabled);
 }

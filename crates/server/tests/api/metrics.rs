@@ -23,7 +23,7 @@ async fn work(client: &mut Client) {
     client.kv.txn(two).await.unwrap();
     client.grant(100, 7).await;
     client.revoke(7).await;
-    let missing = client.lease.lease_revoke(LeaseRevokeRequest { id: 8 }).await;
+    let missing = client.try_revoke(8).await;
     assert_eq!(missing.unwrap_err().code(), tonic::Code::NotFound);
     client.compact(5).await;
     client.hash(0).await;
@@ -159,8 +159,7 @@ fn before_or_zero(before: &Exposition, name: &str, labels: &[(&str, &str)]) -> f
 
 #[tokio::test]
 async fn the_bytes_of_messages_are_those_on_the_wire() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     let before = Exposition::of(&cluster, 0).await;
     let request = put("key", &"v".repeat(100_000));
     let size = prost::Message::encoded_len(&request);
@@ -257,23 +256,19 @@ async fn what_is_slow_is_counted() {
 #[tokio::test]
 async fn open_metrics_is_given_to_those_who_take_nothing_else() {
     let cluster = Cluster::start(1).await;
+    let page_for = async |accept: &str, expected: &str| {
+        let page = fetch(&cluster, 0, "GET", "/metrics", accept).await;
+        let content_type = page.header("content-type").unwrap();
+        assert!(content_type.starts_with(expected), "{content_type}");
+        page
+    };
     // The request has the headers that Prometheus sends. etcd's dashboards and alerts expect the labels of
     // the text format.
     let accept = "Accept: application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.3\r\n";
-    let page = fetch(&cluster, 0, "GET", "/metrics", accept).await;
-    let content_type = page.header("content-type").unwrap();
-    assert!(
-        content_type.starts_with("text/plain; version=0.0.4"),
-        "{content_type}"
-    );
+    let page = page_for(accept, "text/plain; version=0.0.4").await;
     assert!(page.body.contains("_bucket{le=\"1\"}"), "{}", page.body);
     let accept = "Accept: application/openmetrics-text;version=1.0.0\r\n";
-    let page = fetch(&cluster, 0, "GET", "/metrics", accept).await;
-    let content_type = page.header("content-type").unwrap();
-    assert!(
-        content_type.starts_with("application/openmetrics-text; version=1.0.0"),
-        "{content_type}"
-    );
+    let page = page_for(accept, "application/openmetrics-text; version=1.0.0").await;
     assert!(page.body.ends_with("\n# EOF\n"));
     for line in [
         "# TYPE etcd_mvcc_put counter",

@@ -78,9 +78,7 @@ async fn a_snapshot_is_counted_at_either_end() {
     let ids = [0, 1, 2].map(|member| id(&cluster, member));
     let mut client = cluster.client(leader);
     cluster.stop(behind).await;
-    for n in 0..400 {
-        client.put(&format!("k{n}"), "v").await;
-    }
+    client.put_many("k", 400, "v").await;
     // Snapshots are written in the background, and the log stays until then. Either of the two may lead by now.
     let others = [leader, 3 - leader - behind];
     let deadline = Instant::now() + PATIENCE;
@@ -88,8 +86,7 @@ async fn a_snapshot_is_counted_at_either_end() {
         assert!(Instant::now() < deadline, "no snapshot is made");
         client.put("more", "v").await;
     }
-    cluster.restart(behind).await;
-    cluster.server(behind).ready().await;
+    cluster.restart_ready(behind).await;
     let received = "etcd_network_snapshot_receive_success";
     until_metric(&cluster, behind, received, &[], |count| count >= 1.0).await;
     let page = Exposition::of(&cluster, behind).await;

@@ -29,54 +29,32 @@ fn joined(pieces: Vec<RangeResponse>) -> RangeResponse {
     whole
 }
 
-async fn filled(cluster: &Cluster) -> Client {
-    let mut client = cluster.client(0);
-    for n in 0..300 {
-        client.put(&format!("k{n:03}"), "value").await;
-    }
-    client
+/// A range of all keys that these tests write, after `change`.
+fn all_with(change: impl FnOnce(&mut RangeRequest)) -> RangeRequest {
+    let mut request = range("k", "l");
+    change(&mut request);
+    request
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pieces_are_what_range_answers() {
-    let cluster = Cluster::start(3).await;
-    let mut client = filled(&cluster).await;
+    let (_cluster, mut client) = Cluster::start_with_client(3).await;
+    for n in 0..300 {
+        client.put(&format!("k{n:03}"), "value").await;
+    }
     let requests = [
         range("\0", "\0"),
         range("k100", "k200"),
         range("k100", ""),
         range("none", ""),
-        RangeRequest {
-            limit: 25,
-            ..range("k", "l")
-        },
-        RangeRequest {
-            limit: 300,
-            ..range("k", "l")
-        },
-        RangeRequest {
-            keys_only: true,
-            serializable: true,
-            ..range("k", "l")
-        },
-        RangeRequest {
-            count_only: true,
-            ..range("k", "l")
-        },
-        RangeRequest {
-            revision: 50,
-            limit: 30,
-            ..range("k", "l")
-        },
+        all_with(|all| all.limit = 25),
+        all_with(|all| all.limit = 300),
+        all_with(|all| (all.keys_only, all.serializable) = (true, true)),
+        all_with(|all| all.count_only = true),
+        all_with(|all| (all.revision, all.limit) = (50, 30)),
         // Without an order, etcd ignores the target.
-        RangeRequest {
-            sort_target: SortTarget::Mod.into(),
-            ..range("k", "l")
-        },
-        RangeRequest {
-            sort_order: SortOrder::Ascend.into(),
-            ..range("k", "l")
-        },
+        all_with(|all| all.set_sort_target(SortTarget::Mod)),
+        all_with(|all| all.set_sort_order(SortOrder::Ascend)),
     ];
     for request in requests {
         let expected = client.range(request.clone()).await;
@@ -105,8 +83,7 @@ async fn a_piece_is_bounded_in_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_needs_the_whole_range_first_is_refused() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let sorted = |order: SortOrder, target: SortTarget| RangeRequest {
         sort_order: order.into(),
         sort_target: target.into(),
@@ -115,10 +92,7 @@ async fn what_needs_the_whole_range_first_is_refused() {
     let refused = [
         sorted(SortOrder::Descend, SortTarget::Key),
         sorted(SortOrder::Ascend, SortTarget::Mod),
-        RangeRequest {
-            min_mod_revision: 2,
-            ..range("k", "l")
-        },
+        all_with(|all| all.min_mod_revision = 2),
     ];
     for request in refused {
         let status = client.kv.range_stream(request).await.map(|_| ()).unwrap_err();

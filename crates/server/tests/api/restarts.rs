@@ -20,7 +20,7 @@ use crate::harness::{
 };
 use crate::hostile_http::{PREFACE, frame};
 use crate::http::{ask, get, request};
-use crate::users::{cheap, guard};
+use crate::users::{cheap, check_denied, guard, guarded_cluster};
 use crate::watch::Stream;
 
 /// Starts members with fixed client ports, whose logs reach far behind their snapshots.
@@ -211,8 +211,7 @@ async fn a_right_that_was_taken_never_comes_back() {
 }
 
 async fn take_and_give_a_right(rounds: usize) {
-    let mut cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (mut cluster, mut root) = guarded_cluster(1).await;
     for round in 0..rounds {
         let mut alice = cluster.user(0, "alice").await;
         match round % 2 {
@@ -226,7 +225,7 @@ async fn take_and_give_a_right(rounds: usize) {
         let answer = alice.kv.range(local("b")).await;
         match round % 2 {
             0 => drop(answer.expect("she was given the right")),
-            _ => check_error(answer, EtcdError::PermissionDenied),
+            _ => check_denied(answer),
         }
         let anonymous = cluster.client(0).kv.range(local("b")).await;
         check_error(anonymous, EtcdError::UserEmpty);
@@ -377,8 +376,7 @@ async fn a_slow_election_is_awaited() {
     cluster.client(0).put("a", "1").await;
     cluster.stop(0).await;
     let started = Instant::now();
-    cluster.restart(0).await;
-    cluster.server(0).ready().await;
+    cluster.restart_ready(0).await;
     // A pause of the machine can make the election take longer than the four timeouts for which it is awaited.
     assert!(cluster.server(0).has_leader() || started.elapsed() >= 4 * cluster.config(0).election_timeout);
 }
@@ -393,8 +391,7 @@ pub(crate) async fn left_behind(meanwhile: impl AsyncFnOnce(&Cluster, u64)) -> C
     meanwhile(&cluster, member_id).await;
     cluster.stop(0).await;
     cluster.stop(1).await;
-    cluster.restart(2).await;
-    cluster.server(2).ready().await;
+    cluster.restart_ready(2).await;
     assert!(!cluster.server(2).has_leader());
     cluster
 }

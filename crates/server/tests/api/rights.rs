@@ -7,9 +7,9 @@ use quorate_etcd_api::v3electionpb::*;
 use quorate_etcd_api::v3lockpb::*;
 
 use self::Needs::{Login, Nothing, Read, Root, Write};
-use crate::grpc::error_of;
-use crate::harness::{alarm, leased_put, op, put, range, txn_of};
-use crate::users::{cluster, guard};
+use crate::grpc::{error_of, methods};
+use crate::harness::{alarm, leased_put, put, put_op, range, range_op, txn_if, txn_of, txn_op};
+use crate::users::guarded_cluster;
 use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 
 /// The right that a request needs.
@@ -27,7 +27,7 @@ enum Needs {
     Root,
 }
 
-/// A method, a request, and the right that it needs.
+/// The name of a method, a request, and the right that it needs.
 type Row = (&'static str, Vec<u8>, Needs);
 
 /// A key that only root may read and write, and the lease to which it is attached.
@@ -47,142 +47,90 @@ fn requests() -> Vec<Row> {
 }
 
 fn keys() -> Vec<Row> {
-    let txn = |ops: Vec<request_op::Request>| txn_of(ops.into_iter().map(op).collect());
-    let get = || request_op::Request::RequestRange(range(SECRET, ""));
-    let set = || request_op::Request::RequestPut(put(SECRET, "1"));
-    let compare = TxnRequest {
-        compare: vec![Compare {
-            key: SECRET.into(),
-            ..Default::default()
-        }],
+    let txn = |op| txn_of(vec![op]).encode_to_vec();
+    let set = || put_op(SECRET, "1");
+    let compare = txn_if(Compare {
+        key: SECRET.into(),
         ..Default::default()
-    };
+    });
     let delete = DeleteRangeRequest {
         key: SECRET.into(),
         ..Default::default()
     };
     vec![
-        ("etcdserverpb.KV/Range", range(SECRET, "").encode_to_vec(), Read),
-        (
-            "etcdserverpb.KV/RangeStream",
-            range(SECRET, "").encode_to_vec(),
-            Read,
-        ),
-        ("etcdserverpb.KV/Txn", txn(vec![]).encode_to_vec(), Login),
-        ("etcdserverpb.KV/Txn", compare.encode_to_vec(), Read),
-        ("etcdserverpb.KV/Txn", txn(vec![get()]).encode_to_vec(), Read),
-        ("etcdserverpb.KV/Txn", txn(vec![set()]).encode_to_vec(), Write),
-        (
-            "etcdserverpb.KV/Txn",
-            txn(vec![request_op::Request::RequestTxn(txn(vec![set()]))]).encode_to_vec(),
-            Write,
-        ),
-        ("etcdserverpb.KV/Put", put(SECRET, "1").encode_to_vec(), Write),
-        ("etcdserverpb.KV/DeleteRange", delete.encode_to_vec(), Write),
-        ("etcdserverpb.KV/Compact", vec![], Root),
+        ("Range", range(SECRET, "").encode_to_vec(), Read),
+        ("RangeStream", range(SECRET, "").encode_to_vec(), Read),
+        ("Txn", txn_of(vec![]).encode_to_vec(), Login),
+        ("Txn", compare.encode_to_vec(), Read),
+        ("Txn", txn(range_op(SECRET, "")), Read),
+        ("Txn", txn(set()), Write),
+        ("Txn", txn(txn_op(txn_of(vec![set()]))), Write),
+        ("Put", put(SECRET, "1").encode_to_vec(), Write),
+        ("DeleteRange", delete.encode_to_vec(), Write),
+        ("Compact", vec![], Root),
     ]
 }
 
 fn leases() -> Vec<Row> {
+    let grant = LeaseGrantRequest { ttl: 600, id: 0 };
+    let revoke = |id| LeaseRevokeRequest { id }.encode_to_vec();
     let time_to_live = |id, keys| LeaseTimeToLiveRequest { id, keys }.encode_to_vec();
     vec![
-        (
-            "etcdserverpb.Lease/LeaseGrant",
-            LeaseGrantRequest { ttl: 600, id: 0 }.encode_to_vec(),
-            Login,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseTimeToLive",
-            time_to_live(LEASE, false),
-            Login,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseTimeToLive",
-            time_to_live(FREE_LEASE, true),
-            Login,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseTimeToLive",
-            time_to_live(LEASE, true),
-            Read,
-        ),
+        ("LeaseGrant", grant.encode_to_vec(), Login),
+        ("LeaseTimeToLive", time_to_live(LEASE, false), Login),
+        ("LeaseTimeToLive", time_to_live(FREE_LEASE, true), Login),
+        ("LeaseTimeToLive", time_to_live(LEASE, true), Read),
         // The caller needs the right to the keys of every lease.
-        ("etcdserverpb.Lease/LeaseLeases", vec![], Read),
-        (
-            "etcdserverpb.Lease/LeaseRevoke",
-            LeaseRevokeRequest { id: FREE_LEASE }.encode_to_vec(),
-            Login,
-        ),
-        (
-            "etcdserverpb.Lease/LeaseRevoke",
-            LeaseRevokeRequest { id: LEASE }.encode_to_vec(),
-            Write,
-        ),
+        ("LeaseLeases", vec![], Read),
+        ("LeaseRevoke", revoke(FREE_LEASE), Login),
+        ("LeaseRevoke", revoke(LEASE), Write),
     ]
 }
 
 fn members_and_maintenance() -> Vec<Row> {
     let alarm = |action| alarm(action, 0, AlarmType::Nospace).encode_to_vec();
     vec![
-        ("etcdserverpb.Cluster/MemberList", vec![], Login),
-        ("etcdserverpb.Cluster/MemberAdd", vec![], Root),
-        ("etcdserverpb.Cluster/MemberRemove", vec![], Root),
-        ("etcdserverpb.Cluster/MemberUpdate", vec![], Root),
-        ("etcdserverpb.Cluster/MemberPromote", vec![], Root),
-        ("etcdserverpb.Maintenance/Status", vec![], Login),
-        ("etcdserverpb.Maintenance/Alarm", alarm(AlarmAction::Get), Login),
-        (
-            "etcdserverpb.Maintenance/Alarm",
-            alarm(AlarmAction::Deactivate),
-            Root,
-        ),
-        (
-            "etcdserverpb.Maintenance/Alarm",
-            alarm(AlarmAction::Activate),
-            Root,
-        ),
-        ("etcdserverpb.Maintenance/Defragment", vec![], Root),
-        ("etcdserverpb.Maintenance/Hash", vec![], Root),
-        ("etcdserverpb.Maintenance/HashKV", vec![], Root),
-        ("etcdserverpb.Maintenance/Snapshot", vec![], Root),
-        ("etcdserverpb.Maintenance/MoveLeader", vec![], Root),
-        ("etcdserverpb.Maintenance/Downgrade", vec![], Root),
+        ("MemberList", vec![], Login),
+        ("MemberAdd", vec![], Root),
+        ("MemberRemove", vec![], Root),
+        ("MemberUpdate", vec![], Root),
+        ("MemberPromote", vec![], Root),
+        ("Status", vec![], Login),
+        ("Alarm", alarm(AlarmAction::Get), Login),
+        ("Alarm", alarm(AlarmAction::Deactivate), Root),
+        ("Alarm", alarm(AlarmAction::Activate), Root),
+        ("Defragment", vec![], Root),
+        ("Hash", vec![], Root),
+        ("HashKV", vec![], Root),
+        ("Snapshot", vec![], Root),
+        ("MoveLeader", vec![], Root),
+        ("Downgrade", vec![], Root),
     ]
 }
 
 fn users_and_roles() -> Vec<Row> {
-    let user = |name: &str| {
-        AuthUserGetRequest {
-            name: name.to_owned(),
-        }
-        .encode_to_vec()
-    };
-    let role = |role: &str| {
-        AuthRoleGetRequest {
-            role: role.to_owned(),
-        }
-        .encode_to_vec()
-    };
+    let user = |name: &str| AuthUserGetRequest { name: name.into() }.encode_to_vec();
+    let role = |role: &str| AuthRoleGetRequest { role: role.into() }.encode_to_vec();
     vec![
-        ("etcdserverpb.Auth/AuthStatus", vec![], Nothing),
-        ("etcdserverpb.Auth/AuthEnable", vec![], Root),
-        ("etcdserverpb.Auth/UserAdd", user("new"), Root),
+        ("AuthStatus", vec![], Nothing),
+        ("AuthEnable", vec![], Root),
+        ("UserAdd", user("new"), Root),
         // The caller's own user, and another one.
-        ("etcdserverpb.Auth/UserGet", user("bob"), Login),
-        ("etcdserverpb.Auth/UserGet", user("alice"), Root),
-        ("etcdserverpb.Auth/UserList", vec![], Root),
-        ("etcdserverpb.Auth/UserDelete", user("new"), Root),
-        ("etcdserverpb.Auth/UserChangePassword", user("bob"), Root),
-        ("etcdserverpb.Auth/UserGrantRole", user("bob"), Root),
-        ("etcdserverpb.Auth/UserRevokeRole", user("bob"), Root),
-        ("etcdserverpb.Auth/RoleAdd", role("new"), Root),
+        ("UserGet", user("bob"), Login),
+        ("UserGet", user("alice"), Root),
+        ("UserList", vec![], Root),
+        ("UserDelete", user("new"), Root),
+        ("UserChangePassword", user("bob"), Root),
+        ("UserGrantRole", user("bob"), Root),
+        ("UserRevokeRole", user("bob"), Root),
+        ("RoleAdd", role("new"), Root),
         // A role of the caller, and another one.
-        ("etcdserverpb.Auth/RoleGet", role("of-bob"), Login),
-        ("etcdserverpb.Auth/RoleGet", role("r"), Root),
-        ("etcdserverpb.Auth/RoleList", vec![], Root),
-        ("etcdserverpb.Auth/RoleDelete", role("new"), Root),
-        ("etcdserverpb.Auth/RoleGrantPermission", role("of-bob"), Root),
-        ("etcdserverpb.Auth/RoleRevokePermission", role("of-bob"), Root),
+        ("RoleGet", role("of-bob"), Login),
+        ("RoleGet", role("r"), Root),
+        ("RoleList", vec![], Root),
+        ("RoleDelete", role("new"), Root),
+        ("RoleGrantPermission", role("of-bob"), Root),
+        ("RoleRevokePermission", role("of-bob"), Root),
     ]
 }
 
@@ -208,21 +156,21 @@ fn locks_and_elections() -> Vec<Row> {
         ..Default::default()
     };
     vec![
-        ("v3lockpb.Lock/Lock", lock.encode_to_vec(), Write),
+        ("Lock", lock.encode_to_vec(), Write),
         (
-            "v3lockpb.Lock/Unlock",
+            "Unlock",
             UnlockRequest { key: SECRET.into() }.encode_to_vec(),
             Write,
         ),
-        ("v3electionpb.Election/Campaign", campaign.encode_to_vec(), Write),
-        ("v3electionpb.Election/Proclaim", proclaim.encode_to_vec(), Write),
+        ("Campaign", campaign.encode_to_vec(), Write),
+        ("Proclaim", proclaim.encode_to_vec(), Write),
         (
-            "v3electionpb.Election/Leader",
+            "Leader",
             LeaderRequest { name: SECRET.into() }.encode_to_vec(),
             Read,
         ),
         (
-            "v3electionpb.Election/Resign",
+            "Resign",
             ResignRequest { leader: leader() }.encode_to_vec(),
             Write,
         ),
@@ -231,29 +179,29 @@ fn locks_and_elections() -> Vec<Row> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_request_needs_what_etcd_asks_for() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     root.user_add("bob").await.unwrap();
     root.role_add("of-bob").await.unwrap();
     root.grant_role("bob", "of-bob").await.unwrap();
     let channel = cluster.client(0).channel;
-    for (path, message, needs) in requests() {
+    let methods = methods();
+    for (name, message, needs) in requests() {
         // Restores what the request of the previous row has revoked or deleted.
         for id in [LEASE, FREE_LEASE] {
-            let _exists = root.lease.lease_grant(LeaseGrantRequest { ttl: 600, id }).await;
+            let _exists = root.try_grant(600, id).await;
         }
         root.kv.put(leased_put(SECRET, "1", LEASE)).await.unwrap();
         let bob = cluster.user(0, "bob").await;
 
-        let path = format!("/{path}");
-        let answer = error_of(&channel, &path, None, &message).await;
+        let path = &methods.iter().find(|method| method.name == name).unwrap().path;
+        let answer = error_of(&channel, path, None, &message).await;
         let is_refused = answer == EtcdError::UserEmpty.message();
         assert_eq!(
             is_refused,
             needs != Nothing,
             "{path} {needs:?}, by nobody: {answer:?}"
         );
-        let answer = error_of(&channel, &path, bob.token(), &message).await;
+        let answer = error_of(&channel, path, bob.token(), &message).await;
         let is_refused = answer == EtcdError::PermissionDenied.message();
         let is_for_bob = [Nothing, Login].contains(&needs);
         assert_eq!(is_refused, !is_for_bob, "{path} {needs:?}, by bob: {answer:?}");
@@ -266,8 +214,7 @@ async fn each_request_needs_what_etcd_asks_for() {
 /// A list of leases reveals keys, so it needs the right to read the keys of all leases.
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_listed_to_whom_may_read_their_keys() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     for (key, is_listed) in [("a/1", true), (SECRET, false)] {
         let lease = root.grant(600, 0).await.id;

@@ -17,6 +17,16 @@ fn with_quota(config: &mut ServerConfig) {
     config.limits.quota_bytes = Some(QUOTA);
 }
 
+/// Starts three members, of which only this one has the small quota.
+async fn with_quota_of(name: &str) -> Cluster {
+    Cluster::start_with(3, |config| {
+        if config.name == name {
+            with_quota(config);
+        }
+    })
+    .await
+}
+
 /// Puts keys until one is refused, and returns the number of successful puts.
 async fn fill(client: &mut Client, prefix: &str) -> usize {
     let value = "x".repeat(20_000);
@@ -40,8 +50,7 @@ async fn wait_until_it_is_raised(client: &mut Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reported_size_leaves_out_the_deletions_of_the_compacted_revision() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let empty = client.status().await.db_size;
     for number in 0..20 {
         client.put(&format!("{number:01000}"), "").await;
@@ -54,12 +63,7 @@ async fn the_reported_size_leaves_out_the_deletions_of_the_compacted_revision() 
 
 #[tokio::test]
 async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room() {
-    let cluster = Cluster::start_with(3, |config| {
-        if config.name == "m1" {
-            with_quota(config);
-        }
-    })
-    .await;
+    let cluster = with_quota_of("m1").await;
     let mut client = cluster.client(0);
     client.grant(600, 7).await;
     let count = fill(&mut client, "a").await;
@@ -72,8 +76,7 @@ async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room(
     for member in 0..3 {
         let mut client = cluster.client(member);
         check_error(client.kv.put(put("b", "1")).await, EtcdError::NoSpace);
-        let grant = LeaseGrantRequest { ttl: 10, id: 0 };
-        check_error(client.lease.lease_grant(grant).await, EtcdError::NoSpace);
+        check_error(client.try_grant(10, 0).await, EtcdError::NoSpace);
         assert!(client.get("a0").await.is_some());
     }
     assert_eq!(client.keep_alive(&[7]).await.remove(0).unwrap().ttl, 600);
@@ -93,16 +96,14 @@ async fn a_quota_that_is_used_up_ends_growth_on_all_members_until_there_is_room(
 
 #[tokio::test]
 async fn a_member_that_holds_more_than_its_quota_starts_and_can_be_emptied() {
-    let mut cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::start_with_client(1).await;
     let value = "x".repeat(20_000);
     for key in 0..100 {
         client.put(&format!("a{key:02}"), &value).await;
     }
     cluster.stop(0).await;
     cluster.change(0, with_quota);
-    cluster.restart(0).await;
-    cluster.server(0).ready().await;
+    cluster.restart_ready(0).await;
     let mut client = cluster.client(0);
     assert_eq!(client.get("a99").await.unwrap().value.len(), 20_000);
     check_error(client.kv.put(put("b", "1")).await, EtcdError::NoSpace);
@@ -168,12 +169,7 @@ async fn a_member_that_was_left_behind_lifts_its_alarm() {
 
 /// A cluster of three whose third member has no room, and a client of the first.
 async fn one_without_room() -> (Cluster, Client) {
-    let cluster = Cluster::start_with(3, |config| {
-        if config.name == "m3" {
-            with_quota(config);
-        }
-    })
-    .await;
+    let cluster = with_quota_of("m3").await;
     fill(&mut cluster.client(2), "a").await;
     let mut client = cluster.client(0);
     wait_until_it_is_raised(&mut client).await;

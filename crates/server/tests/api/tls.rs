@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::*;
 use crate::http::{ask, request};
-use crate::users::{cheap, password};
+use crate::users::{cheap, check_denied, password};
 use crate::watch::Stream;
 
 /// A certificate authority for clients and one for peers, with the directory of their certificates.
@@ -125,9 +125,9 @@ fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
 }
 
 /// Tries a put. If it fails, returns the errors from the outermost to the innermost.
-async fn put_over(channel: Channel, key: &str) -> Result<(), String> {
+async fn put_over(channel: Channel) -> Result<(), String> {
     let mut client = Client::new(channel);
-    let outcome = client.kv.put(put(key, "1")).await;
+    let outcome = client.kv.put(put("key", "1")).await;
     outcome.map(drop).map_err(|status| {
         let mut text = status.to_string();
         let mut source = std::error::Error::source(&status);
@@ -149,9 +149,7 @@ async fn members_and_clients_by_tls_with_authorities_of_their_own() {
     .await;
     for member in 0..3 {
         let connector = world.connector(Some(&Leaf::named("alice")));
-        put_over(channel(&cluster, member, connector), "key")
-            .await
-            .unwrap();
+        put_over(channel(&cluster, member, connector)).await.unwrap();
     }
     let members = world.client(&cluster, Leaf::named("alice")).members().await;
     for member in &members {
@@ -164,7 +162,7 @@ async fn members_and_clients_by_tls_with_authorities_of_their_own() {
     }
     // A certificate for peers is not valid for clients.
     let pair = world.peers.issue(world.path(), "intruder", &Leaf::named("alice"));
-    let error = put_over(channel(&cluster, 0, world.connector_with(Some(pair))), "key").await;
+    let error = put_over(channel(&cluster, 0, world.connector_with(Some(pair)))).await;
     assert!(error.is_err());
 }
 
@@ -180,13 +178,13 @@ async fn a_client_without_a_good_certificate_is_refused() {
         ("another authority's", world.connector_with(Some(strange))),
     ];
     for (what, connector) in cases {
-        let refused = put_over(channel(&cluster, 0, connector), "key").await;
+        let refused = put_over(channel(&cluster, 0, connector)).await;
         assert!(refused.is_err(), "{what}");
     }
     let plain = cluster.client(0).channel;
-    assert!(put_over(plain, "key").await.is_err(), "plain text");
+    assert!(put_over(plain).await.is_err(), "plain text");
     let good = world.connector(Some(&Leaf::named("root")));
-    put_over(channel(&cluster, 0, good), "key").await.unwrap();
+    put_over(channel(&cluster, 0, good)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,7 +199,7 @@ async fn whoever_stalls_is_cut_and_harms_nobody() {
         stalled.push(stream);
     }
     let good = world.connector(Some(&Leaf::named("alice")));
-    put_over(channel(&cluster, 0, good), "key").await.unwrap();
+    put_over(channel(&cluster, 0, good)).await.unwrap();
     let deadline = Instant::now() + PATIENCE;
     for mut stream in stalled {
         let mut rest = Vec::new();
@@ -215,7 +213,7 @@ async fn new_certificates_count_while_it_runs() {
     let world = World::new();
     let cluster = Cluster::start_with(1, |config| world.secure_clients(config)).await;
     let old = channel(&cluster, 0, world.connector(Some(&Leaf::named("alice"))));
-    put_over(old.clone(), "key").await.unwrap();
+    put_over(old.clone()).await.unwrap();
 
     // From here on, both directions use certificates of another authority.
     let next = Authority::new("next");
@@ -224,12 +222,12 @@ async fn new_certificates_count_while_it_runs() {
     let pair = next.issue(world.path(), "client", &Leaf::named("alice"));
     retry(async || {
         let connector = Connector::open(Some(pair.clone()), &Trust::CertifiedBy(ca.clone()), &[b"h2"]);
-        put_over(channel(&cluster, 0, connector.unwrap()), "key").await
+        put_over(channel(&cluster, 0, connector.unwrap())).await
     })
     .await;
     let late = world.connector(Some(&Leaf::named("alice")));
-    assert!(put_over(channel(&cluster, 0, late), "key").await.is_err());
-    put_over(old, "key")
+    assert!(put_over(channel(&cluster, 0, late)).await.is_err());
+    put_over(old)
         .await
         .expect("a connection outlives what it began with");
 }
@@ -246,9 +244,9 @@ async fn a_self_signed_certificate_is_made_for_those_who_want_no_files() {
     .await;
     let made = cluster.config(0).data_dir.join("tls/client-cert.pem");
     let connector = Connector::open(None, &Trust::CertifiedBy(made), &[b"h2"]).unwrap();
-    put_over(channel(&cluster, 0, connector), "key").await.unwrap();
+    put_over(channel(&cluster, 0, connector)).await.unwrap();
     let strict = world.connector(None);
-    assert!(put_over(channel(&cluster, 0, strict), "key").await.is_err());
+    assert!(put_over(channel(&cluster, 0, strict)).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -322,17 +320,14 @@ async fn the_name_in_a_certificate_is_the_user_of_who_shows_no_token() {
 
     let mut alices = world.client(&cluster, Leaf::named("alice"));
     alices.put("a/1", "1").await;
-    check_error(alices.kv.put(put("x", "1")).await, EtcdError::PermissionDenied);
-    check_error(
-        alices.auth.user_list(AuthUserListRequest {}).await,
-        EtcdError::PermissionDenied,
-    );
+    check_denied(alices.kv.put(put("x", "1")).await);
+    check_denied(alices.auth.user_list(AuthUserListRequest {}).await);
     // Changes of users and roles require no new login.
     root.permit("r", Type::Readwrite, "x", "").await.unwrap();
     alices.put("x", "1").await;
 
     let mut mallory = world.client(&cluster, Leaf::named("mallory"));
-    check_error(mallory.try_put("a/1").await, EtcdError::PermissionDenied);
+    check_denied(mallory.try_put("a/1").await);
     for leaf in [Leaf::default(), Leaf::named("alice").and_named("root")] {
         let mut nobody = world.client(&cluster, leaf);
         check_error(nobody.try_put("a/1").await, EtcdError::UserEmpty);
@@ -346,7 +341,7 @@ async fn a_token_goes_before_a_certificate() {
     let mut alice = root.clone();
     alice.log_in("alice", &password("alice")).await.unwrap();
     root.put("x", "1").await;
-    check_error(alice.try_put("x").await, EtcdError::PermissionDenied);
+    check_denied(alice.try_put("x").await);
     alice.put("a/1", "1").await;
     let stale = root.showing(Some("no-token")).try_put("a/1").await;
     check_error(stale, EtcdError::InvalidAuthToken);
@@ -457,10 +452,10 @@ async fn one_port_serves_with_and_without_tls() {
     .await;
     cluster.client(0).put("plain", "1").await;
     let secured = channel(&cluster, 0, world.connector(Some(&Leaf::named("alice"))));
-    put_over(secured, "secured").await.unwrap();
+    put_over(secured).await.unwrap();
     let nobody = channel(&cluster, 0, world.connector(None));
     assert!(
-        put_over(nobody, "anonymous").await.is_err(),
+        put_over(nobody).await.is_err(),
         "TLS still asks for a certificate"
     );
 
@@ -470,5 +465,5 @@ async fn one_port_serves_with_and_without_tls() {
     };
     let endpoint = Endpoint::from_static("http://localhost");
     let by_socket = endpoint.connect_with_connector_lazy(tower::service_fn(connect));
-    put_over(by_socket, "socket").await.unwrap();
+    put_over(by_socket).await.unwrap();
 }

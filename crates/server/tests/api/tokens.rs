@@ -8,15 +8,19 @@ use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::TokenKind;
 
-use crate::harness::{Client, Cluster, PATIENCE, Scratch, check_error, watch};
+use crate::harness::{Client, PATIENCE, Scratch, check_error, watch};
 use crate::offline::files;
-use crate::users::{cheap, cluster, guard, password};
+use crate::users::{check_denied, guarded_cluster, guarded_cluster_with, password};
 use crate::watch::Stream;
+
+/// Checks that a put which alice may make is refused because of the client's token.
+async fn check_invalid_token(client: &mut Client) {
+    check_error(client.try_put("a/1").await, EtcdError::InvalidAuthToken);
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_cannot_show_a_password_gets_no_token() {
-    let cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(1).await;
     let mut user = cluster.client(0);
     for (name, password) in [("alice", "wrong"), ("alice", ""), ("mallory", "x"), ("", "x")] {
         check_error(user.log_in(name, password).await, EtcdError::AuthFailed);
@@ -33,11 +37,7 @@ async fn who_cannot_show_a_password_gets_no_token() {
     check_error(user.log_in("empty", "").await, EtcdError::AuthFailed);
     root.user_add("bob").await.unwrap();
     user.log_in("bob", &password("bob")).await.unwrap();
-    let change = AuthUserChangePasswordRequest {
-        name: "bob".to_owned(),
-        ..Default::default()
-    };
-    root.auth.user_change_password(change).await.unwrap();
+    root.change_password("bob", "").await;
     for password in ["", &password("bob")] {
         check_error(user.log_in("bob", password).await, EtcdError::AuthFailed);
     }
@@ -52,15 +52,14 @@ async fn who_cannot_show_a_password_gets_no_token() {
             .authenticate(again)
             .await
             .expect("whoever logs in needs no token");
-        check_error(user.try_put("a/1").await, EtcdError::InvalidAuthToken);
+        check_invalid_token(&mut user).await;
     }
 }
 
 /// A new token is valid on every member at once, and on a restarted one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_good_at_every_member() {
-    let mut cluster = cluster(3).await;
-    guard(&cluster).await;
+    let (mut cluster, _) = guarded_cluster(3).await;
     for member in 0..3 {
         let alice = cluster.user(member, "alice").await;
         for other in 0..3 {
@@ -73,15 +72,14 @@ async fn a_token_is_good_at_every_member() {
     cluster.restart(member).await;
     let mut alice = alice.moved_to(&cluster, member);
     alice.put_again_and_again("a/1", "value").await;
-    check_error(alice.try_put("b").await, EtcdError::PermissionDenied);
+    check_denied(alice.try_put("b").await);
     check_error(cluster.client(member).try_put("a/1").await, EtcdError::UserEmpty);
 }
 
 /// Users change on one member while clients call the others, which apply the change a little later.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_good_while_other_users_change() {
-    let cluster = cluster(3).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(3).await;
     root.role_add("other").await.unwrap();
     let mut alice = cluster.user(0, "alice").await;
     alice.try_put("a/1").await.unwrap();
@@ -98,7 +96,7 @@ async fn a_token_is_good_while_other_users_change() {
             for alice in &mut members {
                 alice.try_put("a/1").await.unwrap();
                 assert_eq!(alice.count("a/1", "").await.unwrap(), 1);
-                check_error(alice.count("b", "").await, EtcdError::PermissionDenied);
+                check_denied(alice.count("b", "").await);
                 alice.keep_alive(&[404]).await.remove(0).unwrap();
                 Stream::open(alice).await.create(watch("a/1", "")).await;
             }
@@ -114,19 +112,15 @@ async fn a_token_is_good_while_other_users_change() {
 /// like one without.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_looked_at_as_soon_as_authentication_is_on() {
-    let cluster = cluster(3).await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster(3).await;
     let mut nobody = cluster.client(0);
     let forger = cluster.client(0).showing(Some(&"0".repeat(64)));
     let turns = async {
         for _ in 0..20 {
             root.auth.auth_disable(AuthDisableRequest {}).await.unwrap();
-            nobody.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+            nobody.enable_auth().await.unwrap();
             for member in [1, 2] {
-                check_error(
-                    forger.moved_to(&cluster, member).try_put("a/1").await,
-                    EtcdError::InvalidAuthToken,
-                );
+                check_invalid_token(&mut forger.moved_to(&cluster, member)).await;
             }
             root.log_in("root", &password("root")).await.unwrap();
         }
@@ -153,26 +147,16 @@ const CHANGES: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_runs_out_and_is_taken_back() {
-    let cluster = Cluster::start_with(1, |config| {
-        cheap(config);
-        config.auth.simple_ttl = Duration::from_secs(4);
-    })
-    .await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster_with(1, |auth| auth.simple_ttl = Duration::from_secs(4)).await;
     let mut alice = cluster.user(0, "alice").await;
     use_for_longer_than(&mut alice, cluster.config(0).auth.simple_ttl).await;
     tokio::time::sleep(Duration::from_millis(4500)).await;
-    check_error(alice.try_put("a/1").await, EtcdError::InvalidAuthToken);
+    check_invalid_token(&mut alice).await;
 
     alice.log_in("alice", &password("alice")).await.unwrap();
     root.log_in("root", &password("root")).await.unwrap();
-    let change = AuthUserChangePasswordRequest {
-        name: "alice".to_owned(),
-        password: "new".to_owned(),
-        ..Default::default()
-    };
-    root.auth.user_change_password(change).await.unwrap();
-    check_error(alice.try_put("a/1").await, EtcdError::InvalidAuthToken);
+    root.change_password("alice", "new").await;
+    check_invalid_token(&mut alice).await;
     check_error(
         alice.log_in("alice", &password("alice")).await,
         EtcdError::AuthFailed,
@@ -209,8 +193,7 @@ async fn use_for_longer_than(alice: &mut Client, ttl: Duration) {
 /// Clients log in again when they see this form, and some give up for good when the stream ends instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
+    let (cluster, _) = guarded_cluster(1).await;
     let invalid = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     let empty = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
     for (token, reason) in [
@@ -229,8 +212,7 @@ async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_right_logins_on_one_connection_all_succeed() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
+    let (cluster, _) = guarded_cluster(1).await;
     let connection = cluster.client(0).auth;
     let logins = (0..300).map(async |_| {
         let (name, password) = ("alice".to_owned(), password("alice"));
@@ -242,20 +224,12 @@ async fn many_right_logins_on_one_connection_all_succeed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_revives_no_token() {
-    let mut cluster = Cluster::start_with(1, |config| {
-        cheap(config);
-        config.auth.simple_ttl = Duration::from_secs(2);
-    })
-    .await;
-    guard(&cluster).await;
+    let (mut cluster, _) = guarded_cluster_with(1, |auth| auth.simple_ttl = Duration::from_secs(2)).await;
     let alice = cluster.user(0, "alice").await;
     cluster.stop(0).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.restart(0).await;
-    check_error(
-        alice.moved_to(&cluster, 0).try_put("a/1").await,
-        EtcdError::InvalidAuthToken,
-    );
+    check_invalid_token(&mut alice.moved_to(&cluster, 0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,12 +239,7 @@ async fn signed_tokens_are_void_when_users_change() {
     std::fs::write(&secret, [7; 64]).unwrap();
     let kind = format!("jwt,sign-method=HS256,priv-key={},ttl=1h", secret.display());
     let kind: TokenKind = kind.parse().unwrap();
-    let cluster = Cluster::start_with(3, |config| {
-        cheap(config);
-        config.auth.tokens = kind.clone();
-    })
-    .await;
-    let mut root = guard(&cluster).await;
+    let (cluster, mut root) = guarded_cluster_with(3, |auth| auth.tokens = kind.clone()).await;
     let mut alice = cluster.user(1, "alice").await;
     for member in 0..3 {
         alice.moved_to(&cluster, member).try_put("a/1").await.unwrap();
@@ -291,17 +260,13 @@ async fn signed_tokens_are_void_when_users_change() {
         String::from("."),
     ];
     for forged in forged {
-        check_error(
-            alice.showing(Some(&forged)).try_put("a/1").await,
-            EtcdError::InvalidAuthToken,
-        );
+        check_invalid_token(&mut alice.showing(Some(&forged))).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_guesses_passwords_must_wait_and_locks_out_nobody() {
-    let cluster = cluster(1).await;
-    guard(&cluster).await;
+    let (cluster, _) = guarded_cluster(1).await;
     // Repeating the same old password counts as one guess.
     let mut guesser = cluster.client(0);
     let started = Instant::now();
@@ -346,8 +311,7 @@ fn is_on_disk(directory: &std::path::Path, bytes: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_password_and_no_token_is_on_the_disk() {
-    let mut cluster = cluster(1).await;
-    let mut root = guard(&cluster).await;
+    let (mut cluster, mut root) = guarded_cluster(1).await;
     root.put_value("a/key", "the value").await.unwrap();
     cluster.stop(0).await;
     let directory = &cluster.config(0).data_dir;

@@ -6,7 +6,10 @@ use quorate_etcd_api::etcdserverpb::request_op::Request as Op;
 use quorate_etcd_api::etcdserverpb::response_op::Response as Answer;
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, leased_put, op, put_op, range, range_at, text, txn_of};
+use crate::harness::{
+    Cluster, check_error, delete, leased_put, op, put_op, range, range_at, range_op, text, txn_if, txn_of,
+    txn_op,
+};
 
 /// A comparison of the target that `union` has a value for.
 fn compare(key: &str, result: CompareResult, union: TargetUnion) -> Compare {
@@ -32,16 +35,11 @@ fn missing(key: &str) -> Compare {
 
 #[tokio::test]
 async fn a_transaction_takes_one_branch_and_one_revision() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let txn = TxnRequest {
         compare: vec![missing("a")],
-        success: vec![
-            put_op("a", "1"),
-            op(Op::RequestRange(range("a", ""))),
-            put_op("b", "1"),
-        ],
-        failure: vec![op(Op::RequestRange(range("a", "")))],
+        success: vec![put_op("a", "1"), range_op("a", ""), put_op("b", "1")],
+        failure: vec![range_op("a", "")],
     };
     let response = client.txn(txn.clone()).await;
     assert!(response.succeeded);
@@ -71,8 +69,7 @@ async fn a_transaction_takes_one_branch_and_one_revision() {
 
 #[tokio::test]
 async fn every_target_compares() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let revision = client.put("a", "m").await;
     let holds = [
         compare("a", CompareResult::Equal, TargetUnion::Version(1)),
@@ -82,31 +79,22 @@ async fn every_target_compares() {
         compare("a", CompareResult::NotEqual, TargetUnion::Lease(1)),
     ];
     for compare in holds {
-        let txn = TxnRequest {
-            compare: vec![compare.clone()],
-            ..Default::default()
-        };
-        let response = client.txn(txn).await;
+        let response = client.txn(txn_if(compare.clone())).await;
         assert!(response.succeeded, "{compare:?}");
     }
     let never = compare("none", CompareResult::NotEqual, TargetUnion::Value("x".into()));
-    let txn = TxnRequest {
-        compare: vec![never],
-        ..Default::default()
-    };
-    assert!(!client.txn(txn).await.succeeded);
+    assert!(!client.txn(txn_if(never)).await.succeeded);
 }
 
 #[tokio::test]
 async fn transactions_nest() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let inner = TxnRequest {
         compare: vec![missing("a")],
         success: vec![put_op("b", "inner")],
         ..Default::default()
     };
-    let txn = txn_of(vec![put_op("a", "outer"), op(Op::RequestTxn(inner))]);
+    let txn = txn_of(vec![put_op("a", "outer"), txn_op(inner)]);
     let response = client.txn(txn).await;
     let Some(Answer::ResponseTxn(inner)) = &response.responses[1].response else {
         panic!("the second answer is no transaction: {response:?}");
@@ -118,36 +106,27 @@ async fn transactions_nest() {
 
 #[tokio::test]
 async fn bad_transactions_get_etcds_errors_and_change_nothing() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
 
     let many = (0..129).map(|n| put_op(&format!("k{n}"), "")).collect();
-    check_error(client.kv.txn(txn_of(many)).await, EtcdError::TooManyOps);
-    let twice = vec![put_op("a", "1"), put_op("a", "2")];
-    check_error(client.kv.txn(txn_of(twice)).await, EtcdError::DuplicateKey);
-    let overlap = vec![
-        put_op("b", "1"),
-        op(Op::RequestDeleteRange(DeleteRangeRequest {
-            key: "a".into(),
-            range_end: "c".into(),
-            prev_kv: false,
-        })),
-    ];
-    check_error(client.kv.txn(txn_of(overlap)).await, EtcdError::DuplicateKey);
-    check_error(
-        client.kv.txn(txn_of(vec![put_op("", "1")])).await,
-        EtcdError::EmptyKey,
-    );
-    check_error(
-        client.kv.txn(txn_of(vec![RequestOp::default()])).await,
-        EtcdError::KeyNotFound,
-    );
-    let leased = leased_put("z", "1", 404);
-    let half_bad = vec![put_op("a", "1"), op(Op::RequestPut(leased))];
-    check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::LeaseNotFound);
-    let future = range_at("a", 99);
-    let half_bad = vec![put_op("a", "1"), op(Op::RequestRange(future))];
-    check_error(client.kv.txn(txn_of(half_bad)).await, EtcdError::FutureRev);
+    let put_a = || put_op("a", "1");
+    let around_b = op(Op::RequestDeleteRange(DeleteRangeRequest {
+        prev_kv: false,
+        ..delete("a", "c")
+    }));
+    let leased = op(Op::RequestPut(leased_put("z", "1", 404)));
+    let future = op(Op::RequestRange(range_at("a", 99)));
+    for (operations, error) in [
+        (many, EtcdError::TooManyOps),
+        (vec![put_a(), put_op("a", "2")], EtcdError::DuplicateKey),
+        (vec![put_op("b", "1"), around_b], EtcdError::DuplicateKey),
+        (vec![put_op("", "1")], EtcdError::EmptyKey),
+        (vec![RequestOp::default()], EtcdError::KeyNotFound),
+        (vec![put_a(), leased], EtcdError::LeaseNotFound),
+        (vec![put_a(), future], EtcdError::FutureRev),
+    ] {
+        check_error(client.kv.txn(txn_of(operations)).await, error);
+    }
     assert_eq!(client.range(range("\0", "\0")).await.count, 0);
     let fitting = (0..128).map(|n| put_op(&format!("k{n}"), "")).collect();
     client.kv.txn(txn_of(fitting)).await.unwrap();
@@ -161,7 +140,7 @@ async fn a_transaction_that_only_reads_spends_no_revision() {
     let txn = TxnRequest {
         compare: vec![missing("a")],
         success: vec![],
-        failure: vec![op(Op::RequestRange(range("a", "")))],
+        failure: vec![range_op("a", "")],
     };
     let response = client.txn(txn).await;
     assert!(!response.succeeded);

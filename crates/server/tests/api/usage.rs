@@ -1,12 +1,11 @@
 //! The reports on a member's use and past. tests/browser/incidents.mjs stages the incidents that they are for.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_etcd_api::etcdserverpb::SnapshotRequest;
 use serde_json::{Value, json};
 
 use crate::dashboard::call;
 use crate::harness::{Cluster, until};
-use crate::users::{cluster, guard};
+use crate::users::{cluster, guard, guarded_cluster};
 
 /// Asks for a report until it is as wanted, because a call counts only once its response has left.
 async fn report_when(cluster: &Cluster, token: Option<&str>, name: &str, is_so: fn(&Value) -> bool) -> Value {
@@ -21,8 +20,7 @@ fn find<'a>(list: &'a Value, path: &str, wanted: &str) -> Option<&'a Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_and_failures_are_named_to_root_only() {
-    let cluster = cluster(1).await;
-    let root = guard(&cluster).await;
+    let (cluster, root) = guarded_cluster(1).await;
     let mut alice = cluster.user(0, "alice").await;
     for key in ["a/x/1", "a/x/2", "a/x/3"] {
         alice.put_value(key, "confidential").await.unwrap();
@@ -71,8 +69,7 @@ async fn the_history_survives_a_restart_and_hides_clients_from_users() {
         call(&cluster, None, "top", &json!({})).await.1["lastBackup"],
         Value::Null
     );
-    let backup = cluster.client(0).maintenance.snapshot(SnapshotRequest {}).await;
-    let mut parts = backup.unwrap().into_inner();
+    let mut parts = cluster.client(0).backup().await.unwrap();
     while parts.message().await.unwrap().is_some() {}
     guard(&cluster).await;
     cluster.stop(0).await;

@@ -1,12 +1,13 @@
 //! Clients that log in as users, and clusters that require authentication.
 
+use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::authpb::{Permission, permission::Type};
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_server::{BcryptCost, ServerConfig};
+use quorate_server::{AuthConfig, BcryptCost, ServerConfig};
 use tonic::Status;
 
-use crate::harness::{Client, Cluster, put, range};
+use crate::harness::{Client, Cluster, check_error, put, range};
 
 /// Settings under which passwords are hashed quickly.
 pub(crate) fn cheap(config: &mut ServerConfig) {
@@ -15,6 +16,27 @@ pub(crate) fn cheap(config: &mut ServerConfig) {
 
 pub(crate) async fn cluster(size: usize) -> Cluster {
     Cluster::start_with(size, cheap).await
+}
+
+/// Starts a cluster that requires authentication, as after [`guard`], and returns it with a client of root.
+pub(crate) async fn guarded_cluster(size: usize) -> (Cluster, Client) {
+    guarded_cluster_with(size, |_| {}).await
+}
+
+/// Like [`guarded_cluster`], with other settings for tokens.
+pub(crate) async fn guarded_cluster_with(size: usize, change: impl Fn(&mut AuthConfig)) -> (Cluster, Client) {
+    let cluster = Cluster::start_with(size, |config| {
+        cheap(config);
+        change(&mut config.auth);
+    })
+    .await;
+    let root = guard(&cluster).await;
+    (cluster, root)
+}
+
+#[track_caller]
+pub(crate) fn check_denied<T>(result: Result<T, Status>) {
+    check_error(result, EtcdError::PermissionDenied);
 }
 
 impl Cluster {
@@ -69,7 +91,20 @@ impl Client {
         self.role_add("r").await.unwrap();
         self.permit("r", Type::Readwrite, "a/", "a0").await.unwrap();
         self.grant_role("alice", "r").await.unwrap();
-        self.auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+        self.enable_auth().await.unwrap();
+    }
+
+    pub(crate) async fn enable_auth(&mut self) -> Result<(), Status> {
+        self.auth.auth_enable(AuthEnableRequest {}).await.map(drop)
+    }
+
+    pub(crate) async fn change_password(&mut self, name: &str, password: &str) {
+        let request = AuthUserChangePasswordRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+            ..Default::default()
+        };
+        self.auth.user_change_password(request).await.unwrap();
     }
 
     pub(crate) async fn user_add(&mut self, name: &str) -> Result<(), Status> {

@@ -50,6 +50,12 @@ impl Stream {
             .unwrap()
     }
 
+    /// The keys of the events in the next response.
+    pub(crate) async fn next_keys(&mut self) -> Vec<String> {
+        let events = self.next().await.events.into_iter();
+        events.map(|event| text(&event.kv.unwrap().key)).collect()
+    }
+
     /// Asks for all these watchers at once, and reads no response.
     pub(crate) fn ask_for_all(&self, requests: impl IntoIterator<Item = WatchCreateRequest>) {
         for request in requests {
@@ -107,16 +113,14 @@ impl Stream {
 
 /// A cluster of one member, a client of it, and a stream of that client.
 async fn start_with_stream() -> (Cluster, Client, Stream) {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
     let stream = Stream::open(&mut client).await;
     (cluster, client, stream)
 }
 
 #[tokio::test]
 async fn a_watcher_sees_what_comes_after_it() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     client.put("a", "before").await;
     let mut stream = Stream::open(&mut client).await;
     assert_eq!(stream.create(watch("a", "")).await, 0);
@@ -215,19 +219,12 @@ async fn a_transaction_arrives_whole() {
 
     let txn = txn_of(vec![put_op("b", "1"), put_op("a", "1")]);
     client.kv.txn(txn).await.unwrap();
-    let response = stream.next().await;
-    let order: Vec<String> = response
-        .events
-        .iter()
-        .map(|event| text(&event.kv.as_ref().unwrap().key))
-        .collect();
-    assert_eq!(order, ["b", "a"]);
+    assert_eq!(stream.next_keys().await, ["b", "a"]);
 }
 
 #[tokio::test]
 async fn a_watcher_of_compacted_history_is_canceled_with_the_revision() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for value in ["1", "2", "3"] {
         client.put("a", value).await;
     }
@@ -329,8 +326,7 @@ async fn every_member_tells_the_same_story() {
 
 #[tokio::test]
 async fn a_stream_ends_when_its_server_does() {
-    let mut cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::start_with_client(1).await;
     let mut streams = Vec::new();
     for _ in 0..20 {
         let mut stream = Stream::requiring_leader(&mut client).await;
@@ -351,8 +347,7 @@ async fn a_stream_ends_when_its_server_does() {
 
 #[tokio::test]
 async fn a_stream_that_requires_a_leader_ends_without_one_and_another_does_not() {
-    let mut cluster = Cluster::start(3).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::start_with_client(3).await;
     let mut patient = Stream::open(&mut client).await;
     patient.create(watch("a", "")).await;
     let mut strict = Stream::requiring_leader(&mut client).await;

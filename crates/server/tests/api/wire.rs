@@ -3,10 +3,9 @@
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tonic::Request;
 use tonic::codec::CompressionEncoding::Gzip;
 
-use crate::harness::{Cluster, PATIENCE, put, range};
+use crate::harness::{Cluster, PATIENCE, put, range, with_metadata};
 use crate::hostile_http::{PREFACE, frame};
 
 #[tokio::test]
@@ -35,8 +34,7 @@ async fn a_compressed_request_is_answered_compressed() {
 /// A small compressed message can exceed the size limit when it is decompressed.
 #[tokio::test]
 async fn what_is_compressed_has_the_same_bound() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     let mut compressing = KvClient::new(client.channel.clone()).send_compressed(Gzip);
     let status = compressing
         .put(put("a", &"x".repeat(32 << 20)))
@@ -48,12 +46,9 @@ async fn what_is_compressed_has_the_same_bound() {
 
 #[tokio::test]
 async fn metadata_may_be_long() {
-    let cluster = Cluster::start(1).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::start_with_client(1).await;
     for length in [20_000, 200_000] {
-        let mut request = Request::new(range("a", ""));
-        let value = "x".repeat(length).parse().unwrap();
-        request.metadata_mut().insert("x-long", value);
+        let request = with_metadata(range("a", ""), "x-long", &"x".repeat(length));
         client.kv.range(request).await.unwrap();
     }
 }
