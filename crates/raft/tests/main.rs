@@ -5,6 +5,8 @@
 mod chaos;
 mod cluster;
 mod hostile;
+#[path = "../../wal/tests/common/numbers.rs"]
+mod numbers;
 mod partial;
 mod script;
 mod traces;

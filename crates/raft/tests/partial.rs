@@ -5,24 +5,12 @@
 //! no time, so the tests count ticks and terms.
 
 use crate::cluster::{Cluster, Options};
+use crate::numbers::Numbers;
 use quorate_raft::status::RoleKind;
-use quorate_raft::{Input, Limits, MemberInfo, NodeId, Outcome, Precondition, Priority, Target, Term};
+use quorate_raft::{Limits, MemberInfo, NodeId, Outcome, Precondition, Priority, Target, Term};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
-
-/// Random numbers from a seed (SplitMix64).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}
 
 fn cluster(voters: u64, seed: u64, limits: Limits) -> Cluster {
     let mut cluster = Cluster::new(Options {
@@ -34,16 +22,6 @@ fn cluster(voters: u64, seed: u64, limits: Limits) -> Cluster {
     });
     cluster.be_silent();
     cluster
-}
-
-/// Sends `ticks` ticks to all nodes.
-fn pass(cluster: &mut Cluster, ticks: u32) {
-    for _ in 0..ticks {
-        for id in cluster.running() {
-            cluster.step(id, Input::Tick);
-        }
-        cluster.stabilize();
-    }
 }
 
 fn leaders(cluster: &Cluster) -> Vec<NodeId> {
@@ -59,22 +37,17 @@ fn term(cluster: &Cluster) -> Term {
 /// Makes `id` the leader, with everybody up to date.
 fn elect(cluster: &mut Cluster, id: NodeId) {
     for _ in 0..50 {
-        pass(cluster, 5);
+        cluster.idle(5);
         let Some(leader) = leaders(cluster).first().copied() else {
             continue;
         };
         if leader == id {
-            return pass(cluster, 5);
+            return cluster.idle(5);
         }
         cluster.transfer(leader, quorate_raft::Transferee::Node(id));
         cluster.stabilize();
     }
     panic!("{id} is never elected");
-}
-
-fn cut_both(cluster: &mut Cluster, a: NodeId, b: NodeId) {
-    cluster.network.cut(a, b);
-    cluster.network.cut(b, a);
 }
 
 /// True if a leader commits a command now.
@@ -91,16 +64,16 @@ fn commits(cluster: &mut Cluster) -> bool {
 fn recovers_and_stays(cluster: &mut Cluster, case: &str) {
     let timeout = cluster.election_ticks();
     let found = (0..BOUND * timeout).any(|_| {
-        pass(cluster, 1);
+        cluster.idle(1);
         commits(cluster)
     });
     assert!(
         found,
         "{case}: no leader commits within {BOUND} election timeouts"
     );
-    pass(cluster, 2 * timeout);
+    cluster.idle(2 * timeout);
     let (before, leader) = (term(cluster), leaders(cluster));
-    pass(cluster, KEPT * timeout);
+    cluster.idle(KEPT * timeout);
     assert_eq!(term(cluster), before, "{case}: elections go on");
     assert_eq!(leaders(cluster), leader, "{case}: the leader is not kept");
     assert!(
@@ -108,7 +81,7 @@ fn recovers_and_stays(cluster: &mut Cluster, case: &str) {
         "{case}: the leader that was kept commits nothing"
     );
     cluster.network.heal();
-    pass(cluster, 4 * timeout);
+    cluster.idle(4 * timeout);
     assert!(commits(cluster), "{case}: it does not heal");
 }
 
@@ -120,12 +93,6 @@ fn only_hub(cluster: &mut Cluster, hub: NodeId) {
                 cluster.network.cut(a, b);
             }
         }
-    }
-}
-
-fn isolate(cluster: &mut Cluster, id: NodeId) {
-    for other in cluster.ids() {
-        cut_both(cluster, id, other);
     }
 }
 
@@ -157,10 +124,10 @@ fn constrained_election_is_won_with_the_log_of_another() {
         };
         let mut cluster = cluster(5, seed, limits);
         elect(&mut cluster, N1);
-        isolate(&mut cluster, N2);
+        cluster.partition(&[N2]);
         write(&mut cluster, N1, 1 + seed % 20);
         cluster.network.heal();
-        isolate(&mut cluster, N1);
+        cluster.partition(&[N1]);
         only_hub(&mut cluster, N2);
         recovers_and_stays(&mut cluster, &format!("constrained election, seed {seed}"));
     }
@@ -171,13 +138,13 @@ fn constrained_election_replaces_entries_that_were_never_committed() {
     for seed in 0..SEEDS {
         let mut cluster = cluster(5, seed, Limits::default());
         elect(&mut cluster, N2);
-        isolate(&mut cluster, N2);
+        cluster.partition(&[N2]);
         write(&mut cluster, N2, 1 + seed % 5);
-        pass(&mut cluster, 50);
+        cluster.idle(50);
         let leader = leaders(&cluster)[0];
         write(&mut cluster, leader, 3);
         cluster.network.heal();
-        isolate(&mut cluster, leader);
+        cluster.partition(&[leader]);
         only_hub(&mut cluster, N2);
         recovers_and_stays(&mut cluster, &format!("diverged hub, seed {seed}"));
     }
@@ -190,11 +157,12 @@ fn chained_nodes_keep_their_leader() {
             let mut cluster = cluster(3, seed, Limits::default());
             elect(&mut cluster, leader);
             if stale {
-                isolate(&mut cluster, N2);
+                cluster.partition(&[N2]);
                 write(&mut cluster, leader, 3);
                 cluster.network.heal();
             }
-            cut_both(&mut cluster, N1, NodeId(3));
+            cluster.network.cut(N1, NodeId(3));
+            cluster.network.cut(NodeId(3), N1);
             recovers_and_stays(&mut cluster, &format!("chain led by {leader}, seed {seed}"));
         }
     }
@@ -224,14 +192,14 @@ fn links_that_work_one_way_depose_nobody_for_ever() {
 fn any_cut_that_leaves_some_node_a_quorum_leaves_a_leader() {
     let mut played = 0;
     for seed in 0..10 * SEEDS {
-        let mut dice = Dice(seed);
+        let mut dice = Numbers(seed);
         let voters = 3 + 2 * dice.below(2);
         let mut cluster = cluster(voters, seed, Limits::default());
         let first = NodeId(1 + dice.below(voters));
         elect(&mut cluster, first);
         if dice.below(2) == 0 {
             let behind = NodeId(1 + dice.below(voters));
-            isolate(&mut cluster, behind);
+            cluster.partition(&[behind]);
             write(&mut cluster, first, 1 + dice.below(4));
             cluster.network.heal();
         }
@@ -281,7 +249,7 @@ fn a_more_wanted_voter_that_cannot_win_is_asked_ever_less_often() {
     only_hub(&mut cluster, hub);
     cluster.reconfigure(hub, wanting(&cluster, wanted), Precondition::Any);
     let (timeout, before) = (cluster.election_ticks(), term(&cluster));
-    pass(&mut cluster, 250 * timeout);
+    cluster.idle(250 * timeout);
     let terms = term(&cluster).0 - before.0;
     assert!(
         (2..=24).contains(&terms),
@@ -291,7 +259,7 @@ fn a_more_wanted_voter_that_cannot_win_is_asked_ever_less_often() {
     assert!(commits(&mut cluster));
 
     cluster.network.heal();
-    pass(&mut cluster, 520 * timeout);
+    cluster.idle(520 * timeout);
     assert_eq!(leaders(&cluster), [wanted]);
 }
 

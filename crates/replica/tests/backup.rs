@@ -13,7 +13,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, Journal, LOG, PATIENCE, Scratch, assert_says, logged};
+use crate::common::{Cluster, Journal, PATIENCE, Scratch, assert_says, logged};
 
 /// A text for each number, on disk. A command without a text removes one, and returns it.
 #[derive(Default, Serialize, Deserialize)]
@@ -54,7 +54,6 @@ fn small_log(mut config: Config) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_enter() {
-    let _ = &*LOG;
     let (mut cluster, files) = (Cluster::start_of(4, 3, small_log), Scratch::new());
     let file = files.path().join("backup");
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

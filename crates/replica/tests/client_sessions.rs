@@ -1,54 +1,31 @@
-//! Client sessions with real nodes: a counter applies each command once, whichever node is killed.
+//! Client sessions with real nodes: each command is applied once, whichever node is killed. The length of a
+//! journal is the counter.
 
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, eventually, until};
+use crate::common::{Cluster, Journal, PATIENCE, eventually, until, until_status};
 use quorate::sessions::{Command, Refusal, Reply, Seq, SessionId, TimeToLive};
-use quorate::{
-    Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, StateMachine, Typed,
-};
-use serde::{Deserialize, Serialize};
+use quorate::{Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, Typed};
 use tokio::task::JoinSet;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Counter(u64);
+type Node = Replica<Sessions<Typed<Journal>>>;
 
-impl StateMachine for Counter {
-    type Command = u64;
-    type Response = u64;
-    type Query = ();
-    type Answer = u64;
-
-    fn apply(&mut self, amount: u64) -> u64 {
-        self.0 += amount;
-        self.0
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
-}
-
-/// Starts counters with sessions, which make snapshots often.
-fn start(size: u64, limits: SessionLimits) -> Cluster<Sessions<Typed<Counter>>> {
+/// Starts journals with sessions, which make snapshots often.
+fn start(size: u64, limits: SessionLimits) -> Cluster<Sessions<Typed<Journal>>> {
     let settings = |mut config: Config| {
         config.learn_patience = None;
         config.snapshots.every_entries = 50;
         config.limits.retained_entries = 2;
         config
     };
-    let start = move |config: Config| config.start_with_sessions::<Counter>(limits).unwrap();
+    let start = move |config: Config| config.start_with_sessions::<Journal>(limits).unwrap();
     let mut cluster = Cluster::prepare_for(size, size, settings, start);
     (1..=size).for_each(|node| cluster.start_node(node));
     cluster
 }
 
 /// Opens a session without a handle, and returns it with its first request.
-async fn first_request(
-    node: &Replica<Sessions<Typed<Counter>>>,
-    ttl: TimeToLive,
-    command: u64,
-) -> (SessionId, Command<u64>) {
+async fn first_request(node: &Node, ttl: TimeToLive) -> (SessionId, Command<u64>) {
     let Reply::Opened(session) = node.propose(Command::Open { ttl }).await.unwrap() else {
         panic!("it is opened");
     };
@@ -56,7 +33,7 @@ async fn first_request(
         session,
         seq: Seq(1),
         acknowledged_below: Seq(1),
-        command,
+        command: 1,
     };
     (session, request)
 }
@@ -93,13 +70,13 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
         let counts = requests.join_all().await;
         assert!(counts.iter().all(Result::is_ok), "round {round}: {counts:?}");
         expected += 60;
-        assert_eq!(cluster.nodes[&entry].read(()).await.unwrap(), expected);
+        assert_eq!(cluster.nodes[&entry].read(()).await.unwrap().len(), expected);
         if leader != entry {
             cluster.start_node(leader);
         }
     }
     for (id, node) in &cluster.nodes {
-        let is_exact = async || node.read_local(()).await.unwrap() == expected;
+        let is_exact = async || node.read_local(()).await.unwrap().len() == expected;
         until(&format!("n{id} counts {expected}"), is_exact).await;
     }
 }
@@ -108,24 +85,21 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
 async fn a_request_repeated_after_a_snapshot_by_a_restarted_node_is_applied_once() {
     let mut cluster = start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
-    let (_, request) = first_request(node, TimeToLive::new(PATIENCE), 5).await;
-    assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(5));
+    let (_, request) = first_request(node, TimeToLive::new(PATIENCE)).await;
+    assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(1));
     for _ in 0..120 {
         node.propose(Command::Plain(1)).await.unwrap();
     }
-    until("a snapshot is saved", async || {
-        node.status().await.unwrap().snapshot.index.0 > 50
-    })
-    .await;
+    until_status(node, "a snapshot is saved", |status| status.snapshot.index.0 > 50).await;
     cluster.stop_node(1).await;
     cluster.start_node(1);
     let node = &cluster.nodes[&1];
     assert_eq!(
         node.propose(request).await.unwrap(),
-        Reply::Applied(5),
+        Reply::Applied(1),
         "as it was said at first"
     );
-    assert_eq!(node.read(()).await.unwrap(), 125);
+    assert_eq!(node.read(()).await.unwrap().len(), 121);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +144,7 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
 async fn a_session_without_a_sign_of_life_expires_and_says_so() {
     let cluster = start(3, SessionLimits::default());
     let node = &cluster.nodes[&cluster.follower().await];
-    let (session, request) = first_request(node, TimeToLive::MIN, 1).await;
+    let (session, request) = first_request(node, TimeToLive::MIN).await;
     assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(1));
     // Each question is a sign of life, so each waits longer for the end.
     let mut silence = Duration::from_secs(4);
@@ -184,7 +158,7 @@ async fn a_session_without_a_sign_of_life_expires_and_says_so() {
         silence *= 2;
         assert!(silence < PATIENCE, "it does not expire");
     }
-    assert_eq!(node.read(()).await.unwrap(), 1);
+    assert_eq!(node.read(()).await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +180,7 @@ async fn a_handle_whose_session_has_ended_goes_on_with_one_new_session() {
     for outcome in [&first, &second] {
         assert!(matches!(outcome, Ok(_) | Err(SessionError::Ended)), "{outcome:?}");
     }
-    let applied = u64::from(first.is_ok()) + u64::from(second.is_ok());
+    let applied = usize::from(first.is_ok()) + usize::from(second.is_ok());
     assert_eq!(session.propose(1).await, Ok(applied + 1));
     assert_ne!(session.id(), old);
     let stopped = node.shutdown().await;
@@ -230,8 +204,8 @@ async fn an_idle_log_does_not_grow() {
     })
     .await;
     let _session = node.open_session().await.unwrap();
-    until("time passes", async || {
-        node.status().await.unwrap().last.index.0 >= before.index.0 + 3
+    until_status(node, "time passes", |status| {
+        status.last.index.0 >= before.index.0 + 3
     })
     .await;
 }

@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::common::{Cluster, Node};
 use crate::hooked_disk::Hooked;
 use quorate::{ProposeError, Stopped};
-use quorate_wal::DiskOp;
+use quorate_wal::{DiskOp, OsDisk};
 
 /// Moves a node to a disk whose syncs fail once the returned flag is set.
 async fn on_failing_disk(cluster: &mut Cluster, node: u64) -> (Node, Arc<AtomicBool>) {
     let fails = Arc::new(AtomicBool::new(false));
     let has_died = Arc::clone(&fails);
-    let disk = Hooked::open(&cluster.data_dir(node), move |operation| {
-        match operation != DiskOp::Write && has_died.load(Ordering::SeqCst) {
+    let disk = OsDisk::open(&cluster.data_dir(node)).unwrap();
+    let disk = Hooked::new(disk, move |operation, _, _| {
+        match matches!(operation, DiskOp::Sync | DiskOp::SyncDir) && has_died.load(Ordering::SeqCst) {
             true => Err(io::Error::other("this disk has died")),
             false => Ok(()),
         }
@@ -45,8 +46,7 @@ async fn a_failed_sync_stops_the_node_before_it_acknowledges() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_go_on_without_a_node_whose_disk_died() {
-    let mut cluster = Cluster::start(3);
-    cluster.write(1, 1).await;
+    let mut cluster = Cluster::start_written(3, |config| config).await;
     let leader = cluster.leader().await;
     let (dying, fails) = on_failing_disk(&mut cluster, leader).await;
     assert_eq!(dying.read(()).await.unwrap(), [1]);

@@ -3,11 +3,11 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::line::{Line, encoded, hello, inquiry};
-use crate::common::{Cluster, Journal, LOG, assert_says, logged, until};
+use crate::common::{Cluster, Journal, assert_says, logged, until, until_status};
 use quorate::NodeId;
 use quorate::codec::frame::{ClusterId, SnapshotOffer};
 use quorate::codec::{Frame, Hello, Incarnation, StreamKind};
@@ -85,10 +85,20 @@ async fn stopped_by(cluster: &Cluster, incarnation: Incarnation, envelope: Envel
 
 /// A group of three that has committed a command. Any connection can claim to be one of its members.
 async fn cluster() -> Cluster {
-    let cluster = Cluster::start(3);
-    cluster.write(1, 1).await;
+    let cluster = Cluster::start_written(3, |config| config).await;
     cluster.all_have_met().await;
     cluster
+}
+
+/// Checks that a command is committed, and that node 2 hears nothing of it.
+async fn check_goes_on_without_the_second(cluster: &Cluster) {
+    cluster.write(1, 2).await;
+    let status = cluster.status(2).await;
+    assert_eq!(
+        (status.leader, status.commit_index.0),
+        (None, 0),
+        "it takes no part"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,13 +133,7 @@ async fn a_peer_with_another_directory_than_before_is_refused() {
     assert!(forgetful.contains(&known.to_string()), "{forgetful}");
 
     cluster.start_node(2);
-    cluster.write(1, 2).await;
-    let status = cluster.status(2).await;
-    assert_eq!(
-        (status.leader, status.commit_index.0),
-        (None, 0),
-        "it takes no part"
-    );
+    check_goes_on_without_the_second(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,13 +153,7 @@ async fn a_peer_that_lost_its_directory_is_refused_by_peers_that_restarted() {
     assert!(refusal.contains(&known.to_string()), "{refusal}");
 
     cluster.start_node(3);
-    cluster.write(1, 2).await;
-    let status = cluster.status(2).await;
-    assert_eq!(
-        (status.leader, status.commit_index.0),
-        (None, 0),
-        "it takes no part"
-    );
+    check_goes_on_without_the_second(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,15 +229,14 @@ async fn a_peer_that_breaks_the_protocol_is_cut_off_and_nothing_else() {
 
     cluster.write(1, 2).await;
     cluster.all_hold(&[1, 2]).await;
-    until("the term is still a small one", async || {
-        cluster.status(1).await.term < Term(1_000_000)
+    until_status(cluster.node(1), "the term is still a small one", |status| {
+        status.term < Term(1_000_000)
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_take_no_room_from_the_log_lines_about_members() {
-    LazyLock::force(&LOG);
     let cluster = cluster().await;
     // Each begins with other bytes, which the log would repeat.
     for stranger in 0..300_u32 {
@@ -323,6 +320,7 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
 
 const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const OTHER_STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
+const CLOSED_AT_ONCE: &str = "a connection was closed at once";
 
 /// A connection that is let in gets an answer to its handshake, if only a refusal.
 fn is_closed_at_once(mut line: Line) -> bool {
@@ -333,7 +331,6 @@ fn is_closed_at_once(mut line: Line) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
-    LazyLock::force(&LOG);
     let mut cluster = Cluster::start_with(3, |mut config| {
         config.max_pending_peer_connections = 8;
         config
@@ -342,17 +339,12 @@ async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
     cluster.all_have_met().await;
     let silent: Vec<Line> = (0..2).map(|_| connect_from(&cluster, STRANGER)).collect();
     assert!(is_closed_at_once(connect_from(&cluster, STRANGER)));
-    logged(&[
-        "a connection was closed at once",
-        "127.0.0.2",
-        "2 unidentified connections already",
-    ])
-    .await;
+    logged(&[CLOSED_AT_ONCE, "127.0.0.2", "2 unidentified connections already"]).await;
     // The line about one address does not hide another.
     let third = [127, 0, 0, 4].into();
     let crowd: Vec<Line> = (0..2).map(|_| connect_from(&cluster, third)).collect();
     assert!(is_closed_at_once(connect_from(&cluster, third)));
-    logged(&["a connection was closed at once", "127.0.0.4"]).await;
+    logged(&[CLOSED_AT_ONCE, "127.0.0.4"]).await;
     drop(crowd);
     // Another address is heard, and a member comes back.
     let mut other = connect_from(&cluster, OTHER_STRANGER);
@@ -370,7 +362,6 @@ async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_has_so_many_connections_in_all() {
-    LazyLock::force(&LOG);
     let cluster = Cluster::start_with(3, |mut config| {
         config.max_peer_connections_per_address = 5;
         config.max_pending_peer_connections = 8;
@@ -386,7 +377,7 @@ async fn an_address_has_so_many_connections_in_all() {
     }
     assert!(is_closed_at_once(connect_from(&cluster, STRANGER)));
     logged(&[
-        "a connection was closed at once",
+        CLOSED_AT_ONCE,
         "127.0.0.2",
         "5 connections already (`Config::max_peer",
     ])

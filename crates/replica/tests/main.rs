@@ -11,6 +11,7 @@ mod cluster;
 mod common;
 mod disk;
 mod full;
+#[path = "../../wal/tests/hooked_disk.rs"]
 mod hooked_disk;
 mod hostile;
 mod local;

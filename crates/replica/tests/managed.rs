@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate::managed::{Managed, Wanted};
-use quorate::{Config, Replica, Typed};
+use quorate::{Config, Typed};
 use tokio::task::JoinHandle;
 
-use crate::common::{Cluster, Journal, LOG, PATIENCE, eventually, logged};
-
-type Node = Replica<Typed<Journal>>;
+use crate::common::{Cluster, Journal, Node, PATIENCE, eventually, logged};
 
 /// A process, which runs as the guide shows it.
 struct Process {
@@ -130,7 +128,7 @@ impl Processes {
         .await;
     }
 
-    async fn end(mut self) {
+    async fn stop_all(&mut self) {
         while let Some(number) = self.running.keys().next().copied() {
             self.stop(number).await;
         }
@@ -160,7 +158,7 @@ async fn a_cluster_begins_only_with_all_its_members_and_then_follows_the_list() 
     for number in [4, 5] {
         processes.ended(number).await;
     }
-    processes.end().await;
+    processes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,12 +204,11 @@ async fn an_empty_a_damaged_and_an_old_directory_come_back_under_new_ids() {
     })
     .await;
     assert!(notes.exists());
-    processes.end().await;
+    processes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
-    LazyLock::force(&LOG);
     let mut processes = Processes::started(3).await;
     let survivor = processes.room.data_dir(1);
     let cluster = quorate::storage::owner(&survivor).unwrap().unwrap().cluster;
@@ -240,7 +237,7 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
         (ids, vec![1, 2]),
         "the line works once"
     );
-    processes.end().await;
+    processes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,9 +274,7 @@ async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_ma
     processes.settled().await;
     processes.write(1).await;
     shipped(&processes.node(1).unwrap(), &archive, 1).await;
-    for number in 1..=3 {
-        processes.stop(number).await;
-    }
+    processes.stop_all().await;
     (1..=3).for_each(|number| fs::remove_dir_all(processes.room.data_dir(number)).unwrap());
 
     start(&mut processes, false);
@@ -293,7 +288,7 @@ async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_ma
     start(&mut processes, true);
     assert_eq!(processes.settled().await.1, [1]);
     shipped(&processes.node(1).unwrap(), &archive, 2).await;
-    processes.end().await;
+    processes.stop_all().await;
 }
 
 /// A rename has the same effect on a path as a mount.
@@ -320,16 +315,14 @@ async fn a_member_outlasts_an_unmount_and_starts_again_from_a_volume_that_is_mou
     let stopped = tokio::time::timeout(PATIENCE, node.closed()).await.unwrap();
     assert!(stopped.to_string().contains("beneath the mount"), "{stopped}");
     assert_eq!(processes.settled().await, first);
-    processes.end().await;
+    processes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     let mut processes = Processes::started(3).await;
     let first = processes.settled().await;
-    for number in 1..=3 {
-        processes.stop(number).await;
-    }
+    processes.stop_all().await;
     let (path, volume) = (processes.room.data_dir(1), processes.room.data_dir(5));
     fs::rename(&path, &volume).unwrap();
     processes.start(1);
@@ -339,5 +332,5 @@ async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     processes.start(2);
     processes.start(3);
     assert_eq!(processes.settled().await, first);
-    processes.end().await;
+    processes.stop_all().await;
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, assert_says, eventually, small_snapshots, until};
+use crate::common::{Cluster, PATIENCE, assert_says, eventually, small_snapshots, until, until_status};
 use quorate::{
     ChangeStage, Config, Configuration, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError,
     ReadError, ReconfigureError, Rejection, Target, inquire,
@@ -12,6 +12,13 @@ use quorate::{
 
 fn info(cluster: &Cluster, node: u64) -> MemberInfo {
     MemberContext::at(format!("node{node}"), cluster.address(node)).into_info()
+}
+
+/// Starts three nodes, and writes the value 1 through one of them.
+async fn with_room_for_a_fourth(writer: u64) -> Cluster {
+    let cluster = Cluster::start_of(4, 3, |config| config);
+    cluster.write(writer, 1).await;
+    cluster
 }
 
 /// The members with node 4 as one more voter.
@@ -44,9 +51,7 @@ async fn voters(cluster: &Cluster, node: u64) -> Vec<u64> {
 
 async fn replaced_while_written_to(settings: fn(Config) -> Config) {
     let mut cluster = Cluster::start_of(4, 3, settings);
-    for value in 0..50 {
-        cluster.write(1, value).await;
-    }
+    cluster.write_all(1, 0..50).await;
     cluster.leader().await;
     cluster.end_node(3).await;
     let writing = Arc::new(AtomicBool::new(true));
@@ -70,11 +75,9 @@ async fn replaced_while_written_to(settings: fn(Config) -> Config) {
         let (node, info) = (cluster.node(1).clone(), info(&cluster, 4));
         tokio::spawn(async move { node.replace(NodeId(3), NodeId(4), info).await })
     };
-    eventually("node 4 is expected", || async {
-        let status = cluster.status(1).await;
-        status
-            .reconfiguration()
-            .filter(|change| change.stage == ChangeStage::CatchingUp)
+    until_status(cluster.node(1), "node 4 is expected", |status| {
+        let change = status.reconfiguration();
+        change.is_some_and(|change| change.stage == ChangeStage::CatchingUp)
     })
     .await;
     join(&mut cluster, 4);
@@ -100,8 +103,7 @@ async fn a_dead_node_is_replaced_while_writes_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
-    let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(3, 1).await;
+    let mut cluster = with_room_for_a_fourth(3).await;
     cluster.stop_node(3).await;
     // A change of the leader can leave the outcome of a change unknown.
     let add = || async {
@@ -134,9 +136,7 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_damaged() {
     let mut cluster = Cluster::start_of(4, 3, small_snapshots);
-    for value in 0..50 {
-        cluster.write(1, value).await;
-    }
+    cluster.write_all(1, 0..50).await;
     let newest = |cluster: &Cluster, node: u64| {
         let directory = cluster.data_dir(node).join("snapshots");
         let files = std::fs::read_dir(directory)
@@ -161,8 +161,7 @@ async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_dama
         let (node, info) = (cluster.node(1).clone(), info(&cluster, 4));
         tokio::spawn(async move { node.add_voter(NodeId(4), info).await })
     };
-    until("node 4 is expected", async || {
-        let status = cluster.status(1).await;
+    until_status(cluster.node(1), "node 4 is expected", |status| {
         status.configuration.is_member(NodeId(4))
     })
     .await;
@@ -175,17 +174,15 @@ async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_dama
 /// Removing a newcomer keeps the member that it was to replace, on whichever node the removal is requested.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_is_called_off_by_removing_the_newcomer() {
-    let cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(1, 1).await;
+    let cluster = with_room_for_a_fourth(1).await;
     for asked in 1..=3 {
         // Otherwise it may still see the replacement of the round before.
         assert_eq!(voters(&cluster, asked).await, [1, 2, 3]);
         let (node, info) = (cluster.node(asked).clone(), info(&cluster, 4));
         let replace = tokio::spawn(async move { node.replace(NodeId(1), NodeId(4), info).await });
-        eventually("node 4 is expected", || async {
-            let status = cluster.status(asked).await;
+        until_status(cluster.node(asked), "node 4 is expected", |status| {
             let is_committed = status.configuration_index <= status.commit_index;
-            status.reconfiguration().filter(|_| is_committed)
+            is_committed && status.reconfiguration().is_some()
         })
         .await;
         cluster.node(asked).remove(NodeId(4)).await.unwrap();
@@ -202,8 +199,7 @@ async fn a_newcomer_may_need_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_needs_no_addresses_but_those_in_the_log() {
-    let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(2, 1).await;
+    let mut cluster = with_room_for_a_fourth(2).await;
     cluster.all_serve().await;
     let begun = cluster
         .node(1)
@@ -257,8 +253,7 @@ async fn a_member_that_was_removed_while_it_was_down_ends_when_it_is_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_that_never_comes_can_be_given_up() {
-    let cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(2, 1).await;
+    let cluster = with_room_for_a_fourth(2).await;
     let node = cluster.node(2);
     let add = |members: &Configuration| with_fourth(&cluster, members);
     let begun = node.change_members(add).await.unwrap();
@@ -272,8 +267,7 @@ async fn a_newcomer_that_never_comes_can_be_given_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
-    let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(1, 1).await;
+    let mut cluster = with_room_for_a_fourth(1).await;
     cluster.all_serve().await;
     let before = cluster.status(1).await.configuration;
     let target = with_fourth(&cluster, &before).unwrap();
@@ -299,8 +293,7 @@ async fn a_change_that_another_was_quicker_to_begin_is_waited_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_holds_what_the_voters_do_and_is_promoted() {
-    let mut cluster = Cluster::start_of(4, 3, |config| config);
-    cluster.write(1, 1).await;
+    let mut cluster = with_room_for_a_fourth(1).await;
     cluster
         .node(1)
         .add_learner(NodeId(4), info(&cluster, 4))

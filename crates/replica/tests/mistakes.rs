@@ -11,7 +11,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, assert_says, eventually};
 
 /// A machine that has this state, these commands and this rule.
 macro_rules! machine {
@@ -104,13 +104,10 @@ async fn a_new_field_or_variant_waits_for_all_members_even_without_a_version() {
     let first = start::<MoreSeats>(&place, 1);
     let seat = |seat, and_next| move || SellMore::Seat { seat, and_next };
     propose(&first, seat(1, false)).await.unwrap();
-    let refusal = propose(&first, seat(2, true)).await.unwrap_err().to_string();
-    assert!(refusal.contains("the field `and_next`"), "{refusal}");
-    let refusal = propose(&first, || SellMore::Refund)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(refusal.contains("the variant `Refund`"), "{refusal}");
+    let refusal = propose(&first, seat(2, true)).await.unwrap_err();
+    assert_says(refusal, &["the field `and_next`"]);
+    let refusal = propose(&first, || SellMore::Refund).await.unwrap_err();
+    assert_says(refusal, &["the variant `Refund`"]);
     assert_eq!(old[1].read(()).await.unwrap(), "1");
 
     let mut new = vec![first];
@@ -215,8 +212,8 @@ async fn the_state_of_another_machine_is_refused() {
     let node = start::<Fragile>(&place, 1);
     node.propose(()).await.unwrap();
     node.shutdown().await;
-    let refusal = place.config(1).start::<Seats>().unwrap_err().to_string();
-    assert!(refusal.contains("`values`"), "{refusal}");
+    let refusal = place.config(1).start::<Seats>().unwrap_err();
+    assert_says(refusal, &["`values`"]);
 }
 
 /// Counts down by timers, and publishes each number.

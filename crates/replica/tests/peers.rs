@@ -35,6 +35,10 @@ impl Recorder {
         seen.iter().filter(|seen| expected(seen)).count()
     }
 
+    fn times(&self, expected: Seen) -> usize {
+        self.count(|seen| *seen == expected)
+    }
+
     fn round_trips(&self, peer: NodeId) -> Vec<Duration> {
         let mut all = Vec::new();
         for seen in self.0.lock().unwrap().iter() {
@@ -48,10 +52,7 @@ impl Recorder {
     }
 
     async fn has(&self, expected: Seen) {
-        until(&format!("{expected:?}"), async || {
-            self.count(|seen| *seen == expected) > 0
-        })
-        .await;
+        until(&format!("{expected:?}"), async || self.times(expected) > 0).await;
     }
 }
 
@@ -176,8 +177,8 @@ async fn a_round_trip_is_as_long_as_the_other_end_takes_to_answer() {
         let longest = begun.elapsed() - PING_EVERY * round;
         assert!((pause..=longest).contains(&taken), "{taken:?} of {longest:?}");
     }
-    assert_eq!(pair.seen.count(|seen| *seen == Seen::Connected(OTHER)), 1);
-    assert_eq!(pair.seen.count(|seen| *seen == Seen::Disconnected(OTHER)), 0);
+    assert_eq!(pair.seen.times(Seen::Connected(OTHER)), 1);
+    assert_eq!(pair.seen.times(Seen::Disconnected(OTHER)), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,7 +188,7 @@ async fn a_welcome_in_a_version_that_was_not_offered_is_none() {
         let mut line = pair.welcome_by_any(version);
         assert_eq!(line.hear(), None, "version {version}");
     }
-    assert_eq!(pair.seen.count(|seen| *seen == Seen::Connected(OTHER)), 0);
+    assert_eq!(pair.seen.times(Seen::Connected(OTHER)), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +213,7 @@ async fn a_peer_of_the_first_version_is_sent_messages_and_no_pings() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(pair.seen.count(|seen| *seen == Seen::Disconnected(OTHER)), 0);
+    assert_eq!(pair.seen.times(Seen::Disconnected(OTHER)), 0);
     assert_eq!(pair.seen.count(|seen| matches!(seen, Seen::RoundTrip(..))), 0);
 }
 
@@ -237,7 +238,7 @@ async fn what_cannot_be_sent_is_told() {
     pair.seen.has(Seen::NotSent(OTHER)).await;
     let line = pair.welcome(1);
     pair.seen.has(Seen::Connected(OTHER)).await;
-    assert_eq!(pair.seen.count(|seen| *seen == Seen::Disconnected(OTHER)), 0);
+    assert_eq!(pair.seen.times(Seen::Disconnected(OTHER)), 0);
     drop(line);
     pair.seen.has(Seen::Disconnected(OTHER)).await;
     assert!(pair.cluster.node(1).status().await.is_ok());
@@ -279,7 +280,7 @@ async fn a_snapshot_is_told_of_at_either_end() {
         seen.has(Seen::SnapshotEnded(way, Delivery::Delivered)).await;
         // A second transfer may be under way.
         until("each transfer that began has ended", async || {
-            let began = seen.count(|seen| *seen == Seen::SnapshotBegan(way));
+            let began = seen.times(Seen::SnapshotBegan(way));
             let ended = seen.count(|seen| matches!(seen, Seen::SnapshotEnded(ended, _) if *ended == way));
             began == ended
         })

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use common::line::{Line, hello, inquiry};
-use common::{Cluster, LOG, PATIENCE, assert_says, logged, small_snapshots, until};
+use common::{Cluster, PATIENCE, assert_says, logged, small_snapshots, until};
 use quorate::codec::Frame;
 use quorate::health::Cause;
 use quorate::{
@@ -29,6 +29,11 @@ fn certificates(config: &Config) -> PathBuf {
     config.data_dir.parent().unwrap().to_owned()
 }
 
+/// A certificate for the host of all members.
+fn for_members() -> Leaf {
+    Leaf::for_hosts(["127.0.0.1"])
+}
+
 /// The node's certificate; issued unless a test has put one there.
 fn pair(config: &Config) -> KeyPairFiles {
     let (directory, name) = (certificates(config), format!("node{}", config.node.0));
@@ -38,11 +43,7 @@ fn pair(config: &Config) -> KeyPairFiles {
     };
     match pair.cert_file.exists() {
         true => pair,
-        false => OURS.issue(
-            &directory,
-            &name,
-            &Leaf::for_hosts(["127.0.0.1"]).and_named("peer"),
-        ),
+        false => OURS.issue(&directory, &name, &for_members().and_named("peer")),
     }
 }
 
@@ -101,23 +102,29 @@ async fn takes_part(cluster: &Cluster, node: u64) -> bool {
     status.leader.is_some()
 }
 
+/// Waits until a node has logged that a connection to it was closed for this reason.
+async fn logged_as_closed(reason: &str) {
+    logged(&["connection was closed", reason]).await;
+}
+
+/// Waits until a node has logged that it cannot connect to this one for this reason.
+async fn logged_as_unreached(cluster: &Cluster, node: u64, reason: &str) {
+    logged(&["not connected", &cluster.address(node), reason]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_works_and_a_node_that_was_away_catches_up_by_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |config| small_snapshots(mutual(config)));
     cluster.write(1, 0).await;
     cluster.stop_node(3).await;
-    let values: Vec<u64> = (0..100).collect();
-    for value in &values[1..] {
-        cluster.write(1, *value).await;
-    }
+    cluster.write_all(1, 1..100).await;
     cluster.start_node(3);
-    cluster.all_hold(&values).await;
+    cluster.all_hold(&Vec::from_iter(0..100)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_speaks_for_the_member_at_its_host_only() {
-    let cluster = Cluster::start_with(3, mutual);
-    cluster.write(1, 1).await;
+    let cluster = Cluster::start_written(3, mutual).await;
     cluster.all_have_met().await;
     let hello = Frame::Hello(hello());
     // It is by the right authority, for another host.
@@ -129,7 +136,7 @@ async fn a_certificate_speaks_for_the_member_at_its_host_only() {
     let nobody = refusal(&cluster, &Leaf::named("127.0.0.1"), &hello);
     assert!(nobody.contains("not for 127.0.0.1"), "{nobody}");
     // The host is right, so the refusal is for a reason that is checked later.
-    let right = refusal(&cluster, &Leaf::for_hosts(["127.0.0.1"]), &hello);
+    let right = refusal(&cluster, &for_members(), &hello);
     assert!(right.contains("data directory"), "{right}");
 }
 
@@ -145,8 +152,8 @@ async fn a_member_that_was_removed_while_it_was_down_is_told_so() {
     cluster.node(1).remove(NodeId(3)).await.unwrap();
     cluster.start_node(3);
     let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
-    let stopped = ended.expect("it dials on, although it was removed").to_string();
-    assert!(stopped.contains("removed from the cluster"), "{stopped}");
+    let stopped = ended.expect("it dials on, although it was removed");
+    assert_says(stopped, &["removed from the cluster"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,8 +165,7 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
         (names as fn(Config) -> Config, "the common name \"client\""),
         (hosts, "none of the hosts allowed"),
     ] {
-        let cluster = Cluster::start_with(3, settings);
-        cluster.write(1, 1).await;
+        let cluster = Cluster::start_written(3, settings).await;
         cluster.all_hold(&[1]).await;
         for frame in [&Frame::Hello(hello()), &inquiry()] {
             let refused = refusal(&cluster, &client, frame);
@@ -176,30 +182,18 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_authority_is_left_out_until_the_files_say_otherwise() {
-    LazyLock::force(&LOG);
-    let mut cluster = Cluster::start_with(3, mutual);
-    cluster.write(1, 1).await;
+    let mut cluster = Cluster::start_written(3, mutual).await;
     cluster.all_hold(&[1]).await;
     cluster.stop_node(3).await;
     let directory = certificates(&cluster.config(3));
-    THEIRS.issue(&directory, "node3", &Leaf::for_hosts(["127.0.0.1"]));
+    THEIRS.issue(&directory, "node3", &for_members());
     cluster.start_node(3);
     cluster.write(1, 2).await;
     assert!(!takes_part(&cluster, 3).await);
     // Its own connections are refused, and the others close theirs to it. Both sides log the reason.
-    logged(&[
-        "connection was closed",
-        "not by an authority that is trusted here",
-    ])
-    .await;
-    let (first, third) = (cluster.address(1), cluster.address(3));
-    logged(&[
-        "not connected",
-        &third,
-        "not by an authority that is trusted here",
-    ])
-    .await;
-    logged(&["not connected", &first, "refused the TLS handshake: UnknownCA"]).await;
+    logged_as_closed("not by an authority that is trusted here").await;
+    logged_as_unreached(&cluster, 3, "not by an authority that is trusted here").await;
+    logged_as_unreached(&cluster, 1, "refused the TLS handshake: UnknownCA").await;
 
     let ca = directory.join("ca.pem");
     let both = fs::read_to_string(&ca).unwrap() + &read(&THEIRS.write(&directory, "theirs"));
@@ -213,33 +207,21 @@ async fn a_node_of_another_authority_is_left_out_until_the_files_say_otherwise()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_certificate_is_no_peers() {
-    LazyLock::force(&LOG);
-    let mut cluster = Cluster::start_with(3, mutual);
-    cluster.write(1, 1).await;
+    let mut cluster = Cluster::start_written(3, mutual).await;
     cluster.stop_node(2).await;
     let config = cluster.config(2);
-    OURS.issue(
-        &certificates(&config),
-        "node2",
-        &Leaf::for_hosts(["127.0.0.1"]).expired(),
-    );
+    OURS.issue(&certificates(&config), "node2", &for_members().expired());
     cluster.start_node(2);
     cluster.write(1, 2).await;
     assert!(!takes_part(&cluster, 2).await);
     logged(&["a certificate of this node is not valid", "node2.pem"]).await;
-    logged(&["connection was closed", "it has expired"]).await;
-    logged(&["not connected", &cluster.address(2), "it has expired"]).await;
-    logged(&[
-        "not connected",
-        &cluster.address(1),
-        "refused the TLS handshake: CertificateExpired",
-    ])
-    .await;
+    logged_as_closed("it has expired").await;
+    logged_as_unreached(&cluster, 2, "it has expired").await;
+    logged_as_unreached(&cluster, 1, "refused the TLS handshake: CertificateExpired").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_text_and_tls_refuse_each_other_and_say_so() {
-    LazyLock::force(&LOG);
     let cluster = Cluster::start_with(3, |config| match config.node {
         NodeId(3) => config,
         _ => mutual(config),
@@ -247,14 +229,10 @@ async fn plain_text_and_tls_refuse_each_other_and_say_so() {
     cluster.write(1, 1).await;
     assert!(!takes_part(&cluster, 3).await);
     let ours = "the other end speaks TLS, and this node does not";
-    logged(&["connection was closed", ours]).await;
-    logged(&["not connected", &cluster.address(1), ours]).await;
-    logged(&[
-        "connection was closed",
-        "the other end does not speak TLS, and this end does",
-    ])
-    .await;
-    logged(&["not connected", &cluster.address(3), "does it speak TLS?"]).await;
+    logged_as_closed(ours).await;
+    logged_as_unreached(&cluster, 1, ours).await;
+    logged_as_closed("the other end does not speak TLS, and this end does").await;
+    logged_as_unreached(&cluster, 3, "does it speak TLS?").await;
 
     // What is no TLS at all gets no answer in the peers' protocol.
     let mut stream = Line::dial(&cluster.address(1)).stream;
@@ -266,10 +244,9 @@ async fn plain_text_and_tls_refuse_each_other_and_say_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_certificate_was_revoked_is_refused_at_either_end() {
-    LazyLock::force(&LOG);
     let cluster = Cluster::start_with(3, |config| {
         let directory = certificates(&config);
-        let leaf = Leaf::for_hosts(["127.0.0.1"]);
+        let leaf = for_members();
         let (leaf, revoked_file) = match config.node {
             NodeId(3) => (leaf.numbered(77), None),
             _ => (leaf, Some(OURS.revoke(&directory, "revoked", &[77]))),
@@ -277,7 +254,7 @@ async fn a_member_whose_certificate_was_revoked_is_refused_at_either_end() {
         knowing_revoked(config, &leaf, revoked_file)
     });
     cluster.write(1, 1).await;
-    logged(&["connection was closed", "it was revoked"]).await;
+    logged_as_closed("it was revoked").await;
     logged(&["not connected", "it was revoked"]).await;
 }
 
@@ -300,10 +277,9 @@ async fn write_without_the_third(cluster: &Cluster, value: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() {
-    LazyLock::force(&LOG);
     let cluster = Cluster::start_with(3, |config| {
         let directory = certificates(&config);
-        let leaf = Leaf::for_hosts(["127.0.0.1"]).numbered(100 + config.node.0);
+        let leaf = for_members().numbered(100 + config.node.0);
         let revoked_file = match config.node {
             NodeId(3) => None,
             _ => Some(OURS.revoke(&directory, "revoked", &[99])),
@@ -322,20 +298,14 @@ async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() 
 
     OURS.revoke(&directory, "revoked", &[99, 103]);
     let third = cluster.address(3);
-    logged(&[
-        "connection was closed",
-        &third,
-        "no longer trusted",
-        "it was revoked",
-    ])
-    .await;
-    logged(&["not connected", &third, "no longer trusted", "it was revoked"]).await;
+    for what in ["connection was closed", "not connected"] {
+        logged(&[what, &third, "no longer trusted", "it was revoked"]).await;
+    }
     write_without_the_third(&cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_end_when_the_authority_of_their_certificate_is_trusted_no_more() {
-    LazyLock::force(&LOG);
     let cluster = Cluster::start_with(3, |config| {
         let directory = certificates(&config);
         let authorities = OURS.write(&directory, &format!("ca{}", config.node.0));
@@ -354,7 +324,7 @@ async fn connections_end_when_the_authority_of_their_certificate_is_trusted_no_m
         fs::write(file, both).unwrap();
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let leaf = Leaf::for_hosts(["127.0.0.1"]);
+    let leaf = for_members();
     for node in 1..=2 {
         THEIRS.issue(&directory, &format!("node{node}"), &leaf);
     }
@@ -392,8 +362,7 @@ async fn encryption_alone_needs_no_authority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_joins_asks_by_tls() {
-    let cluster = Cluster::start_with(2, mutual);
-    cluster.write(1, 1).await;
+    let cluster = Cluster::start_written(2, mutual).await;
     let config = cluster.config(1);
     let (members, own) = ([cluster.address(1)], cluster.address(2));
     let tls = config.tls.clone().unwrap();
@@ -401,12 +370,10 @@ async fn who_joins_asks_by_tls() {
     let plain = inquire(&members, &own).unwrap_err();
     assert!(matches!(plain, InquiryError::Unreachable { .. }), "{plain}");
     let directory = tempfile::tempdir().unwrap();
-    let strange = THEIRS.issue(directory.path(), "strange", &Leaf::for_hosts(["127.0.0.1"]));
+    let strange = THEIRS.issue(directory.path(), "strange", &for_members());
     let strange = PeerTls::mutual(strange, authority_file(&config));
-    let refused = inquire_securely(&members, &own, &strange)
-        .unwrap_err()
-        .to_string();
-    assert!(refused.contains("UnknownCA"), "{refused}");
+    let refused = inquire_securely(&members, &own, &strange).unwrap_err();
+    assert_says(refused, &["UnknownCA"]);
 }
 
 #[tokio::test]

@@ -11,7 +11,12 @@ use quorate_segments::{
 use quorate_wal::{DiskOp, MemDisk};
 
 fn open_on(disk: &BusyDisk, list: &SegmentList) -> (Segments, Background) {
-    open_with(disk, options(), std::slice::from_ref(list)).unwrap()
+    disk.open(options(), std::slice::from_ref(list)).unwrap()
+}
+
+fn stored_on_busy_disk(count: u64) -> (BusyDisk, SegmentList) {
+    let (disk, list) = stored(count);
+    (BusyDisk::new(&disk), list)
 }
 
 /// The first segment, of which some bytes in the middle cannot be read.
@@ -27,8 +32,7 @@ fn check_all_records(background: &mut Background) {
 
 #[test]
 fn unreadable_records_are_named_and_can_be_repaired() {
-    let (disk, list) = stored(200);
-    let disk = BusyDisk::new(&disk);
+    let (disk, list) = stored_on_busy_disk(200);
     let (segments, mut background) = open_on(&disk, &list);
     work(&mut background);
     let file = break_a_segment(&disk);
@@ -52,8 +56,7 @@ fn unreadable_records_are_named_and_can_be_repaired() {
 
 #[test]
 fn scattered_records_come_as_asked_and_an_unreadable_one_fails_alone() {
-    let (disk, list) = stored(200);
-    let disk = BusyDisk::new(&disk);
+    let (disk, list) = stored_on_busy_disk(200);
     let (segments, _background) = open_on(&disk, &list);
     // All but every 50th, in another order, and one of them twice.
     let mains = (0..200)
@@ -89,14 +92,12 @@ fn scattered_records_come_as_asked_and_an_unreadable_one_fails_alone() {
 /// The segment is rewritten for those that were repaired, although the disk cannot read the others.
 #[test]
 fn more_records_than_fit_into_memory_are_repaired_in_turns() {
-    let (disk, list) = stored(200);
-    let disk = BusyDisk::new(&disk);
+    let (disk, list) = stored_on_busy_disk(200);
     let options = Options {
         waiting_limit: 2000,
         ..options()
     };
-    let opened = open_with(&disk, options, &[list]);
-    let (segments, mut background) = opened.unwrap();
+    let (segments, mut background) = disk.open(options, &[list]).unwrap();
     let file = break_a_segment(&disk);
     disk.faults.lock().unwrap().unreadable = Some((file, 100..4000));
     let mut refused = 0;
@@ -117,8 +118,7 @@ fn more_records_than_fit_into_memory_are_repaired_in_turns() {
 /// What cannot be read today may be readable tomorrow. So it is not given up for the room of its neighbours.
 #[test]
 fn a_segment_with_unreadable_records_is_kept() {
-    let (disk, list) = stored(200);
-    let disk = BusyDisk::new(&disk);
+    let (disk, list) = stored_on_busy_disk(200);
     let (segments, mut background) = open_on(&disk, &list);
     let file = break_a_segment(&disk);
     let unreadable = |segments: &Segments| {
@@ -155,7 +155,7 @@ fn a_disk_of_which_little_can_be_read_stops_the_engine() {
         waiting_limit: 1 << 20,
         ..options()
     };
-    let (segments, mut background) = open_with(&disk, options, &[]).unwrap();
+    let (segments, mut background) = disk.open(options, &[]).unwrap();
     (1..12_000).for_each(|main| segments.push(at(main), Bytes::new()).unwrap());
     background.list().unwrap();
     disk.faults.lock().unwrap().unreadable = Some((files(&disk.disk, "")[0].clone(), 0..u64::MAX));
@@ -168,8 +168,7 @@ fn a_disk_of_which_little_can_be_read_stops_the_engine() {
 
 #[test]
 fn what_could_not_be_removed_is_removed_later() {
-    let (disk, list) = stored(100);
-    let disk = BusyDisk::new(&disk);
+    let (disk, list) = stored_on_busy_disk(100);
     let (segments, mut background) = open_on(&disk, &list);
     (1..=100).for_each(|main| assert!(segments.remove(at(main)).unwrap()));
     work(&mut background);

@@ -284,7 +284,7 @@ fn after_a_failure_every_call_says_so() {
 #[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn a_background_that_panics_stops_the_engine() {
     let disk = BusyDisk::new(&MemDisk::new());
-    let (segments, mut background) = open_with(&disk, options(), &[]).unwrap();
+    let (segments, mut background) = disk.open(options(), &[]).unwrap();
     push_one(&segments).unwrap();
     disk.meanwhile(|| panic!("a bug"));
     std::thread::spawn(move || background.list()).join().unwrap_err();

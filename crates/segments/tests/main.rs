@@ -9,6 +9,8 @@ mod crash;
 mod damage;
 mod dictionaries;
 mod golden;
+#[path = "../../wal/tests/hooked_disk.rs"]
+mod hooked_disk;
 mod mangled;
 mod os_disk;
 mod twin;

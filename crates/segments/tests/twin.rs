@@ -161,7 +161,7 @@ struct Twins {
 impl Twins {
     fn new(seed: u64) -> Twins {
         let disk = BusyDisk::new(&MemDisk::new());
-        let (segments, background) = open_busy(&disk, &[]).unwrap();
+        let (segments, background) = disk.open(options(), &[]).unwrap();
         let front = Arc::new(Mutex::new(Front {
             numbers: Numbers(!seed),
             segments,
@@ -304,10 +304,10 @@ impl Twins {
         }
         let lists: Vec<SegmentList> = self.kept.iter().map(|(list, _)| list.clone()).collect();
         let mut front = self.front.lock().unwrap();
-        let opened = open_busy(&self.disk, &lists).or_else(|error| {
+        let opened = self.disk.open(options(), &lists).or_else(|error| {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
             self.disk.disk.clear_faults();
-            open_busy(&self.disk, &lists)
+            self.disk.open(options(), &lists)
         });
         (front.segments, self.background) = opened.unwrap();
         let newest = self.kept.last();
@@ -317,10 +317,6 @@ impl Twins {
         front.seen.reopened_from_list += u64::from(newest.is_some());
         front.compare();
     }
-}
-
-fn open_busy(disk: &BusyDisk, kept: &[SegmentList]) -> Result<(Segments, Background), OpenError> {
-    open_with(disk, options(), kept)
 }
 
 #[test]

@@ -360,19 +360,11 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
             let (_, last, term) = head(group);
             let index = last.saturating_sub(*back);
             let known = model.0.get(group).and_then(|group| group.entries.get(&index));
-            Record::Compact {
-                group: *group,
-                index,
-                term: known.map_or(term, |(term, _)| *term),
-            }
+            compact_of(*group, index, known.map_or(term, |(term, _)| *term))
         }
         Step::Reset { group, ahead } => {
             let (_, last, term) = head(group);
-            Record::Reset {
-                group: *group,
-                index: last + ahead,
-                term: term + 1,
-            }
+            reset_of(*group, last + ahead, term + 1)
         }
         Step::Sync | Step::Crash { .. } => return None,
     })

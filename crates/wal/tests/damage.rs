@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::common::*;
+use crate::golden::disk_with;
 use quorate_wal::salvage::{flipped_bits, salvage_log};
-use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, OpenMode, Options, ReadError, Record, read_log};
+use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, Options, ReadError, Record, read_log};
 
 /// Creates a log and syncs each of the batches.
 fn synced(batches: &[Vec<Record>]) -> MemDisk {
@@ -43,17 +44,19 @@ fn damaged_at(disk: &MemDisk) -> (PathBuf, u64) {
     }
 }
 
+/// The offset at which the first segment has these bytes.
+fn offset_of(disk: &MemDisk, part: &[u8]) -> u64 {
+    let bytes = disk.contents(Path::new(FIRST)).unwrap();
+    let offset = bytes.windows(part.len()).position(|window| window == part);
+    offset.unwrap() as u64
+}
+
 /// The records before the damage can be read, and nothing is written.
 #[test]
 fn a_damaged_log_is_read_up_to_the_damage_and_left_as_it_is() {
-    let batches = batches();
-    let disk = synced(&batches);
-    let at = disk
-        .contents(Path::new(FIRST))
-        .unwrap()
-        .windows(10)
-        .position(|window| window == b"one sector");
-    disk.flip(Path::new(FIRST), at.unwrap() as u64, 1).unwrap();
+    let disk = synced(&batches());
+    let at = offset_of(&disk, b"one sector");
+    disk.flip(Path::new(FIRST), at, 1).unwrap();
     let written = [
         DiskOp::Write,
         DiskOp::SetLen,
@@ -69,7 +72,7 @@ fn a_damaged_log_is_read_up_to_the_damage_and_left_as_it_is() {
         "{:?}",
         read.damage
     );
-    assert_eq!(contents_of(&read.reader, &read.recovered), Model::of(&batches[0]));
+    assert_eq!(contents_of(&read.reader, &read.recovered), model(1));
     assert_eq!(count(), before);
     assert!(open(&disk).is_err());
 }
@@ -77,9 +80,8 @@ fn a_damaged_log_is_read_up_to_the_damage_and_left_as_it_is() {
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_flipped_byte_before_the_last_batch_is_damage_or_harmless() {
-    let batches = batches();
-    let disk = synced(&batches);
-    let full = Model::of(batches.iter().flatten());
+    let disk = synced(&batches());
+    let full = model(4);
     // The last batch is one sector. Everything before it was durable when it was written.
     let last_batch = DATA + 7 * SECTOR;
     // The segment header, and the frames without the zeros that fill their last sectors.
@@ -116,7 +118,7 @@ fn a_flipped_byte_before_the_last_batch_is_damage_or_harmless() {
 #[test]
 fn a_flipped_byte_in_a_last_batch_of_one_sector_never_loses_it() {
     let disk = synced(&batches());
-    let full = Model::of(batches().iter().flatten());
+    let full = model(4);
     for within in 0..SECTOR {
         let disk = disk.fork();
         disk.flip(Path::new(FIRST), DATA + 7 * SECTOR + within, 0x10)
@@ -404,12 +406,8 @@ fn random_bytes_are_refused_without_a_panic() {
             assert!((3..=4).any(|count| found == model(count)), "round {round}");
         }
     }
-    let disk = MemDisk::new();
-    disk.create_dir(Path::new(DIR)).unwrap();
-    let file: Arc<dyn quorate_wal::DiskFile> = disk.open(Path::new(FIRST), OpenMode::CreateNew).unwrap();
     let bytes: Vec<u8> = (0..20_000).map(|_| numbers.next().to_le_bytes()[0]).collect();
-    file.write_at(0, &bytes).unwrap();
-    assert_eq!(damaged_at(&disk), (FIRST.into(), 0));
+    assert_eq!(damaged_at(&disk_with(FIRST, &bytes)), (FIRST.into(), 0));
 }
 
 /// The bytes of the first segment that its header and its frames take.
@@ -421,8 +419,7 @@ fn written_bytes(disk: &MemDisk) -> impl Iterator<Item = u64> + use<> {
 
 #[test]
 fn any_flipped_bit_is_found_and_corrected() {
-    let batches = batches();
-    let whole = synced(&batches);
+    let whole = synced(&batches());
     let mut corrected = 0;
     for offset in written_bytes(&whole) {
         let disk = whole.fork();
@@ -433,11 +430,7 @@ fn any_flipped_bit_is_found_and_corrected() {
         }
         disk.lose_unsynced();
         let (wal, recovered) = open(&disk).unwrap_or_else(|error| panic!("byte {offset}: {error}"));
-        assert_eq!(
-            contents(&wal, &recovered),
-            Model::of(batches.iter().flatten()),
-            "byte {offset}"
-        );
+        assert_eq!(contents(&wal, &recovered), model(4), "byte {offset}");
     }
     assert!(corrected > 2500, "{corrected}");
 }
@@ -445,11 +438,7 @@ fn any_flipped_bit_is_found_and_corrected() {
 #[test]
 fn two_flipped_bits_or_one_in_a_large_record_are_left_alone() {
     let whole = synced(&batches());
-    let bytes = whole.contents(Path::new(FIRST)).unwrap();
-    let at = bytes
-        .windows(700)
-        .position(|window| window == body(1, 700))
-        .unwrap() as u64;
+    let at = offset_of(&whole, &body(1, 700));
     let found = |mask, largest| {
         let disk = whole.fork();
         disk.flip(Path::new(FIRST), at + 9, mask).unwrap();
@@ -460,8 +449,7 @@ fn two_flipped_bits_or_one_in_a_large_record_are_left_alone() {
 
 #[test]
 fn any_overwritten_byte_costs_a_salvaged_log_one_entry_at_most() {
-    let batches = batches();
-    let (whole, model) = (synced(&batches), Model::of(batches.iter().flatten()));
+    let (whole, model) = (synced(&batches()), model(4));
     for offset in written_bytes(&whole).step_by(11) {
         let disk = whole.fork();
         disk.flip(Path::new(FIRST), offset, 0xff).unwrap();

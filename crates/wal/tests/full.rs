@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::*;
-use quorate_wal::{Disk, DiskFile, DiskOp, MemDisk, OpenMode, Record, Wal};
+use crate::hooked_disk::Hooked;
+use quorate_wal::{Disk, DiskOp, MemDisk, Record, Wal};
 
 /// Takes all the space that is left.
 fn fill(disk: &MemDisk) {
@@ -182,39 +183,14 @@ fn a_start_after_a_crash_needs_no_room() {
 
 /// A disk that has no room to make the name of a new segment durable. This happens where directories are copied when
 /// they are written.
-struct NoRoomForNames {
-    disk: MemDisk,
-    has_renamed: AtomicBool,
-}
-
-impl Disk for NoRoomForNames {
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.disk.create_dir(path)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.open(path, mode)
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.has_renamed.store(true, Ordering::Relaxed);
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove(path)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        match self.has_renamed.load(Ordering::Relaxed) {
+fn without_room_for_names(disk: &MemDisk, has_renamed: Arc<AtomicBool>) -> Hooked {
+    Hooked::new(disk.clone(), move |operation, _, _| {
+        has_renamed.fetch_or(operation == DiskOp::Rename, Ordering::Relaxed);
+        match operation == DiskOp::SyncDir && has_renamed.load(Ordering::Relaxed) {
             true => Err(io::ErrorKind::StorageFull.into()),
-            false => self.disk.sync_dir(dir),
+            false => Ok(()),
         }
-    }
+    })
 }
 
 #[test]
@@ -224,12 +200,10 @@ fn nothing_is_written_to_a_segment_that_has_a_successor() {
     for _ in 0..50 {
         let (disk, records) = with_an_unfinished_tail(&mut numbers);
         disk.crash(&mut || numbers.next());
-        let full = Arc::new(NoRoomForNames {
-            disk: disk.clone(),
-            has_renamed: AtomicBool::new(false),
-        });
-        let opened = Wal::open(Arc::clone(&full) as Arc<dyn Disk>, Path::new(DIR), options());
-        begun += u32::from(full.has_renamed.load(Ordering::Relaxed));
+        let has_renamed = Arc::new(AtomicBool::new(false));
+        let full = without_room_for_names(&disk, Arc::clone(&has_renamed));
+        let opened = Wal::open(Arc::new(full), Path::new(DIR), options());
+        begun += u32::from(has_renamed.load(Ordering::Relaxed));
         let written = opened.ok().map(|(mut wal, recovered)| {
             let next = recovered.groups[&1].last.index + 1;
             durably(&mut wal, &[entry(next, 3, "more")]);

@@ -16,11 +16,7 @@ fn records() -> Vec<Record> {
         entry(2, 1, ""),
         entry(3, 3, body(3, 600)),
         entry_of(u64::MAX, 1, 9, "another group"),
-        Record::Reset {
-            group: 7,
-            index: 40,
-            term: 2,
-        },
+        reset_of(7, 40, 2),
         entry_of(7, 41, 2, "after a snapshot"),
         entry(3, 4, "replaced"),
         compact(1, 1),
@@ -40,7 +36,7 @@ fn check_golden(name: &str, written: &[u8]) -> Vec<u8> {
 }
 
 /// Creates a disk with one file of this name and content.
-fn disk_with(file: &str, bytes: &[u8]) -> MemDisk {
+pub(crate) fn disk_with(file: &str, bytes: &[u8]) -> MemDisk {
     let disk = MemDisk::new();
     disk.create_dir(Path::new(DIR)).unwrap();
     let file = disk.open(Path::new(file), OpenMode::CreateNew).unwrap();

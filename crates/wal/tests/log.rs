@@ -158,11 +158,7 @@ fn compaction_frees_segments_and_carries_what_is_still_needed() {
             group: 2,
             body: "of another group".into(),
         },
-        Record::Reset {
-            group: 3,
-            index: 70,
-            term: 7,
-        },
+        reset_of(3, 70, 7),
     ];
     wal.append(&records).unwrap();
     for index in 1..=200 {

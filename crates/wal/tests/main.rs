@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod full;
 mod golden;
+mod hooked_disk;
 mod log;
 mod os_disk;
 mod poison;

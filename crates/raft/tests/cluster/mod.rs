@@ -433,6 +433,26 @@ impl Cluster {
         self.stabilize_among(&ids);
     }
 
+    /// Lets all nodes tick, and delivers all messages after each tick.
+    pub(crate) fn idle(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            for node in self.running() {
+                self.step(node, Input::Tick);
+            }
+            self.stabilize();
+        }
+    }
+
+    /// Cuts these nodes off from all others.
+    pub(crate) fn partition(&mut self, group: &[NodeId]) {
+        for inside in group {
+            for outside in self.ids().into_iter().filter(|node| !group.contains(node)) {
+                self.network.cut(*inside, outside);
+                self.network.cut(outside, *inside);
+            }
+        }
+    }
+
     /// Does the tasks of these nodes and delivers messages to them until nothing is left.
     pub(crate) fn stabilize_among(&mut self, ids: &[NodeId]) {
         for _ in 0..10_000 {

@@ -179,7 +179,7 @@ fn options(args: &Args) -> Result<Options, Failure> {
 fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Failure> {
     match name {
         "tick" => tick(cluster, args),
-        "idle" => idle(cluster, args),
+        "idle" => cluster.idle(u32::try_from(args.number_or(1))?),
         "campaign" => campaign(cluster, args.node()?),
         "elect" => {
             args.node()?;
@@ -274,16 +274,6 @@ fn tick(cluster: &mut Cluster, args: &Args) {
         for node in args.nodes_or(cluster.running()) {
             cluster.step(node, Input::Tick);
         }
-    }
-}
-
-/// Lets all nodes tick, and delivers all messages after each tick.
-fn idle(cluster: &mut Cluster, args: &Args) {
-    for _ in 0..args.number_or(1) {
-        for node in cluster.running() {
-            cluster.step(node, Input::Tick);
-        }
-        cluster.stabilize_among(&cluster.ids());
     }
 }
 
@@ -412,7 +402,7 @@ fn work(cluster: &mut Cluster, name: &str, args: &Args) -> Result<(), Failure> {
 fn network(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Failure> {
     let filter = args.filter()?;
     match name {
-        "partition" => partition(cluster, &args.nodes),
+        "partition" => cluster.partition(&args.nodes),
         "cut" => args
             .links
             .iter()
@@ -449,16 +439,6 @@ fn each(what: &str, envelopes: &[Envelope]) -> Vec<String> {
         .iter()
         .map(|envelope| format!("{what}: {envelope}"))
         .collect()
-}
-
-/// Cuts these nodes off from all others.
-fn partition(cluster: &mut Cluster, group: &[NodeId]) {
-    for inside in group {
-        for outside in cluster.ids().into_iter().filter(|node| !group.contains(node)) {
-            cluster.network.cut(*inside, outside);
-            cluster.network.cut(outside, *inside);
-        }
-    }
 }
 
 /// Builds a message that no node of the cluster sent.

@@ -33,8 +33,8 @@ impl Gate {
 }
 
 /// A disk whose writes wait at a gate, as on a frozen file system.
-fn gated(directory: &Path, gate: Gate) -> Hooked<OsDisk> {
-    Hooked::open(directory, move |operation| {
+fn gated(directory: &Path, gate: Gate) -> Hooked {
+    Hooked::new(OsDisk::open(directory).unwrap(), move |operation, _, _| {
         if operation == DiskOp::Write {
             gate.pass();
         }

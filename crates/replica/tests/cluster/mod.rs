@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Cluster, Journal, assert_says, eventually, small_snapshots, until};
+use crate::common::{Cluster, Journal, assert_says, eventually, small_snapshots, until, until_status};
 use quorate::{Config, Event, NodeId, Observer, ProposeError, Rejection, RoleKind, StartError, Stopped};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,9 +69,7 @@ async fn each_node_restarts_in_turn_and_nothing_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_stop_and_start_again_with_their_data() {
     let mut cluster = Cluster::start_with(3, small_snapshots);
-    for value in 0..50 {
-        cluster.write(1, value).await;
-    }
+    cluster.write_all(1, 0..50).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
     }
@@ -134,10 +132,11 @@ async fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on(
             next
         })
     };
-    until("the follower has what it missed", async || {
-        let status = cluster.status(follower).await;
-        status.snapshot.index > missed
-    })
+    until_status(
+        cluster.node(follower),
+        "the follower has what it missed",
+        |status| status.snapshot.index > missed,
+    )
     .await;
     going_on.store(false, Ordering::Relaxed);
     let written = writer.await.unwrap();
@@ -155,8 +154,7 @@ async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
         .transfer_leadership(NodeId(follower))
         .await
         .unwrap();
-    until("the follower leads", async || {
-        let status = cluster.status(follower).await;
+    until_status(cluster.node(follower), "the follower leads", |status| {
         status.role == RoleKind::Leader
     })
     .await;
@@ -166,8 +164,7 @@ async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minority_serves_nothing_and_says_so() {
-    let mut cluster = Cluster::start(3);
-    cluster.write(1, 1).await;
+    let mut cluster = Cluster::start_written(3, |config| config).await;
     cluster.stop_node(2).await;
     cluster.stop_node(3).await;
     let soon = tokio::time::Instant::now() + std::time::Duration::from_secs(2);
@@ -199,10 +196,7 @@ async fn a_snapshot_can_be_asked_for() {
     let node = cluster.node(1);
     node.propose(1).await.unwrap();
     let begun = node.trigger_snapshot().await.unwrap().unwrap();
-    until("the snapshot is saved", async || {
-        node.status().await.unwrap().snapshot == begun
-    })
-    .await;
+    until_status(node, "the snapshot is saved", |status| status.snapshot == begun).await;
     // The comparison of the members writes a few entries after each command.
     until("there is nothing new to save", async || {
         let status = node.status().await.unwrap();
@@ -251,10 +245,7 @@ async fn a_directory_of_another_or_in_use_is_refused_and_left_alone() {
         Err(error) => error.to_string(),
     };
     let in_use = refused(cluster.config(1));
-    assert!(
-        in_use.contains(&cluster.data_dir(1).display().to_string()),
-        "{in_use}"
-    );
+    assert_says(&in_use, &[&cluster.data_dir(1).display().to_string()]);
 
     cluster.stop_node(1).await;
     let identity = || std::fs::read(cluster.data_dir(1).join("IDENTITY")).unwrap();

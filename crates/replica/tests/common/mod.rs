@@ -71,6 +71,13 @@ impl Cluster {
         Self::start_of(size, size, settings)
     }
 
+    /// As [`Self::start_with`], for a cluster that has committed the value 1.
+    pub(crate) async fn start_written(size: u64, settings: fn(Config) -> Config) -> Self {
+        let cluster = Self::start_with(size, settings);
+        cluster.write(1, 1).await;
+        cluster
+    }
+
     /// The first `size` nodes of a cluster, with addresses for `room` of them.
     pub(crate) fn start_of(room: u64, size: u64, settings: fn(Config) -> Config) -> Self {
         let mut cluster = Self::prepare(room, size, settings);
@@ -124,6 +131,13 @@ impl Cluster {
         }
     }
 
+    /// Appends each of these values in turn.
+    pub(crate) async fn write_all(&self, node: u64, values: impl IntoIterator<Item = u64>) {
+        for value in values {
+            self.write(node, value).await;
+        }
+    }
+
     /// Waits until every node that runs reaches the leader, and has all that was committed before.
     pub(crate) async fn all_serve(&self) {
         for node in self.nodes.values() {
@@ -150,6 +164,7 @@ impl<M: Machine> Cluster<M> {
         settings: fn(Config) -> Config,
         start: impl Fn(Config) -> Replica<M> + Send + Sync + 'static,
     ) -> Self {
+        LazyLock::force(&LOG);
         // The sockets stay open while a node is down, so that nobody else is given its port.
         let listener = |node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap()));
         Self {
@@ -305,6 +320,11 @@ pub(crate) async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
     eventually(what, || async { is_so().await.then_some(()) }).await;
 }
 
+/// Waits until the status of a node meets a condition.
+pub(crate) async fn until_status<M: Machine>(node: &Replica<M>, what: &str, is_so: impl Fn(Status) -> bool) {
+    until(what, async || is_so(node.status().await.unwrap())).await;
+}
+
 /// Checks that a text contains each of these parts.
 #[track_caller]
 pub(crate) fn assert_says(text: impl ToString, parts: &[&str]) {
@@ -322,7 +342,7 @@ pub(crate) fn log_contains(words: &[&str]) -> bool {
         .any(|line| words.iter().all(|word| line.contains(word)))
 }
 
-/// Waits until a line with all these words is logged; [`LOG`] must have been begun.
+/// Waits until a line with all these words is logged; a [`Cluster`] or the test must have begun [`LOG`].
 pub(crate) async fn logged(words: &[&str]) {
     until(&format!("{words:?} is logged"), async || log_contains(words)).await;
 }

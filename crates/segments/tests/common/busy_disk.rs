@@ -6,7 +6,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use quorate_wal::{Disk, DiskFile, MemDisk, OpenMode};
+use quorate_segments::{Background, OpenError, Options, SegmentList, Segments};
+use quorate_wal::{DiskOp, MemDisk};
+
+use super::open_with;
+use crate::hooked_disk::Hooked;
 
 /// Something to do during calls to the disk.
 pub type Meanwhile = Arc<Mutex<Option<Box<dyn FnMut() + Send>>>>;
@@ -41,90 +45,30 @@ impl BusyDisk {
     pub fn meanwhile(&self, act: impl FnMut() + Send + 'static) {
         *self.meanwhile.lock().unwrap() = Some(Box::new(act));
     }
-}
 
-fn act(meanwhile: &Meanwhile) {
-    if let Ok(mut act) = meanwhile.try_lock()
-        && let Some(act) = &mut *act
-    {
-        act();
-    }
-}
-
-impl Disk for BusyDisk {
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.disk.create_dir(path)
+    /// Opens an engine on this disk.
+    pub fn open(&self, options: Options, kept: &[SegmentList]) -> Result<(Segments, Background), OpenError> {
+        let busy = self.clone();
+        let hook = move |operation, path: &Path, bytes| busy.before(operation, path, bytes);
+        open_with(&Hooked::new(self.disk.clone(), hook), options, kept)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(BusyFile {
-            file: self.disk.open(path, mode)?,
-            path: path.to_owned(),
-            meanwhile: Arc::clone(&self.meanwhile),
-            faults: Arc::clone(&self.faults),
-        }))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        act(&self.meanwhile);
-        if self.faults.lock().unwrap().no_room_to_remove {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        self.disk.remove(path)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        act(&self.meanwhile);
-        self.disk.sync_dir(dir)
-    }
-}
-
-struct BusyFile {
-    file: Arc<dyn DiskFile>,
-    path: PathBuf,
-    meanwhile: Meanwhile,
-    faults: Arc<Mutex<Faults>>,
-}
-
-impl DiskFile for BusyFile {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        if let Some((path, bytes)) = &self.faults.lock().unwrap().unreadable
-            && *path == self.path
-            && offset < bytes.end
-            && bytes.start < offset + buf.len() as u64
+    fn before(&self, operation: DiskOp, path: &Path, bytes: Range<u64>) -> io::Result<()> {
+        if !matches!(operation, DiskOp::Read | DiskOp::Rename)
+            && let Ok(mut act) = self.meanwhile.try_lock()
+            && let Some(act) = &mut *act
         {
-            return Err(io::Error::other("an unreadable sector"));
+            act();
         }
-        self.file.read_at(offset, buf)
-    }
-
-    fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        act(&self.meanwhile);
-        self.file.write_at(offset, buf)
-    }
-
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.file.allocate(len)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        act(&self.meanwhile);
-        self.file.sync_data()
+        let faults = self.faults.lock().unwrap();
+        match (operation, &faults.unreadable) {
+            (DiskOp::Remove, _) if faults.no_room_to_remove => Err(io::ErrorKind::StorageFull.into()),
+            (DiskOp::Read, Some((file, bad)))
+                if file == path && bytes.start < bad.end && bad.start < bytes.end =>
+            {
+                Err(io::Error::other("an unreadable sector"))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -12,6 +12,10 @@ use quorate_segments::{
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
 pub mod busy_disk;
+#[path = "../../../wal/tests/common/numbers.rs"]
+mod numbers;
+
+pub(crate) use numbers::Numbers;
 
 pub const DIR: &str = "state";
 
@@ -140,21 +144,4 @@ pub fn in_dictionary(disk: &MemDisk, file: &Path) -> u64 {
     let bytes = disk.contents(file).unwrap();
     assert_ne!(bytes[bytes.len() - 32..][..4], [0; 4], "it has no dictionary");
     bytes.len() as u64 - 65
-}
-
-/// A small random number generator, which gives the same numbers in every run.
-pub struct Numbers(pub u64);
-
-impl Numbers {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
-    }
 }

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_wal::{Disk, LogId, MemDisk, OpenError, OpenMode, Options, Reader, Record, Recovered, Wal};
 
+mod numbers;
+
+pub(crate) use numbers::Numbers;
+
 pub const DIR: &str = "log";
 pub const FIRST: &str = "log/00000001.wal";
 pub const SECOND: &str = "log/00000002.wal";
@@ -93,19 +97,19 @@ pub fn state(body: impl Into<Bytes>) -> Record {
 }
 
 pub fn compact(index: u64, term: u64) -> Record {
-    Record::Compact {
-        group: 1,
-        index,
-        term,
-    }
+    compact_of(1, index, term)
+}
+
+pub fn compact_of(group: u64, index: u64, term: u64) -> Record {
+    Record::Compact { group, index, term }
 }
 
 pub fn reset(index: u64, term: u64) -> Record {
-    Record::Reset {
-        group: 1,
-        index,
-        term,
-    }
+    reset_of(1, index, term)
+}
+
+pub fn reset_of(group: u64, index: u64, term: u64) -> Record {
+    Record::Reset { group, index, term }
 }
 
 /// Returns a body of `len` bytes. They are not zero, and differ between seeds.
@@ -216,21 +220,4 @@ fn runs_of(group: &GroupModel) -> Vec<LogId> {
 pub fn recover(disk: &MemDisk) -> Result<(Model, Recovered), OpenError> {
     let (wal, recovered) = open(disk)?;
     Ok((contents(&wal, &recovered), recovered))
-}
-
-/// A small random number generator, which gives the same numbers in every run.
-pub struct Numbers(pub u64);
-
-impl Numbers {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
-    }
 }
