@@ -40,6 +40,12 @@ fn check_denied<T>(result: Result<T, Error>) {
     assert_eq!(result.err(), Some(Error::PermissionDenied));
 }
 
+/// As [`check_denied`], for one of several cases.
+#[track_caller]
+fn check_denied_for<T>(case: &impl std::fmt::Debug, result: Result<T, Error>) {
+    assert_eq!(result.err(), Some(Error::PermissionDenied), "{case:?}");
+}
+
 /// Creates a keyspace with authentication on, and with the user alice, who has the role `r`.
 fn guarded() -> Keyspace {
     let mut keyspace = Keyspace::new();
@@ -70,49 +76,38 @@ fn to_enable_there_must_be_a_root_with_the_role() {
 #[test]
 fn root_stays_root_while_it_is_on() {
     let mut keyspace = guarded();
-    let delete = || AuthCommand::UserDelete { user: user("root") };
-    refused(&mut keyspace, delete(), Error::InvalidAuthMgmt);
+    refused(&mut keyspace, user_delete("root"), Error::InvalidAuthMgmt);
     refused(&mut keyspace, role_delete("root"), Error::InvalidAuthMgmt);
     refused(&mut keyspace, user_revoke("root", "root"), Error::InvalidAuthMgmt);
     change(&mut keyspace, AuthCommand::Disable);
     change(&mut keyspace, user_revoke("root", "root"));
-    change(&mut keyspace, delete());
+    change(&mut keyspace, user_delete("root"));
 }
 
 #[test]
 fn users_and_roles_are_added_and_taken_once() {
     let mut keyspace = guarded();
-    let password = PasswordHash::new("h");
-    let delete = |name| AuthCommand::UserDelete { user: user(name) };
-    let change_password = |name| AuthCommand::UserChangePassword {
-        user: user(name),
-        password: password.clone(),
-    };
-    refused(&mut keyspace, user_add("alice"), Error::UserAlreadyExist);
-    refused(&mut keyspace, delete("bob"), Error::UserNotFound);
-    refused(&mut keyspace, change_password("bob"), Error::UserNotFound);
-    refused(&mut keyspace, user_grant("bob", "r"), Error::UserNotFound);
-    refused(&mut keyspace, user_grant("alice", "s"), Error::RoleNotFound);
-    refused(&mut keyspace, user_revoke("bob", "r"), Error::UserNotFound);
-    refused(&mut keyspace, user_revoke("alice", "s"), Error::RoleNotGranted);
-    refused(&mut keyspace, role_add("r"), Error::RoleAlreadyExist);
-    refused(&mut keyspace, role_delete("s"), Error::RoleNotFound);
-    let keys = single("k");
-    refused(
-        &mut keyspace,
-        role_grant("s", Access::Read, keys.clone()),
-        Error::RoleNotFound,
-    );
-    refused(
-        &mut keyspace,
-        role_grant("r", Access::Read, span("b", "a")),
-        Error::InvalidAuthMgmt,
-    );
     let revoke = AuthCommand::RoleRevokePermission {
         role: role("r"),
-        keys,
+        keys: single("k"),
     };
-    refused(&mut keyspace, revoke, Error::PermissionNotGranted);
+    let grant = |name, keys| role_grant(name, Access::Read, keys);
+    for (command, error) in [
+        (user_add("alice"), Error::UserAlreadyExist),
+        (user_delete("bob"), Error::UserNotFound),
+        (change_password("bob"), Error::UserNotFound),
+        (user_grant("bob", "r"), Error::UserNotFound),
+        (user_grant("alice", "s"), Error::RoleNotFound),
+        (user_revoke("bob", "r"), Error::UserNotFound),
+        (user_revoke("alice", "s"), Error::RoleNotGranted),
+        (role_add("r"), Error::RoleAlreadyExist),
+        (role_delete("s"), Error::RoleNotFound),
+        (grant("s", single("k")), Error::RoleNotFound),
+        (grant("r", span("b", "a")), Error::InvalidAuthMgmt),
+        (revoke, Error::PermissionNotGranted),
+    ] {
+        refused(&mut keyspace, command, error);
+    }
 }
 
 #[test]
@@ -123,8 +118,7 @@ fn a_role_that_is_deleted_is_taken_from_its_users() {
     change(&mut keyspace, role_delete("r"));
     let roles = keyspace.auth().user(&caller(&keyspace, "root"), &user("alice"));
     assert_eq!(roles, Ok(Vec::new()));
-    let denied = try_as(&mut keyspace, "alice", put_command("k", "v"));
-    check_denied(denied);
+    check_denied(try_as(&mut keyspace, "alice", put_command("k", "v")));
 }
 
 #[test]
@@ -176,7 +170,7 @@ fn credentials_of_another_state_are_void() {
 #[test]
 fn a_user_who_is_gone_may_nothing() {
     let mut keyspace = guarded();
-    change(&mut keyspace, AuthCommand::UserDelete { user: user("alice") });
+    change(&mut keyspace, user_delete("alice"));
     check_denied(keyspace.permit(&caller(&keyspace, "alice"), Action::Login));
 }
 
@@ -192,11 +186,7 @@ fn only_root_may_manage() {
         activate(alarm),
     ];
     for command in commands {
-        assert_eq!(
-            try_as(&mut keyspace, "alice", command.clone()),
-            Err(Error::PermissionDenied),
-            "{command:?}"
-        );
+        check_denied_for(&command, try_as(&mut keyspace, "alice", command.clone()));
     }
     let alice = caller(&keyspace, "alice");
     check_denied(keyspace.permit(&alice, Action::Root));
@@ -238,17 +228,9 @@ fn one_key_gives_no_right_to_others() {
     ];
     for keys in beyond {
         let read = Action::Read(&keys);
-        assert_eq!(
-            keyspace.permit(&alice, read),
-            Err(Error::PermissionDenied),
-            "{keys:?}"
-        );
+        check_denied_for(&keys, keyspace.permit(&alice, read));
         let delete = delete_command(keys.clone());
-        assert_eq!(
-            try_as(&mut keyspace, "alice", delete),
-            Err(Error::PermissionDenied),
-            "{keys:?}"
-        );
+        check_denied_for(&keys, try_as(&mut keyspace, "alice", delete));
     }
 }
 
@@ -329,11 +311,7 @@ fn a_lease_is_of_those_who_may_write_its_keys() {
 
     change_as_member(&mut keyspace, attach("secret"));
     for command in [renew(), revoke(1), attach("w")] {
-        assert_eq!(
-            try_as(&mut keyspace, "alice", command.clone()),
-            Err(Error::PermissionDenied),
-            "{command:?}"
-        );
+        check_denied_for(&command, try_as(&mut keyspace, "alice", command.clone()));
     }
     assert!(get(&keyspace, "secret").is_some());
 }
@@ -356,9 +334,7 @@ fn a_login_counts_at_the_revision_it_was_checked_at() {
     let checked_at = revision(&keyspace);
     assert_eq!(login(&mut keyspace, "alice", checked_at), Ok(Response::Auth));
     assert_eq!(login(&mut keyspace, "bob", checked_at), Err(Error::AuthFailed));
-    let password = PasswordHash::new("another");
-    let user = user("alice");
-    change(&mut keyspace, AuthCommand::UserChangePassword { user, password });
+    change(&mut keyspace, change_password("alice"));
     assert_eq!(
         login(&mut keyspace, "alice", checked_at),
         Err(Error::AuthOldRevision)
@@ -371,20 +347,11 @@ fn a_login_counts_at_the_revision_it_was_checked_at() {
 #[test]
 fn who_is_deleted_or_changes_its_password_loses_its_tokens() {
     let mut keyspace = guarded();
-    let password = PasswordHash::new("another");
-    let alice = user("alice");
-    let commands = [
-        AuthCommand::UserChangePassword {
-            user: alice.clone(),
-            password,
-        },
-        AuthCommand::UserDelete { user: alice.clone() },
-    ];
-    for command in commands {
+    for command in [change_password("alice"), user_delete("alice")] {
         let caller = caller(&keyspace, "root");
         let command = Command::Auth(command);
         let applied = keyspace.apply(Proposal { caller, command });
-        let user = alice.clone();
+        let user = user("alice");
         assert_eq!(applied.sessions, [TokenEvent::UserClosed { user }]);
     }
 }
@@ -415,8 +382,7 @@ fn a_snapshot_has_users_and_roles() {
     let mut restored = restore(snapshot(&mut keyspace, 100)).unwrap();
     assert_eq!(seen(&restored), seen(&keyspace));
     assert!(try_as(&mut restored, "alice", put_command("a", "v")).is_ok());
-    let denied = try_as(&mut restored, "alice", put_command("x", "v"));
-    check_denied(denied);
+    check_denied(try_as(&mut restored, "alice", put_command("x", "v")));
 }
 
 fn arb_range() -> impl Strategy<Value = KeyRange> {

@@ -25,11 +25,7 @@ fn versions(keyspace: &mut Keyspace, mut between: impl FnMut(&mut Keyspace)) -> 
         between(keyspace);
     }
     backup.rewind();
-    let limits = BackupLimits {
-        bytes: usize::MAX,
-        scanned: usize::MAX,
-    };
-    let again = keyspace.backup_batch(&mut backup, limits).unwrap();
+    let again = keyspace.backup_batch(&mut backup, IN_ONE_BATCH).unwrap();
     assert!(again.is_last);
     assert_eq!(again.versions, all, "the second reading differs from the first");
     all
@@ -203,7 +199,7 @@ fn history_is_kept_while_a_backup_is_open() {
     }
     let backup = keyspace.begin_backup();
     let revision = keyspace.revision();
-    keyspace.apply(Command::Compact { revision }).result.unwrap();
+    ok(&mut keyspace, Command::Compact { revision });
     assert!(!keyspace.compact_step(100));
     assert_eq!(keyspace.size().versions, 10);
     drop(backup);

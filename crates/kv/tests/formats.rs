@@ -1,8 +1,6 @@
 //! The stored formats: commands and snapshots. Golden files keep them stable, and random bytes must do no harm.
 
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
-
+use crate::golden::{self, hex, unhex};
 use crate::support::users::*;
 use crate::support::*;
 use bytes::Bytes;
@@ -76,7 +74,7 @@ fn first_format() -> Vec<(&'static str, Command)> {
 
 /// Returns one of every change of users and roles.
 fn auth_commands() -> Vec<(&'static str, AuthCommand)> {
-    let (user, role) = (alice, || RoleName::parse("reader").unwrap());
+    let (user, role) = (|| user("alice"), || role("reader"));
     let password = || PasswordHash::new("$2b$10$hash");
     let login = Login {
         user: user(),
@@ -116,15 +114,11 @@ fn auth_commands() -> Vec<(&'static str, AuthCommand)> {
     ]
 }
 
-fn alice() -> UserName {
-    UserName::parse("alice").unwrap()
-}
-
 /// Returns every change of users and roles, and every kind of caller.
 fn proposals() -> Vec<(&'static str, Proposal)> {
     let of_user = Proposal {
         caller: Caller::User(Credentials {
-            user: alice(),
+            user: user("alice"),
             revision: AuthRevision(9),
         }),
         command: put_command("key", "value"),
@@ -145,9 +139,11 @@ fn proposals_are_written_as_ever_and_read() {
         .into_iter()
         .map(|(name, proposal)| format!("{name} {}\n", hex(&proposal.encode())));
     check_golden("commands-v2.txt", &lines.collect::<String>());
-    let golden = golden("commands-v2.txt");
+    let golden = golden::text("commands-v2.txt");
     let read = golden.lines().map(|line| line.split_once(' ').unwrap().1);
-    let read: Vec<_> = read.map(|text| Proposal::decode(unhex(text)).unwrap()).collect();
+    let read: Vec<_> = read
+        .map(|text| Proposal::decode(unhex(text).into()).unwrap())
+        .collect();
     let expected: Vec<_> = proposals().into_iter().map(|(_, proposal)| proposal).collect();
     assert_eq!(read, expected);
 }
@@ -337,44 +333,17 @@ fn full_range() -> Range {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").unwrap();
-        text
-    })
-}
-
-fn unhex(text: &str) -> Bytes {
-    let digits: Vec<u8> = text
-        .chars()
-        .filter_map(|c| c.to_digit(16))
-        .map(|d| d.try_into().unwrap())
-        .collect();
-    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
-}
-
-fn golden_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(name)
-}
-
-fn golden(name: &str) -> String {
-    let path = golden_path(name);
-    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
 fn golden_bytes(name: &str) -> Bytes {
-    unhex(&golden(name))
+    unhex(golden::text(name).trim_end()).into()
 }
 
-/// Compares with a golden file. `UPDATE_GOLDEN=1` writes the file instead, which is right only for a format that
-/// was never released.
+#[track_caller]
 fn check_golden(name: &str, written: &str) {
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(golden_path(name), written).unwrap();
-    }
-    assert_eq!(golden(name), written);
+    assert_eq!(golden::read(name, || written.to_owned()), written);
+}
+
+fn check_golden_bytes(name: &str, written: &[u8]) {
+    check_golden(name, &(hex(written) + "\n"));
 }
 
 #[test]
@@ -387,10 +356,10 @@ fn commands_are_written_as_ever() {
 
 #[test]
 fn commands_of_old_are_read() {
-    let golden = golden("commands-v1.txt");
+    let golden = golden::text("commands-v1.txt");
     let read = golden.lines().map(|line| {
         let (name, text) = line.split_once(' ').unwrap();
-        (name.to_owned(), Command::decode(unhex(text)).unwrap())
+        (name.to_owned(), Command::decode(unhex(text).into()).unwrap())
     });
     let expected = first_format()
         .into_iter()
@@ -416,7 +385,7 @@ fn sample() -> Keyspace {
 fn snapshots_are_written_as_ever_and_read() {
     let mut keyspace = sample();
     let written = snapshot(&mut keyspace, 1 << 20).concat();
-    check_golden("snapshot-v1.txt", &(hex(&written) + "\n"));
+    check_golden_bytes("snapshot-v1.txt", &written);
     let restored = restore([golden_bytes("snapshot-v1.txt")]).unwrap();
     assert_eq!(restored.state_hash(), keyspace.state_hash());
 }
@@ -425,9 +394,9 @@ fn snapshots_are_written_as_ever_and_read() {
 fn snapshots_of_the_index_are_written_as_ever_and_read() {
     let mut files = files::Files::new();
     let mut keyspace = files.restore([golden_bytes("snapshot-v1.txt")]).unwrap();
-    check_golden(
+    check_golden_bytes(
         "snapshot-v3-checksums.txt",
-        &(hex(&files::index_snapshot(&mut keyspace).concat()) + "\n"),
+        &files::index_snapshot(&mut keyspace).concat(),
     );
     for name in ["snapshot-v3.txt", "snapshot-v3-checksums.txt"] {
         let mut restored = files.reopened().restore([golden_bytes(name)]).unwrap();
@@ -453,7 +422,7 @@ fn snapshots_of_changes_are_written_as_ever_and_read() {
     ok(&mut keyspace, compact(revision));
     while keyspace.compact_step(100) {}
     let both = [files::changes_snapshot(&mut keyspace, since).unwrap(), whole].concat();
-    check_golden("snapshot-v4.txt", &(hex(&both.concat()) + "\n"));
+    check_golden_bytes("snapshot-v4.txt", &both.concat());
     let restored = files
         .reopened()
         .restore([golden_bytes("snapshot-v4.txt")])
@@ -508,10 +477,10 @@ fn snapshots_with_users_are_written_as_ever_and_read() {
         drop(keyspace.apply(proposal).result);
     }
     let written = snapshot(&mut keyspace, 1 << 20).concat();
-    check_golden("snapshot-v2.txt", &(hex(&written) + "\n"));
+    check_golden_bytes("snapshot-v2.txt", &written);
     let mut restored = restore([golden_bytes("snapshot-v2.txt")]).unwrap();
     assert_eq!(snapshot(&mut restored, 1 << 20).concat(), written);
-    assert!(restored.auth().password(&alice()).is_some());
+    assert!(restored.auth().password(&user("alice")).is_some());
     let mut as_first = written.clone();
     as_first[7] = 1;
     assert!(restore([as_first.into()]).is_err(), "format 1 has no users");

@@ -9,6 +9,8 @@
 mod auth;
 mod backup;
 mod formats;
+#[path = "../../node/tests/golden.rs"]
+mod golden;
 mod keyspace;
 mod support;
 mod twin;

@@ -72,14 +72,10 @@ impl Twin {
                 Response::Txn(self.txn(txn, &before))
             }
             Command::Compact { revision } if *revision <= self.compacted => {
-                return Err(Error::Compacted {
-                    compacted: self.compacted,
-                });
+                return Err(compacted_at(self.compacted.0));
             }
             Command::Compact { revision } if *revision > self.revision => {
-                return Err(Error::FutureRevision {
-                    current: self.revision,
-                });
+                return Err(later_than(self.revision.0));
             }
             Command::Compact { revision } => {
                 self.compacted = *revision;
@@ -178,12 +174,8 @@ impl Twin {
 
     fn check_range(&self, range: &Range) -> Result<(), Error> {
         match range.at {
-            Some(at) if at > self.revision => Err(Error::FutureRevision {
-                current: self.revision,
-            }),
-            Some(at) if at < self.compacted => Err(Error::Compacted {
-                compacted: self.compacted,
-            }),
+            Some(at) if at > self.revision => Err(later_than(self.revision.0)),
+            Some(at) if at < self.compacted => Err(compacted_at(self.compacted.0)),
             Some(_) | None => Ok(()),
         }
     }
@@ -320,23 +312,17 @@ impl Twin {
         kvs.retain(|kv| filter.min_mod.is_none_or(|min| kv.mod_revision >= min));
         kvs.retain(|kv| filter.max_create.is_none_or(|max| kv.create_revision <= max));
         kvs.retain(|kv| filter.min_create.is_none_or(|min| kv.create_revision >= min));
-        match range.target {
-            SortTarget::Key => kvs.sort_by_key(|kv| kv.key.clone()),
-            SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
-            SortTarget::Create => kvs.sort_by_key(|kv| kv.create_revision),
-            SortTarget::Mod => kvs.sort_by_key(|kv| kv.mod_revision),
-            SortTarget::Value => kvs.sort_by_key(|kv| kv.value.clone()),
-        }
+        let target = |kv: &KeyValue| match range.target {
+            SortTarget::Key => (kv.key.clone(), 0),
+            SortTarget::Version => (Bytes::new(), kv.version),
+            SortTarget::Create => (Bytes::new(), kv.create_revision.0),
+            SortTarget::Mod => (Bytes::new(), kv.mod_revision.0),
+            SortTarget::Value => (kv.value.clone(), 0),
+        };
+        kvs.sort_by_key(target);
         if range.order == SortOrder::Descend {
             kvs.reverse();
             // The sort is stable, so equal keys stay in key order.
-            let target = |kv: &KeyValue| match range.target {
-                SortTarget::Key => (kv.key.clone(), 0),
-                SortTarget::Version => (Bytes::new(), kv.version),
-                SortTarget::Create => (Bytes::new(), kv.create_revision.0),
-                SortTarget::Mod => (Bytes::new(), kv.mod_revision.0),
-                SortTarget::Value => (kv.value.clone(), 0),
-            };
             kvs.chunk_by_mut(|a, b| target(a) == target(b))
                 .for_each(|equals| equals.reverse());
         }
@@ -369,17 +355,9 @@ impl Twin {
 }
 
 fn without_compacted_prev(event: Event, compacted: Revision) -> Event {
-    let gone = event.revision().prev() < compacted;
-    match event {
-        Event::Put { kv, prev } => Event::Put {
-            kv,
-            prev: prev.filter(|_| !gone),
-        },
-        Event::Delete { key, revision, prev } => Event::Delete {
-            key,
-            revision,
-            prev: prev.filter(|_| !gone),
-        },
+    match event.revision().prev() < compacted {
+        true => without_prev(event),
+        false => event,
     }
 }
 

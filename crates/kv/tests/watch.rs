@@ -65,18 +65,18 @@ impl Server {
         self.hub.create(self.stream, spec);
     }
 
-    fn watch_from(&mut self, keys: KeyRange, start: i64) {
-        self.watch(WatchSpec {
-            start: WatchStart::from_wire(start),
-            ..WatchSpec::new(keys)
-        });
+    fn watch_with(&mut self, keys: KeyRange, change: impl FnOnce(&mut WatchSpec)) {
+        let mut spec = WatchSpec::new(keys);
+        change(&mut spec);
+        self.watch(spec);
     }
 
-    fn catch_up(&mut self) {
-        while let Some(request) = self.hub.next_catch_up() {
-            let history = history_for(&self.keyspace, &request);
-            self.hub.catch_up(request, history);
-        }
+    fn watch_from(&mut self, keys: KeyRange, start: i64) {
+        self.watch_with(keys, |spec| spec.start = WatchStart::from_wire(start));
+    }
+
+    fn catch_up(&mut self) -> usize {
+        catch_up(&mut self.hub, &self.keyspace)
     }
 
     fn poll(&mut self) -> Vec<WatchOutput> {
@@ -230,14 +230,10 @@ fn a_compacted_start_is_created_then_canceled() {
 #[test]
 fn ids_are_counted_per_stream_and_skip_those_in_use() {
     let mut server = Server::new();
-    let chosen = |id| WatchSpec {
-        id: Some(WatchId(id)),
-        ..WatchSpec::new(single("a"))
-    };
     server.watch(WatchSpec::new(single("a")));
-    server.watch(chosen(1));
+    server.watch_with(single("a"), |spec| spec.id = Some(WatchId(1)));
     server.watch(WatchSpec::new(single("a")));
-    server.watch(chosen(2));
+    server.watch_with(single("a"), |spec| spec.id = Some(WatchId(2)));
     let refused = "r1 refused: mvcc: duplicate watch ID provided on the WatchStream";
     assert_eq!(
         server.told(),
@@ -245,7 +241,7 @@ fn ids_are_counted_per_stream_and_skip_those_in_use() {
     );
     let (waker, _) = counter();
     server.stream = server.hub.open_stream(waker);
-    server.watch(chosen(1));
+    server.watch_with(single("a"), |spec| spec.id = Some(WatchId(1)));
     assert_eq!(server.told(), ["1 r1 created"]);
 }
 
@@ -271,14 +267,8 @@ fn canceling_is_answered_and_unknown_ids_are_ignored() {
 #[test]
 fn a_response_emptied_by_filters_is_not_sent_but_progress_is() {
     let mut server = Server::new();
-    server.watch(WatchSpec {
-        skip_puts: true,
-        ..WatchSpec::new(single("a"))
-    });
-    server.watch(WatchSpec {
-        skip_deletes: true,
-        ..WatchSpec::new(single("a"))
-    });
+    server.watch_with(single("a"), |spec| spec.skip_puts = true);
+    server.watch_with(single("a"), |spec| spec.skip_deletes = true);
     server.put("a", "1");
     server.delete("a");
     server.put("a", "2");
@@ -294,10 +284,7 @@ fn a_response_emptied_by_filters_is_not_sent_but_progress_is() {
 fn prev_kv_comes_with_those_who_ask() {
     let mut server = Server::new();
     server.put("a", "1");
-    server.watch(WatchSpec {
-        prev_kv: true,
-        ..WatchSpec::new(single("a"))
-    });
+    server.watch_with(single("a"), |spec| spec.prev_kv = true);
     server.put("a", "2");
     let outputs = server.poll();
     let WatchOutput::Events {
@@ -363,12 +350,8 @@ fn a_stream_without_watchers_has_no_progress() {
 #[test]
 fn periodic_progress_is_for_those_who_asked_and_heard_nothing() {
     let mut server = Server::new();
-    let notify = |key| WatchSpec {
-        progress_notify: true,
-        ..WatchSpec::new(single(key))
-    };
-    server.watch(notify("a"));
-    server.watch(notify("b"));
+    server.watch_with(single("a"), |spec| spec.progress_notify = true);
+    server.watch_with(single("b"), |spec| spec.progress_notify = true);
     server.watch(WatchSpec::new(single("c")));
     let secs = Duration::from_secs;
     assert_eq!(server.hub.tick(secs(0)), secs(600));
@@ -449,10 +432,7 @@ fn a_revision_is_not_split() {
 #[test]
 fn a_revision_is_split_into_fragments_for_those_who_ask() {
     let mut server = Server::with(small());
-    server.watch(WatchSpec {
-        fragment: true,
-        ..WatchSpec::new(KeyRange::all())
-    });
+    server.watch_with(KeyRange::all(), |spec| spec.fragment = true);
     server.apply(wide_txn(11));
     let outputs = server.poll();
     let fragments: Vec<_> = outputs
@@ -469,10 +449,7 @@ fn a_revision_is_split_into_fragments_for_those_who_ask() {
 #[test]
 fn a_single_event_is_never_a_fragment() {
     let mut server = Server::with(small());
-    server.watch(WatchSpec {
-        fragment: true,
-        ..WatchSpec::new(KeyRange::all())
-    });
+    server.watch_with(KeyRange::all(), |spec| spec.fragment = true);
     server.put("a", &"x".repeat(5000));
     let outputs = server.poll();
     assert!(matches!(&outputs[1], WatchOutput::Events { fragment: false, events, .. } if events.len() == 1));
@@ -560,12 +537,6 @@ fn many_watchers_of_the_past_share_readings() {
     for i in 0..1500 {
         server.watch_from(single(&format!("{}", i % 50)), 2);
     }
-    let mut readings = 0;
-    while let Some(request) = server.hub.next_catch_up() {
-        readings += 1;
-        let history = history_for(&server.keyspace, &request);
-        server.hub.catch_up(request, history);
-    }
-    assert_eq!(readings, 3);
+    assert_eq!(server.catch_up(), 3);
     assert_eq!(server.poll().iter().map(events_in).sum::<usize>(), 1500);
 }

@@ -87,7 +87,6 @@ struct Seen {
     last_revision: Revision,
     /// The highest revision in a header, up to which everything must have been received.
     promised: Revision,
-    ended: bool,
 }
 
 /// A client that checks each output as it arrives.
@@ -251,7 +250,6 @@ impl Client {
                     open: None,
                     last_revision: Revision(0),
                     promised: Revision(0),
-                    ended: false,
                 };
                 assert!(self.watchers.insert(id, seen).is_none(), "the id was in use");
             }
@@ -293,8 +291,7 @@ impl Client {
                     .for_each(|seen| seen.promise_progress(revision, plain));
             }
             WatchOutput::Canceled { id, .. } => {
-                let mut seen = self.watchers.remove(&id).expect("created before, not canceled");
-                seen.ended = true;
+                let seen = self.watchers.remove(&id).expect("created before, not canceled");
                 self.finished.push(seen);
             }
         }
@@ -352,15 +349,7 @@ impl Seen {
 
 /// Compares events. Previous values may be missing, because they may be compacted.
 fn assert_same(told: &[Event], expected: &[Event]) {
-    let without = |event: &Event| match event.clone() {
-        Event::Put { kv, .. } => Event::Put { kv, prev: None },
-        Event::Delete { key, revision, .. } => Event::Delete {
-            key,
-            revision,
-            prev: None,
-        },
-    };
-    let bare = |events: &[Event]| events.iter().map(without).collect::<Vec<_>>();
+    let bare = |events: &[Event]| Vec::from_iter(events.iter().cloned().map(without_prev));
     assert_eq!(bare(told), bare(expected));
     for (told, expected) in told.iter().zip(expected) {
         assert!(

@@ -41,6 +41,14 @@ fn hello(version: u32, incarnation: Incarnation, stream: StreamKind, start: Opti
     })
 }
 
+fn welcome(version: u32, incarnation: Incarnation, start: Option<StartRecord>) -> Frame {
+    Frame::Welcome(Welcome {
+        version,
+        incarnation,
+        start,
+    })
+}
+
 fn configuration() -> Arc<Configuration> {
     Arc::new(Configuration::joint([NodeId(1), NodeId(2)], [NodeId(1), NodeId(3)], [NodeId(4)]).unwrap())
 }
@@ -236,11 +244,7 @@ fn frames_of_version_1() -> Vec<Frame> {
     let mut frames = vec![
         hello(1, incarnation, StreamKind::Messages, None),
         hello(1, incarnation, StreamKind::Bulk, None),
-        Frame::Welcome(Welcome {
-            version: 1,
-            incarnation,
-            start: None,
-        }),
+        welcome(1, incarnation, None),
         Frame::Refusal(Refusal::because("you are of cluster 1")),
         Frame::SnapshotOffer(SnapshotOffer {
             announcement: envelope(Message::InstallSnapshot(meta())),
@@ -403,33 +407,26 @@ proptest! {
     }
 }
 
+/// Checks that both frames come back, and that the body of the second begins with that of the first. Returns the rest.
+#[track_caller]
+fn check_only_appends(frames: [Frame; 2], max_body: usize) -> Vec<u8> {
+    let [before, with] = frames.map(|frame| {
+        let bytes = encoded(&frame);
+        assert_eq!(frame::decode(&mut bytes.clone(), max_body).unwrap(), Some(frame));
+        bytes[HEADER_BYTES..].to_vec()
+    });
+    assert_eq!(with[..before.len()], before);
+    with[before.len()..].to_vec()
+}
+
 /// Releases that do not report starts skip the field. If it is missing, this release reads it as `None`.
 #[test]
 fn a_handshake_says_which_start_of_the_node_it_is() {
     let start = StartRecord::default().next(7, id(9, 2)).next(8, id(12, 3));
     let hello = |start| hello(2, Incarnation(5), StreamKind::Messages, start);
-    let welcome = |start| {
-        Frame::Welcome(Welcome {
-            version: 2,
-            incarnation: Incarnation(5),
-            start,
-        })
-    };
-    for (before, with) in [
-        (hello(None), hello(Some(start))),
-        (welcome(None), welcome(Some(start))),
-    ] {
-        let [before, with] = [before, with].map(|frame| {
-            let bytes = encoded(&frame);
-            let decoded = frame::decode(&mut bytes.clone(), MAX_HANDSHAKE_BYTES).unwrap();
-            assert_eq!(decoded, Some(frame));
-            bytes
-        });
-        assert_eq!(
-            with[HEADER_BYTES..][..before.len() - HEADER_BYTES],
-            before[HEADER_BYTES..]
-        );
-    }
+    let welcome = |start| welcome(2, Incarnation(5), start);
+    check_only_appends([None, Some(start)].map(hello), MAX_HANDSHAKE_BYTES);
+    check_only_appends([None, Some(start)].map(welcome), MAX_HANDSHAKE_BYTES);
 }
 
 /// Releases that do not know the field read the sentence only. If it is missing, this release reads it as "not
@@ -442,17 +439,11 @@ fn a_refusal_says_whether_the_node_was_removed() {
         outdated: removed,
         recovered: removed,
     };
-    for removed in [false, true] {
-        let frame = Frame::Refusal(refusal(removed));
-        let decoded = frame::decode(&mut encoded(&frame), MAX_BODY_BYTES).unwrap();
-        assert_eq!(decoded, Some(frame));
-    }
-    let [before, with] = [false, true].map(|removed| encoded(&Frame::Refusal(refusal(removed))));
+    let refusals = [false, true].map(refusal).map(Frame::Refusal);
     assert_eq!(
-        with[HEADER_BYTES..][..before.len() - HEADER_BYTES],
-        before[HEADER_BYTES..]
+        check_only_appends(refusals, MAX_BODY_BYTES),
+        [0x10, 1, 0x18, 1, 0x20, 1]
     );
-    assert_eq!(with[before.len()..], [0x10, 1, 0x18, 1, 0x20, 1]);
 }
 
 /// A released format never changes: what one version writes, every later one reads.

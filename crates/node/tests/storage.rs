@@ -58,6 +58,15 @@ fn refused(disk: &MemDisk) -> StorageError {
     Storage::open(Arc::new(disk.clone()), options(7)).unwrap_err()
 }
 
+#[track_caller]
+fn check_refused(disk: &MemDisk, options: Options, words: &str) -> String {
+    let error = Storage::open(Arc::new(disk.clone()), options)
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains(words), "{error}");
+    error
+}
+
 pub(crate) fn command(index: u64, term: u64) -> Entry {
     Entry {
         id: id(index, term),
@@ -339,20 +348,12 @@ fn a_directory_of_another_cluster_or_node_is_refused_by_name() {
     drop(open(&disk));
     let mut other = options(7);
     other.identity.cluster = ClusterId(2);
-    let error = Storage::open(Arc::new(disk.clone()), other)
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("cluster 0000000000000001, this is cluster 0000000000000002"),
-        "{error}"
-    );
+    let words = "cluster 0000000000000001, this is cluster 0000000000000002";
+    check_refused(&disk, other, words);
     let mut other = options(7);
     other.identity.node = NodeId(2);
-    let error = Storage::open(Arc::new(disk), other).unwrap_err().to_string();
-    assert!(
-        error.contains("node 0000000000000001, this is node 0000000000000002"),
-        "{error}"
-    );
+    let words = "node 0000000000000001, this is node 0000000000000002";
+    check_refused(&disk, other, words);
 }
 
 #[test]
@@ -376,11 +377,7 @@ fn an_identity_that_is_damaged_or_newer_is_refused() {
         file.write_at(at as u64, &text[at..=at]).unwrap();
     }
     file.write_at(0, b"quorate data directory\nformat 2\n").unwrap();
-    assert!(
-        refused(&disk)
-            .to_string()
-            .contains("its format is 2, this program's is 1")
-    );
+    check_refused(&disk, options(7), "its format is 2, this program's is 1");
 }
 
 #[test]
@@ -510,16 +507,12 @@ fn a_log_that_lost_its_end_is_refused_after_a_stop_in_good_order() {
         drop(storage);
         disk.kill_process();
         lose_end(&disk);
-        let opened = Storage::open(Arc::new(disk.clone()), options(7));
         if !stops {
-            assert_eq!(opened.unwrap().1.stored.last, id(3, 1), "as after a crash");
+            assert_eq!(open(&disk).1.stored.last, id(3, 1), "as after a crash");
             continue;
         }
-        let error = opened.unwrap_err().to_string();
-        assert!(
-            error.contains("the log ends at 3@1, and this node had entries up to 4"),
-            "{error}"
-        );
+        let words = "the log ends at 3@1, and this node had entries up to 4";
+        let error = check_refused(&disk, options(7), words);
         let again = refused(&disk).to_string();
         assert_eq!(again, error, "it is so the next time too");
     }

@@ -11,14 +11,22 @@ fn short() -> Options {
     }
 }
 
+fn traced(trace_lines: usize) -> Options {
+    Options {
+        trace_lines,
+        ..Options::default()
+    }
+}
+
 fn check(seed: u64, options: &Options) -> Report {
     run(seed, options).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
-fn check_all(seeds: std::ops::Range<u64>, options: &Options) {
+fn check_all(seeds: std::ops::Range<u64>, size: Size) {
+    let options = Options { size, ..short() };
     let mut answered = 0;
     for seed in seeds {
-        answered += check(seed, options).operations.answered;
+        answered += check(seed, &options).operations.answered;
     }
     assert!(answered > 100, "clients were hardly answered: {answered}");
 }
@@ -30,27 +38,19 @@ fn drawn_clusters_survive_drawn_faults() {
     } else {
         3
     };
-    check_all(0..seeds, &short());
+    check_all(0..seeds, short().size);
 }
 
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn three_nodes_survive_drawn_faults() {
-    let options = Options {
-        size: Size::Exactly(3),
-        ..short()
-    };
-    check_all(1_000..1_012, &options);
+    check_all(1_000..1_012, Size::Exactly(3));
 }
 
 #[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn five_nodes_survive_drawn_faults() {
-    let options = Options {
-        size: Size::Exactly(5),
-        ..short()
-    };
-    check_all(2_000..2_006, &options);
+    check_all(2_000..2_006, Size::Exactly(5));
 }
 
 #[test]
@@ -88,13 +88,7 @@ fn an_idle_cluster_keeps_its_leader() {
 fn a_seed_is_one_run() {
     for seed in [3, 7, 11] {
         let first = check(seed, &Options::default());
-        let second = check(
-            seed,
-            &Options {
-                trace_lines: 10,
-                ..Options::default()
-            },
-        );
+        let second = check(seed, &traced(10));
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.events, second.events, "seed {seed}");
         assert_eq!(first.time, second.time, "seed {seed}");
@@ -187,13 +181,8 @@ fn a_full_disk_after_a_crash_stops_no_log() {
 
 fn check_scenario(scenario: Scenario, seeds: &[u64]) {
     let run = |seed: u64, trace_lines| {
-        let options = Options {
-            trace_lines,
-            ..Options::default()
-        };
-        scenario
-            .run(seed, &options)
-            .unwrap_or_else(|failure| panic!("{failure}"))
+        let outcome = scenario.run(seed, &traced(trace_lines));
+        outcome.unwrap_or_else(|failure| panic!("{failure}"))
     };
     let hashes: Vec<_> = seeds.iter().map(|seed| run(*seed, 0).hash).collect();
     assert_eq!(run(seeds[0], 10).hash, hashes[0], "a seed is one run");

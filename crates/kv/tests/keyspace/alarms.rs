@@ -1,13 +1,12 @@
 use super::*;
 
+fn of(kind: AlarmKind) -> Alarm {
+    Alarm { kind, ..no_space(1) }
+}
+
 fn alarm(action: AlarmAction, kind: AlarmKind) -> Command {
-    Command::Alarm {
-        action,
-        alarm: Alarm {
-            member: MemberId(1),
-            kind,
-        },
-    }
+    let alarm = of(kind);
+    Command::Alarm { action, alarm }
 }
 
 #[test]
@@ -51,10 +50,6 @@ fn a_shortage_is_known_as_long_as_its_alarm() {
     let report = Command::ReportShortage {
         member: MemberId(1),
         resource: Resource::Disk,
-    };
-    let of = |kind| Alarm {
-        member: MemberId(1),
-        kind,
     };
     let mut keyspace = Keyspace::new();
     assert_eq!(Command::decode(report.encode()).unwrap(), report);

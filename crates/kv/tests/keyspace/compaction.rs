@@ -19,10 +19,7 @@ fn compacted_revisions_are_gone_but_the_compacted_one_is_not() {
 #[test]
 fn the_future_and_the_past_cannot_be_compacted() {
     let mut keyspace = prefix_of_three();
-    assert_eq!(
-        err(&mut keyspace, compact(6)),
-        Error::FutureRevision { current: Revision(5) }
-    );
+    assert_eq!(err(&mut keyspace, compact(6)), later_than(5));
     ok(&mut keyspace, compact(3));
     assert_eq!(err(&mut keyspace, compact(3)), compacted_at(3));
     assert_eq!(err(&mut keyspace, compact(2)), compacted_at(3));
@@ -47,13 +44,8 @@ fn a_tombstone_at_the_compacted_revision_stays_for_watchers() {
     delete(&mut keyspace, "a"); // 6
     ok(&mut keyspace, compact(6));
     while keyspace.compact_step(10) {}
-    let all: KeyRanges = [&KeyRange::all()].into_iter().collect();
-    let history = keyspace
-        .history(&all, Revision(6), &HistoryLimits::default())
-        .unwrap();
-    let event = history.changes[0].to_event();
     assert_eq!(
-        event,
+        all_events(&keyspace)[0],
         Event::Delete {
             key: "a".into(),
             revision: Revision(6),
@@ -81,10 +73,7 @@ fn the_hash_of_an_old_revision_ignores_what_came_later() {
     put(&mut keyspace, "d", "4");
     assert_ne!(keyspace.hash_kv(None).unwrap().hash, then.hash);
     assert_eq!(keyspace.hash_kv(Some(Revision(5))), Ok(then));
-    assert_eq!(
-        keyspace.hash_kv(Some(Revision(7))),
-        Err(Error::FutureRevision { current: Revision(6) })
-    );
+    assert_eq!(keyspace.hash_kv(Some(Revision(7))), Err(later_than(6)));
     ok(&mut keyspace, compact(6));
     assert_eq!(keyspace.hash_kv(Some(Revision(5))), Err(compacted_at(6)));
 }
@@ -154,18 +143,14 @@ fn a_hash_of_a_keyspace_that_was_replaced_is_given_up() {
 /// The hash of the state covers everything that a later command may depend on.
 #[test]
 fn the_hash_of_the_state_is_of_all_that_commands_have_made() {
-    let lease = |ttl_secs| grant_command(7, ttl_secs);
-    let alarm = no_space(1);
-    let alarm = activate(alarm);
-    let role = RoleName::parse("reader").unwrap();
     let commands = [
         put_command("a", "other"),
         put_command("a", "1"),
-        lease(10),
-        lease(11),
+        grant_command(7, 10),
+        grant_command(7, 11),
         compact(3),
-        alarm,
-        Command::Auth(AuthCommand::RoleAdd { role }),
+        activate(no_space(1)),
+        Command::Auth(users::role_add("reader")),
     ];
     let mut hashes = vec![prefix_of_three().state_hash().hash];
     for command in commands {

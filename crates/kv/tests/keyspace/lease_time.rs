@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::support::{renew, restore, snapshot};
+use crate::golden::unhex;
+use crate::support::{leased_put, renew, restore, snapshot};
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::{
-    Assign, Command, Import, Keyspace, LeaseClock, LeaseEpoch, LeaseId, LogEntry, Put, Revision, RevisionBump,
+    Command, Import, Keyspace, LeaseClock, LeaseEpoch, LeaseId, LogEntry, Revision, RevisionBump,
 };
 
 const TTL: i64 = 1000;
@@ -131,13 +132,7 @@ fn an_earlier_release_skips_checkpoints_and_its_snapshot_is_caught_up_with() {
 fn a_batch_of_expiries_is_bounded_by_its_keys_and_spares_a_renewed_lease() {
     let mut log: Vec<Bytes> = (1..=5).map(LeaseId).map(grant).collect();
     for key in 0..5000 {
-        let put = Put {
-            key: key.to_string().into(),
-            value: Assign::Set(Bytes::new()),
-            lease: Assign::Set(Some(LeaseId(1 + key % 5))),
-            prev_kv: false,
-        };
-        log.push(Command::Put(put).encode());
+        log.push(leased_put(&key.to_string(), "", 1 + key % 5).encode());
     }
     let mut member = Member::start(Keyspace::new(), 0, secs(0));
     member.apply(&log, secs(0));
@@ -164,8 +159,7 @@ fn the_entries_of_format_3_keep_their_bytes() {
         .into_iter()
         .zip(golden)
     {
-        let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
-        let bytes: Bytes = (0..line.len()).step_by(2).map(byte).collect();
+        let bytes = Bytes::from(unhex(line));
         assert_eq!(entry.encode(), bytes);
         assert_eq!(LogEntry::decode(bytes).unwrap(), entry);
     }

@@ -42,11 +42,7 @@ fn revoking_deletes_the_keys_in_order_in_one_revision() {
         attached(&mut keyspace, key, 7);
     }
     let applied = keyspace.apply(revoke(7));
-    let changes: Vec<_> = applied
-        .changes
-        .iter()
-        .map(|change| (change.revision().0, change.key()))
-        .collect();
+    let changes = changed_keys(&applied.changes);
     assert_eq!(changes, [(5, &b"a"[..]), (5, &b"b"[..]), (5, &b"c"[..])]);
     assert_eq!(applied.leases, [LeaseEvent::Ended { id: LeaseId(7) }]);
     assert_eq!(keyspace.leases().count(), 0);

@@ -138,10 +138,7 @@ fn events_count_once_until_they_are_dropped_and_full_memory_loses_none() {
                 events += some.len();
             }
         }
-        while let Some(request) = hub.next_catch_up() {
-            let history = history_for(&keyspace, &request);
-            hub.catch_up(request, history);
-        }
+        catch_up(&mut hub, &keyspace);
     }
     assert_eq!(events, 40);
     streams.iter().for_each(|stream| hub.close_stream(*stream));

@@ -43,3 +43,8 @@ fn put_op(key: &str) -> Op {
 fn holds(keyspace: &mut Keyspace, condition: Compare) -> bool {
     txn(keyspace, when(condition)).succeeded
 }
+
+/// The revision and the key of each change.
+fn changed_keys(changes: &[Change]) -> Vec<(i64, &[u8])> {
+    Vec::from_iter(changes.iter().map(|change| (change.revision().0, change.key())))
+}

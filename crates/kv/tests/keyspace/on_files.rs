@@ -87,11 +87,7 @@ fn the_parts_of_a_backup_have_each_version_once() {
     let mut rest = keyspace.begin_backup();
     (0..50).for_each(|_| _ = put(&mut keyspace, "later", "value"));
     files.flush();
-    let limits = BackupLimits {
-        bytes: usize::MAX,
-        scanned: usize::MAX,
-    };
-    let read = |mut part: Backup| keyspace.backup_batch(&mut part, limits).unwrap().versions;
+    let read = |mut part: Backup| keyspace.backup_batch(&mut part, IN_ONE_BATCH).unwrap().versions;
     let whole = read(rest.clone());
     let mut parts = Vec::from_iter(std::iter::from_fn(|| {
         keyspace.reader().split_backup(&mut rest, 500)

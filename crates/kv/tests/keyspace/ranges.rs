@@ -1,14 +1,15 @@
 use super::*;
 
+/// Reads from [`prefix_of_three`].
+fn read(range: &Range) -> RangeResponse {
+    prefix_of_three().range(range).unwrap()
+}
+
 #[test]
 fn keys_come_in_byte_order() {
-    let keyspace = prefix_of_three();
-    assert_eq!(keys(&keyspace.range(&range(KeyRange::all())).unwrap()), "a b c");
-    assert_eq!(keys(&keyspace.range(&range(span("a", "c"))).unwrap()), "a b");
-    assert_eq!(
-        keys(&keyspace.range(&range(KeyRange::From("b".into()))).unwrap()),
-        "b c"
-    );
+    assert_eq!(keys(&read(&range(KeyRange::all()))), "a b c");
+    assert_eq!(keys(&read(&range(span("a", "c")))), "a b");
+    assert_eq!(keys(&read(&range(KeyRange::From("b".into())))), "b c");
 }
 
 #[test]
@@ -34,27 +35,22 @@ fn old_revisions_are_readable_and_future_ones_are_not() {
         Revision(3)
     );
     assert_eq!(get_at(&keyspace, "b", 6).unwrap(), None);
-    assert_eq!(
-        get_at(&keyspace, "b", 7),
-        Err(Error::FutureRevision { current: Revision(6) })
-    );
+    assert_eq!(get_at(&keyspace, "b", 7), Err(later_than(6)));
 }
 
 #[test]
 fn an_answer_is_headed_by_the_newest_revision_whatever_is_read() {
-    let read = read_at(KeyRange::all(), 2);
-    assert_eq!(prefix_of_three().range(&read).unwrap().revision, Revision(5));
+    assert_eq!(read(&read_at(KeyRange::all(), 2)).revision, Revision(5));
 }
 
 #[test]
 fn a_limit_cuts_keys_but_not_the_count() {
-    let keyspace = prefix_of_three();
-    let response = keyspace.range(&limited(2)).unwrap();
+    let response = read(&limited(2));
     assert_eq!(
         (keys(&response).as_str(), response.more, response.count),
         ("a b", true, 3)
     );
-    let response = keyspace.range(&limited(3)).unwrap();
+    let response = read(&limited(3));
     assert_eq!((response.more, response.count), (false, 3));
 }
 
@@ -64,12 +60,10 @@ fn a_filter_cuts_keys_but_not_the_count() {
         min_mod: Some(Revision(5)),
         ..RevisionFilter::default()
     };
-    let response = prefix_of_three()
-        .range(&Range {
-            filter,
-            ..range(KeyRange::all())
-        })
-        .unwrap();
+    let response = read(&Range {
+        filter,
+        ..range(KeyRange::all())
+    });
     assert_eq!(
         (keys(&response).as_str(), response.more, response.count),
         ("b", false, 3)
@@ -78,7 +72,7 @@ fn a_filter_cuts_keys_but_not_the_count() {
         max_create: Some(Revision(3)),
         ..RevisionFilter::default()
     };
-    let response = prefix_of_three().range(&Range { filter, ..limited(1) }).unwrap();
+    let response = read(&Range { filter, ..limited(1) });
     assert_eq!((keys(&response).as_str(), response.more), ("a", true));
 }
 
@@ -89,46 +83,41 @@ fn sorting_comes_before_the_limit() {
         target,
         ..limited(2)
     };
-    let read = |target| keys(&prefix_of_three().range(&sorted(target)).unwrap());
-    assert_eq!(read(SortTarget::Key), "c b");
-    assert_eq!(read(SortTarget::Mod), "b c");
-    assert_eq!(read(SortTarget::Value), "a b");
-    assert_eq!(read(SortTarget::Version), "b a");
-    assert_eq!(read(SortTarget::Create), "c b");
+    let keys_by = |target| keys(&read(&sorted(target)));
+    assert_eq!(keys_by(SortTarget::Key), "c b");
+    assert_eq!(keys_by(SortTarget::Mod), "b c");
+    assert_eq!(keys_by(SortTarget::Value), "a b");
+    assert_eq!(keys_by(SortTarget::Version), "b a");
+    assert_eq!(keys_by(SortTarget::Create), "c b");
 }
 
 #[test]
 fn an_unordered_target_sorts_what_the_limit_has_left() {
-    let read = Range {
+    let unordered = Range {
         target: SortTarget::Value,
         ..limited(1)
     };
     let ordered = Range {
         order: SortOrder::Ascend,
-        ..read.clone()
+        ..unordered.clone()
     };
-    assert_eq!(keys(&prefix_of_three().range(&ordered).unwrap()), "c");
-    assert_eq!(
-        keys(&prefix_of_three().range(&read).unwrap()),
-        "b",
-        "the lesser of a and b"
-    );
+    assert_eq!(keys(&read(&ordered)), "c");
+    assert_eq!(keys(&read(&unordered)), "b", "the lesser of a and b");
 }
 
 #[test]
 fn projections_drop_values_or_all() {
-    let keyspace = prefix_of_three();
     let only = |projection| Range {
         projection,
         ..range(KeyRange::all())
     };
-    let response = keyspace.range(&only(Projection::KeysOnly)).unwrap();
+    let response = read(&only(Projection::KeysOnly));
     assert!(
         response
             .kvs
             .iter()
             .all(|kv| kv.value.is_empty() && kv.version > 0)
     );
-    let response = keyspace.range(&only(Projection::CountOnly)).unwrap();
+    let response = read(&only(Projection::CountOnly));
     assert_eq!((response.kvs.len(), response.count, response.more), (0, 3, false));
 }

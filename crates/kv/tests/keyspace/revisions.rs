@@ -24,11 +24,7 @@ fn a_transaction_is_one_revision_with_ordered_changes() {
     put(&mut keyspace, "c", "1");
     let ops = vec![put_op("b"), delete_op(single("c")), put_op("a")];
     let applied = keyspace.apply(Command::Txn(then(ops)));
-    let changes: Vec<_> = applied
-        .changes
-        .iter()
-        .map(|change| (change.revision().0, change.key()))
-        .collect();
+    let changes = changed_keys(&applied.changes);
     assert_eq!(changes, [(3, &b"b"[..]), (3, &b"c"[..]), (3, &b"a"[..])]);
     assert_eq!(applied.revision, Revision(3));
 }

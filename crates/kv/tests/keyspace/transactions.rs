@@ -1,5 +1,9 @@
 use super::*;
 
+fn of_unknown_lease() -> Put {
+    Put::new("x", "").with_lease(LeaseId(7))
+}
+
 #[test]
 fn comparisons_choose_the_branch() {
     let mut keyspace = prefix_of_three();
@@ -104,33 +108,23 @@ fn what_fails_in_a_transaction_fails_before_anything_is_written() {
     let mut keyspace = prefix_of_three();
     let keep = keeping_value(Put::new("new", ""));
     let fails = [
-        (
-            Op::Put(Put::new("x", "").with_lease(LeaseId(7))),
-            Error::LeaseNotFound(LeaseId(7)),
-        ),
+        (Op::Put(of_unknown_lease()), Error::LeaseNotFound(LeaseId(7))),
         (Op::Put(keep), Error::KeyNotFound),
-        (
-            Op::Range(read_at(single("a"), 6)),
-            Error::FutureRevision { current: Revision(5) },
-        ),
+        (Op::Range(read_at(single("a"), 6)), later_than(5)),
     ];
     for (op, expected) in fails {
         let nested = Op::Txn(then(vec![op.clone()]));
-        assert_eq!(
-            err(&mut keyspace, Command::Txn(then(vec![put_op("other"), op]))),
-            expected
-        );
-        assert_eq!(
-            err(&mut keyspace, Command::Txn(then(vec![put_op("other"), nested]))),
-            expected
-        );
+        for op in [op, nested] {
+            let command = Command::Txn(then(vec![put_op("other"), op]));
+            assert_eq!(err(&mut keyspace, command), expected);
+        }
     }
 }
 
 #[test]
 fn only_the_chosen_branch_is_checked() {
     let mut keyspace = Keyspace::new();
-    let bad = Op::Put(Put::new("x", "").with_lease(LeaseId(7)));
+    let bad = Op::Put(of_unknown_lease());
     assert!(txn(&mut keyspace, otherwise(vec![bad])).succeeded);
 }
 
@@ -179,30 +173,24 @@ fn a_key_that_is_deleted_and_put_at_once_is_created() {
 #[test]
 fn puts_are_checked_before_ranges_and_kept_keys_before_leases() {
     let future = || Op::Range(read_at(single("a"), 100));
-    let of_lease = || Op::Put(Put::new("x", "").with_lease(LeaseId(7)));
-    let kept = Op::Put(keeping_value(Put::new("x", "").with_lease(LeaseId(7))));
+    let kept = Op::Put(keeping_value(of_unknown_lease()));
     let refused = |ops| err(&mut prefix_of_three(), Command::Txn(then(ops)));
-    let current = Revision(5);
-    assert_eq!(refused(vec![future()]), Error::FutureRevision { current });
-    let nested = Op::Txn(then(vec![of_lease()]));
+    assert_eq!(refused(vec![future()]), later_than(5));
+    let nested = Op::Txn(then(vec![Op::Put(of_unknown_lease())]));
     assert_eq!(refused(vec![future(), nested]), Error::LeaseNotFound(LeaseId(7)));
     assert_eq!(refused(vec![future(), kept]), Error::KeyNotFound);
-    let alone = keeping_value(Put::new("x", "").with_lease(LeaseId(7)));
+    let alone = keeping_value(of_unknown_lease());
     let alone = err(&mut prefix_of_three(), Command::Put(alone));
     assert_eq!(alone, Error::LeaseNotFound(LeaseId(7)));
 }
 
 #[test]
 fn a_revision_below_zero_is_the_newest_or_compacted() {
-    let at = |revision| Command::Txn(then(vec![Op::Range(read_at(single("a"), revision))]));
+    let at = |revision| then(vec![Op::Range(read_at(single("a"), revision))]);
     let mut keyspace = prefix_of_three();
-    let response = ok(&mut keyspace, at(-1));
-    let Response::Txn(response) = response else {
-        panic!("{response:?}");
-    };
+    let response = txn(&mut keyspace, at(-1));
     assert!(matches!(&response.responses[..], [OpResponse::Range(range)] if range.count == 1));
-    let compacted = Revision(-1);
-    assert_eq!(err(&mut keyspace, at(-2)), Error::Compacted { compacted });
+    assert_eq!(err(&mut keyspace, Command::Txn(at(-2))), compacted_at(-1));
 }
 
 #[test]

@@ -16,6 +16,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_kv::*;
 
+pub const IN_ONE_BATCH: BackupLimits = BackupLimits {
+    bytes: usize::MAX,
+    scanned: usize::MAX,
+};
+
 /// Applies a command that must succeed.
 pub fn ok(keyspace: &mut Keyspace, command: Command) -> Response {
     let applied = keyspace.apply(command.clone());
@@ -134,6 +139,13 @@ pub fn compacted_at(revision: i64) -> Error {
     }
 }
 
+/// The refusal of a revision after the current one.
+pub fn later_than(current: i64) -> Error {
+    Error::FutureRevision {
+        current: Revision(current),
+    }
+}
+
 pub fn then(success: Vec<Op>) -> Txn {
     Txn {
         success,
@@ -242,6 +254,23 @@ pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Keyspace, Rest
 /// Reads the history that the hub asks for.
 pub fn history_for(keyspace: &Keyspace, request: &CatchUp) -> Result<HistoryBatch, Compacted> {
     keyspace.history(request.keys(), request.from(), &HistoryLimits::default())
+}
+
+/// Gives the hub all the history that it asks for. Returns the number of readings.
+pub fn catch_up(hub: &mut WatchHub, keyspace: &Keyspace) -> usize {
+    let mut readings = 0;
+    while let Some(request) = hub.next_catch_up() {
+        readings += 1;
+        let history = history_for(keyspace, &request);
+        hub.catch_up(request, history);
+    }
+    readings
+}
+
+pub fn without_prev(mut event: Event) -> Event {
+    let (Event::Put { prev, .. } | Event::Delete { prev, .. }) = &mut event;
+    *prev = None;
+    event
 }
 
 /// Returns every change that is not compacted.

@@ -17,6 +17,17 @@ pub fn user_add(name: &str) -> AuthCommand {
     }
 }
 
+pub fn user_delete(name: &str) -> AuthCommand {
+    AuthCommand::UserDelete { user: user(name) }
+}
+
+pub fn change_password(name: &str) -> AuthCommand {
+    AuthCommand::UserChangePassword {
+        user: user(name),
+        password: PasswordHash::new("another"),
+    }
+}
+
 pub fn user_grant(name: &str, given: &str) -> AuthCommand {
     AuthCommand::UserGrantRole {
         user: user(name),

@@ -17,7 +17,7 @@ mod subject;
 mod twin;
 
 use crate::golden::{self, hex};
-use subject::{Journal, Order, Subject, applied, machine, order, request};
+use subject::{Journal, Subject, applied, keep_alive, large_order, machine, open, order, request};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -64,11 +64,7 @@ fn what_was_acknowledged_is_forgotten_and_refused() {
         "it was given up before it came"
     );
     assert_eq!(subject.apply(request(session, 3, 1, order(30))), applied(1));
-    let alive = Command::KeepAlive {
-        session,
-        acknowledged_below: Seq(4),
-    };
-    assert_eq!(subject.apply(alive), Reply::Done);
+    assert_eq!(subject.apply(keep_alive(session, 4)), Reply::Done);
     assert_eq!(subject.usage().requests, 0);
     assert_eq!(subject.values(), [10, 30]);
 }
@@ -80,13 +76,7 @@ fn a_session_expires_by_the_time_of_the_log_alone_and_not_before() {
     let [quiet, alive, busy] = [(); 3].map(|()| subject.open(ttl));
     let slack = MAX_STEP * 2;
     subject.pass(ttl + slack - Duration::from_millis(1));
-    assert_eq!(
-        subject.apply(Command::KeepAlive {
-            session: alive,
-            acknowledged_below: Seq(1)
-        }),
-        Reply::Done
-    );
+    assert_eq!(subject.apply(keep_alive(alive, 1)), Reply::Done);
     assert_eq!(subject.apply(request(busy, 1, 1, order(1))), applied(0));
     assert!(subject.sessions.table().contains(quiet));
     subject.pass(Duration::from_millis(1));
@@ -149,9 +139,7 @@ fn the_leaders_limits_are_proposed_until_they_hold() {
     subject.apply(Command::Configure(limits));
     assert!(subject.sessions.upkeep(Duration::ZERO).is_empty());
     subject.open(LONG);
-    let refused = subject.apply(Command::Open {
-        ttl: TimeToLive::new(LONG),
-    });
+    let refused = subject.apply(open(LONG));
     assert_eq!(refused, Reply::Refused(Refusal::TooManySessions { max: 1 }));
 }
 
@@ -189,10 +177,7 @@ fn responses_beyond_the_bounds_are_not_kept_but_nothing_is_applied_twice() {
     };
     let mut subject = Subject::with_limits(limits);
     let sessions = [(); 3].map(|()| subject.open(LONG));
-    let large = |value| Order {
-        value,
-        response_bytes: 200,
-    };
+    let large = |value| large_order(value, 200);
     for (value, session) in (0..).zip(sessions) {
         for seq in 1..=2 {
             let reply = subject.apply(request(session, seq, 1, large(value * 10 + seq)));
@@ -261,19 +246,14 @@ fn commands() -> Vec<Command<Bytes>> {
     let session = SessionId(0x1122);
     vec![
         Command::Plain(Bytes::from_static(b"put")),
-        Command::Open {
-            ttl: TimeToLive::new(Duration::from_secs(30)),
-        },
+        open(Duration::from_secs(30)),
         Command::Apply {
             session,
             seq: Seq(7),
             acknowledged_below: Seq(5),
             command: Bytes::from_static(b"put"),
         },
-        Command::KeepAlive {
-            session,
-            acknowledged_below: Seq(8),
-        },
+        keep_alive(session, 8),
         Command::Close { session },
         Command::Advance {
             from: Moment(1000),
@@ -300,11 +280,7 @@ fn the_formats_are_those_of_version_1() {
     subject.open(LONG);
     subject.pass(Duration::from_millis(1500));
     subject.apply(request(first, 3, 2, order(1)));
-    let large = Order {
-        value: 2,
-        response_bytes: 50,
-    };
-    subject.apply(request(first, 5, 2, large));
+    subject.apply(request(first, 5, 2, large_order(2, 50)));
     let snapshot = subject.snapshot(1 << 20);
     lines += &format!("# a snapshot's table of sessions\n{}\n", hex(&snapshot[0]));
 

@@ -68,9 +68,7 @@ impl Subject {
     }
 
     pub(crate) fn open(&mut self, ttl: Duration) -> SessionId {
-        let opened = self.apply(Command::Open {
-            ttl: TimeToLive::new(ttl),
-        });
+        let opened = self.apply(open(ttl));
         assert_eq!(opened, Reply::Opened(SessionId(self.index)));
         SessionId(self.index)
     }
@@ -122,9 +120,26 @@ pub(crate) fn machine() -> Sessions<Typed<Journal>> {
 }
 
 pub(crate) fn order(value: u64) -> Order {
+    large_order(value, 0)
+}
+
+pub(crate) fn large_order(value: u64, response_bytes: usize) -> Order {
     Order {
         value,
-        response_bytes: 0,
+        response_bytes,
+    }
+}
+
+pub(crate) fn open<C>(ttl: Duration) -> Command<C> {
+    Command::Open {
+        ttl: TimeToLive::new(ttl),
+    }
+}
+
+pub(crate) fn keep_alive<C>(session: SessionId, acknowledged_below: u64) -> Command<C> {
+    Command::KeepAlive {
+        session,
+        acknowledged_below: Seq(acknowledged_below),
     }
 }
 

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_node::sessions::command::Moment;
 use quorate_node::sessions::{Command, Refusal, Reply, Seq, SessionId, SessionLimits, TimeToLive};
 
-use super::subject::{Order, Receipt, Subject, request};
+use super::subject::{Order, Receipt, Subject, keep_alive, large_order, open, order, request};
 
 /// The next step of a naive client and its network. Sessions are identified by the order in which they were
 /// opened.
@@ -223,38 +223,24 @@ impl Twin {
 fn said_by(step: Step, value: u64, ids: &[SessionId], said: &[Command<Order>], now: u64) -> Command<Order> {
     let id = |session: usize| ids.get(session).copied().unwrap_or(SessionId(999));
     match step {
-        Step::Open { ttl } => Command::Open {
-            ttl: TimeToLive::new(Duration::from_millis(ttl)),
-        },
+        Step::Open { ttl } => open(Duration::from_millis(ttl)),
         Step::Request {
             session,
             seq,
             acknowledged_below,
             bytes,
-        } => {
-            let order = Order {
-                value,
-                response_bytes: bytes,
-            };
-            request(id(session), seq, acknowledged_below, order)
-        }
+        } => request(id(session), seq, acknowledged_below, large_order(value, bytes)),
         Step::KeepAlive {
             session,
             acknowledged_below,
-        } => Command::KeepAlive {
-            session: id(session),
-            acknowledged_below: Seq(acknowledged_below),
-        },
+        } => keep_alive(id(session), acknowledged_below),
         Step::Close { session } => Command::Close { session: id(session) },
         Step::Pass { from_now, millis } => Command::Advance {
             from: Moment(if from_now { now } else { millis }),
             by: Duration::from_millis(millis),
         },
         Step::Repeat { earlier } if !said.is_empty() => said[earlier % said.len()].clone(),
-        Step::Repeat { .. } | Step::Snapshot { .. } => Command::Plain(Order {
-            value,
-            response_bytes: 0,
-        }),
+        Step::Repeat { .. } | Step::Snapshot { .. } => Command::Plain(order(value)),
     }
 }
 

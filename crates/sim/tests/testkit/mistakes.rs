@@ -140,30 +140,25 @@ machine! { for Nested: Option<Option<u8>> => ();
 
 #[test]
 fn a_command_that_is_not_read_back_as_written_is_found() {
-    check_found(
-        Simulation::<RuleAsCommand>::new(|_, _| ban(1)).try_run(),
-        1,
-        &["`propose` refuses", "Ban"],
-    );
-    check_found(
-        Simulation::<Nested>::new(|_, _| Some(None)).try_run(),
-        1,
-        &["`propose` refuses", "Some(None)"],
-    );
+    for (result, value) in [
+        (Simulation::<RuleAsCommand>::new(|_, _| ban(1)).try_run(), "Ban"),
+        (
+            Simulation::<Nested>::new(|_, _| Some(None)).try_run(),
+            "Some(None)",
+        ),
+    ] {
+        check_found(result, 1, &["`propose` refuses", value]);
+    }
 }
 
 #[test]
 fn a_state_that_is_not_read_back_as_written_is_found() {
-    check_found(
-        Simulation::<RuleInState>::new(|_, _| 1).try_run(),
-        1,
-        &["is not read back", "Ban"],
-    );
-    check_found(
-        Simulation::<Nested>::new(|_, _| None).try_run(),
-        1,
-        &["is not read back", "Some(None)"],
-    );
+    for (result, value) in [
+        (Simulation::<RuleInState>::new(|_, _| 1).try_run(), "Ban"),
+        (Simulation::<Nested>::new(|_, _| None).try_run(), "Some(None)"),
+    ] {
+        check_found(result, 1, &["is not read back", value]);
+    }
 }
 
 /// A snapshot loses its count, which only queries show.
