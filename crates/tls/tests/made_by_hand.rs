@@ -2,49 +2,19 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use quorate_tls::testing::{Authority, Leaf};
-use quorate_tls::{Acceptor, Clients, Connector, KeyPairFiles, Policy, Stream, TlsError, Trust};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use quorate_tls::{Acceptor, Clients, Connector, KeyPairFiles, Policy, TlsError, Trust};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::tls::{self, Met, assert_says, refusal_to_open, revoking};
 
 /// Connects a listener with the first pair to a dialer with the second. Both trust the certificates in `trusted`.
-/// Returns the errors of both if they refuse each other.
-async fn meet(
-    listener: &KeyPairFiles,
-    dialer: &KeyPairFiles,
-    trusted: &Path,
-    terms: Policy,
-) -> Result<(), (String, String)> {
+async fn meet(listener: &KeyPairFiles, dialer: &KeyPairFiles, trusted: &Path, terms: Policy) -> Met {
     let clients = Clients::CertifiedBy(trusted.to_owned());
     let acceptor = Acceptor::open_with(listener.clone(), &clients, terms.clone(), &[]).unwrap();
     let trust = Trust::CertifiedBy(trusted.to_owned());
     let connector = Connector::open_with(Some(dialer.clone()), &trust, terms, &[]).unwrap();
-    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let dialed = TcpStream::connect(socket.local_addr().unwrap()).await.unwrap();
-    let greet = |mut stream: Stream| async move {
-        stream.write_all(b"a").await.and(stream.flush().await)?;
-        stream.read_u8().await
-    };
-    let accept = async {
-        let stream = acceptor.accept(socket.accept().await.unwrap().0, PATIENCE).await;
-        greet(stream.map_err(|error| error.to_string())?)
-            .await
-            .map_err(|error| error.to_string())
-    };
-    let dial = async {
-        let stream = connector.connect("127.0.0.1", dialed, PATIENCE).await;
-        greet(stream.map_err(|error| error.to_string())?)
-            .await
-            .map_err(|error| error.to_string())
-    };
-    match tokio::join!(accept, dial) {
-        (Ok(_), Ok(_)) => Ok(()),
-        (here, there) => Err((here.err().unwrap_or_default(), there.err().unwrap_or_default())),
-    }
+    tls::meet(&acceptor, &connector).await
 }
 
 /// A file with the contents of others.
@@ -64,26 +34,25 @@ async fn a_self_signed_certificate_is_taken_where_it_is_trusted_itself() {
     let (a, b) = (own("a", here()), own("b", here().and_named("b")));
     let trusted = bundle(path, "trusted", &[&a.cert_file, &b.cert_file]);
     let met = meet(&a, &b, &trusted, Policy::default()).await;
-    assert_eq!(met, Ok(()));
+    met.accepted.unwrap();
+    met.dialed.unwrap();
 
     let only_a = bundle(path, "only-a", &[&a.cert_file]);
-    let (refusal, _) = meet(&a, &b, &only_a, Policy::default()).await.unwrap_err();
-    assert!(refusal.contains("not accepted"), "{refusal}");
-    let (_, refusal) = meet(&b, &a, &only_a, Policy::default()).await.unwrap_err();
-    assert!(refusal.contains("not accepted"), "{refusal}");
+    let met = meet(&a, &b, &only_a, Policy::default()).await;
+    assert_says(met.accepted.unwrap_err(), "not accepted");
+    let met = meet(&b, &a, &only_a, Policy::default()).await;
+    assert_says(met.dialed.unwrap_err(), "not accepted");
 
     // All else is asked of it as of any other.
     let old = own("old", here().expired());
     let elsewhere = own("elsewhere", Leaf::for_hosts(["127.0.0.2"]));
     let trusted = bundle(path, "more", &[&trusted, &old.cert_file, &elsewhere.cert_file]);
-    let (refusal, _) = meet(&a, &old, &trusted, Policy::default()).await.unwrap_err();
-    assert!(refusal.contains("has expired"), "{refusal}");
-    let (_, refusal) = meet(&old, &a, &trusted, Policy::default()).await.unwrap_err();
-    assert!(refusal.contains("has expired"), "{refusal}");
-    let (_, refusal) = meet(&elsewhere, &a, &trusted, Policy::default())
-        .await
-        .unwrap_err();
-    assert!(refusal.contains("not valid for"), "{refusal}");
+    let met = meet(&a, &old, &trusted, Policy::default()).await;
+    assert_says(met.accepted.unwrap_err(), "has expired");
+    let met = meet(&old, &a, &trusted, Policy::default()).await;
+    assert_says(met.dialed.unwrap_err(), "has expired");
+    let met = meet(&elsewhere, &a, &trusted, Policy::default()).await;
+    assert_says(met.dialed.unwrap_err(), "not valid for");
 }
 
 #[tokio::test]
@@ -94,13 +63,9 @@ async fn whoever_shows_a_trusted_certificate_has_its_key() {
     // Of the same names, but with another key.
     let other = leaf.sign_itself(directory.path(), "other");
     let met = meet(&good, &other, &good.cert_file, Policy::default()).await;
-    assert!(met.is_err());
-    let stolen = KeyPairFiles {
-        cert_file: good.cert_file.clone(),
-        key_file: other.key_file,
-    };
-    let opened = Acceptor::open(stolen, &Clients::Anyone, &[]);
-    assert!(matches!(opened.err(), Some(TlsError::Mismatch { .. })));
+    assert!(met.accepted.is_err());
+    let stolen = refusal_to_open(&good.cert_file, &other.key_file, &Clients::Anyone);
+    assert!(matches!(stolen, TlsError::Mismatch { .. }));
 }
 
 #[tokio::test]
@@ -112,29 +77,18 @@ async fn a_trusted_certificate_that_was_revoked_is_refused() {
     let listener = authority.issue(path, "listener", &leaf().numbered(1));
     let dialer = authority.issue(path, "dialer", &leaf().numbered(7));
     let trusted = bundle(path, "trusted", &[&listener.cert_file, &dialer.cert_file]);
-    let terms = |serial| Policy {
-        revoked_file: Some(authority.revoke(path, "revoked", &[serial])),
-        ..Policy::default()
-    };
-    assert_eq!(meet(&listener, &dialer, &trusted, terms(8)).await, Ok(()));
-    let (refusal, _) = meet(&listener, &dialer, &trusted, terms(7)).await.unwrap_err();
-    assert!(refusal.contains("was revoked"), "{refusal}");
+    let terms = |serial| revoking(authority.revoke(path, "revoked", &[serial]));
+    let met = meet(&listener, &dialer, &trusted, terms(8)).await;
+    met.accepted.unwrap();
+    met.dialed.unwrap();
+    let met = meet(&listener, &dialer, &trusted, terms(7)).await;
+    assert_says(met.accepted.unwrap_err(), "was revoked");
 
     // By its authority alone it is no client's.
     let ca = authority.write(path, "ca");
     let good = authority.issue(path, "good", &Leaf::for_hosts(["127.0.0.1"]));
-    let (refusal, _) = meet(&good, &dialer, &ca, Policy::default()).await.unwrap_err();
-    assert!(refusal.contains("CA:TRUE"), "{refusal}");
-}
-
-/// The error when a listener is opened with this pair.
-fn error(cert_file: &Path, key_file: &Path, clients: &Clients) -> String {
-    let pair = KeyPairFiles {
-        cert_file: cert_file.to_owned(),
-        key_file: key_file.to_owned(),
-    };
-    let opened = Acceptor::open(pair, clients, &[]);
-    opened.err().expect("it is refused").to_string()
+    let met = meet(&good, &dialer, &ca, Policy::default()).await;
+    assert_says(met.accepted.unwrap_err(), "CA:TRUE");
 }
 
 #[test]
@@ -148,7 +102,7 @@ fn what_is_not_spoken_is_refused_at_the_start_by_name() {
         ("version1", "version1.pem", "X.509 version 1"),
     ] {
         let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}.key")));
-        let text = error(&certificate, &key, &Clients::Anyone);
+        let text = refusal_to_open(&certificate, &key, &Clients::Anyone).to_string();
         assert!(text.contains(at_fault) && text.contains(reason), "{name}: {text}");
         assert!(
             text.contains("taken"),
@@ -159,7 +113,7 @@ fn what_is_not_spoken_is_refused_at_the_start_by_name() {
     let good = Leaf::for_hosts(["a"]).sign_itself(directory.path(), "good");
     for (name, reason) in [("p521.pem", "P-521"), ("rsa1024.pem", "1024 bits")] {
         let clients = Clients::CertifiedBy(file(name));
-        let text = error(&good.cert_file, &good.key_file, &clients);
+        let text = refusal_to_open(&good.cert_file, &good.key_file, &clients).to_string();
         assert!(text.contains(name) && text.contains(reason), "{text}");
         // Beside one that can be used, it is left out.
         let both = bundle(directory.path(), "both", &[&good.cert_file, &file(name)]);
@@ -182,7 +136,7 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
     let good = Leaf::for_hosts(["a"]).sign_itself(directory.path(), "good");
     let other = Leaf::for_hosts(["b"]).sign_itself(directory.path(), "other");
     let reversed = bundle(directory.path(), "reversed", &[&other.cert_file, &good.cert_file]);
-    let text = error(&reversed, &good.key_file, &Clients::Anyone);
+    let text = refusal_to_open(&reversed, &good.key_file, &Clients::Anyone).to_string();
     assert!(
         text.contains("reversed") && text.contains("put it first"),
         "{text}"
@@ -224,7 +178,7 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
         (b"", "no private key"),
         (certificate.as_bytes(), "no private key"),
     ] {
-        let text = error(&good.cert_file, &file(contents), &Clients::Anyone);
+        let text = refusal_to_open(&good.cert_file, &file(contents), &Clients::Anyone).to_string();
         assert!(
             text.contains("made-by-hand.key") && text.contains(trouble),
             "{trouble}: {text}"

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_tls::testing::{Authority, Leaf};
@@ -14,6 +15,8 @@ use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A trusted authority, an untrusted one, and a directory for their certificates.
 struct World {
@@ -52,25 +55,42 @@ impl World {
     fn connector(&self, leaf: &Leaf) -> Connector {
         Connector::open(Some(self.issue("client", leaf)), &self.trust(), &[]).unwrap()
     }
+
+    /// An acceptor with these terms that trusts our authority.
+    fn acceptor_on(&self, terms: Policy) -> Acceptor {
+        let clients = Clients::CertifiedBy(self.ours.write(self.directory.path(), "ca"));
+        let pair = self.issue("server", &Leaf::for_hosts(["127.0.0.1"]).numbered(1));
+        Acceptor::open_with(pair, &clients, terms, &[]).unwrap()
+    }
+
+    fn connector_on(&self, terms: Policy) -> Connector {
+        let pair = self.issue("client", &Leaf::named("alice"));
+        Connector::open_with(Some(pair), &self.trust(), terms, &[]).unwrap()
+    }
 }
 
 #[track_caller]
-fn assert_says(error: impl std::fmt::Display, words: &str) {
+pub(crate) fn assert_says(error: impl std::fmt::Display, words: &str) {
     assert!(error.to_string().contains(words), "{error}");
 }
 
 /// The results of both ends of a connection on which the dialer speaks first.
-struct Met {
-    accepted: Result<Stream, HandshakeError>,
-    dialed: Result<String, String>,
+pub(crate) struct Met {
+    pub(crate) accepted: Result<Stream, HandshakeError>,
+    pub(crate) dialed: Result<String, String>,
 }
 
-async fn meet(acceptor: &Acceptor, connector: &Connector) -> Met {
+/// Both ends of a new TCP connection: the accepted one, and the dialed one.
+async fn sockets() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    (listener.accept().await.unwrap().0, dialed)
+}
+
+pub(crate) async fn meet(acceptor: &Acceptor, connector: &Connector) -> Met {
+    let (accepted, dialed) = sockets().await;
     let accept = async {
-        let (stream, _) = listener.accept().await.unwrap();
-        let mut stream = acceptor.accept(stream, PATIENCE).await?;
+        let mut stream = acceptor.accept(accepted, PATIENCE).await?;
         let mut heard = [0; 5];
         stream.read_exact(&mut heard).await?;
         stream.write_all(&heard).await?;
@@ -78,8 +98,7 @@ async fn meet(acceptor: &Acceptor, connector: &Connector) -> Met {
         Ok(stream)
     };
     let dial = async {
-        let stream = TcpStream::connect(address).await.unwrap();
-        let connected = connector.connect("127.0.0.1", stream, PATIENCE).await;
+        let connected = connector.connect("127.0.0.1", dialed, PATIENCE).await;
         let mut stream = connected.map_err(|error| error.to_string())?;
         let mut said = [0; 5];
         let exchange = async {
@@ -199,8 +218,6 @@ async fn a_listener_that_is_not_who_was_dialed_is_left() {
 #[tokio::test]
 async fn who_says_nothing_or_no_tls_is_not_waited_for() {
     let acceptor = World::new().acceptor();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
     let said: [(&[u8], &str); 3] = [
         (b"", "not finished in time"),
         (b"GET / HTTP/1.1\r\n\r\n", "does not speak TLS"),
@@ -208,9 +225,8 @@ async fn who_says_nothing_or_no_tls_is_not_waited_for() {
         (&[22, 3, 1, 2, 0, 1], "not finished in time"),
     ];
     for (bytes, expected) in said {
-        let mut client = TcpStream::connect(address).await.unwrap();
+        let (stream, mut client) = sockets().await;
         client.write_all(bytes).await.unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
         let error = acceptor
             .accept(stream, Duration::from_millis(200))
             .await
@@ -266,6 +282,15 @@ async fn new_files_count_and_bad_ones_do_not() {
     assert_eq!(name().await.unwrap(), "newest", "{}", ca.display());
 }
 
+/// The error when a listener is opened with this pair.
+pub(crate) fn refusal_to_open(cert_file: &Path, key_file: &Path, clients: &Clients) -> TlsError {
+    let pair = KeyPairFiles {
+        cert_file: cert_file.to_owned(),
+        key_file: key_file.to_owned(),
+    };
+    Acceptor::open(pair, clients, &[]).err().expect("it is refused")
+}
+
 #[test]
 fn what_is_wrong_with_a_file_names_it() {
     let world = World::new();
@@ -281,12 +306,8 @@ fn what_is_wrong_with_a_file_names_it() {
     )
     .unwrap();
     // Returns the error, whose text must name all these files.
-    let error = |cert: &std::path::Path, key: &std::path::Path, clients: &Clients, names: &[&str]| {
-        let pair = KeyPairFiles {
-            cert_file: cert.to_owned(),
-            key_file: key.to_owned(),
-        };
-        let error = Acceptor::open(pair, clients, &[]).err().unwrap();
+    let error = |cert: &Path, key: &Path, clients: &Clients, names: &[&str]| {
+        let error = refusal_to_open(cert, key, clients);
         let text = error.to_string();
         assert!(names.iter().all(|name| text.contains(name)), "{names:?}: {text}");
         error
@@ -316,7 +337,7 @@ async fn a_self_signed_pair_is_kept_secret_and_used_again() {
     let directory = scratch.path().join("tls");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
     let pair = self_signed(&directory, "client", &hosts).unwrap();
-    let mode = |file: &std::path::Path| fs::metadata(file).unwrap().permissions().mode() & 0o777;
+    let mode = |file: &Path| fs::metadata(file).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&pair.key_file), mode(&directory)), (0o600, 0o700));
     let key = fs::read(&pair.key_file).unwrap();
     assert_eq!(self_signed(&directory, "client", &hosts[..1]).unwrap(), pair);
@@ -334,23 +355,7 @@ async fn a_self_signed_pair_is_kept_secret_and_used_again() {
     assert_eq!(mode(&pair.key_file), 0o600);
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
-impl World {
-    /// An acceptor with these terms that trusts our authority.
-    fn acceptor_on(&self, terms: Policy) -> Acceptor {
-        let clients = Clients::CertifiedBy(self.ours.write(self.directory.path(), "ca"));
-        let pair = self.issue("server", &Leaf::for_hosts(["127.0.0.1"]).numbered(1));
-        Acceptor::open_with(pair, &clients, terms, &[]).unwrap()
-    }
-
-    fn connector_on(&self, terms: Policy) -> Connector {
-        let pair = self.issue("client", &Leaf::named("alice"));
-        Connector::open_with(Some(pair), &self.trust(), terms, &[]).unwrap()
-    }
-}
-
-fn revoking(revoked_file: std::path::PathBuf) -> Policy {
+pub(crate) fn revoking(revoked_file: PathBuf) -> Policy {
     Policy {
         revoked_file: Some(revoked_file),
         ..Policy::default()
@@ -392,14 +397,9 @@ async fn what_was_shown_is_looked_at_again_by_what_counts_now() {
     let pair = world.issue("client", &Leaf::named("alice").numbered(2));
     let terms = revoking(world.ours.revoke(path, "servers", &[9]));
     let connector = Connector::open_with(Some(pair), &world.trust(), terms, &[]).unwrap();
-    let listening = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let socket = TcpStream::connect(listening.local_addr().unwrap()).await.unwrap();
+    let (accepted, socket) = sockets().await;
     let (accepted, dialed) = tokio::join!(
-        async {
-            acceptor
-                .accept(listening.accept().await.unwrap().0, PATIENCE)
-                .await
-        },
+        acceptor.accept(accepted, PATIENCE),
         connector.connect("127.0.0.1", socket, PATIENCE),
     );
     let shown = |stream: Result<Stream, HandshakeError>| stream.unwrap().shown_chain().unwrap();
@@ -425,11 +425,9 @@ async fn a_watch_tells_which_change_ends_a_connection() {
     let path = world.directory.path();
     let acceptor = world.acceptor_on(revoking(world.ours.revoke(path, "clients", &[9])));
     let connector = world.connector(&Leaf::named("alice").numbered(2));
-    let listening = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let socket = TcpStream::connect(listening.local_addr().unwrap()).await.unwrap();
-    let accept = async { listening.accept().await.unwrap().0 };
+    let (accepted, socket) = sockets().await;
     let (accepted, dialed) = tokio::join!(
-        async { acceptor.accept_watched(accept.await, PATIENCE).await },
+        acceptor.accept_watched(accepted, PATIENCE),
         connector.connect_watched("127.0.0.1", socket, PATIENCE),
     );
     let ((_accepted, client), (_dialed, server)) = (accepted.unwrap(), dialed.unwrap());

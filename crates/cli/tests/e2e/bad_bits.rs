@@ -8,7 +8,7 @@ use crate::harness::client::{Client, Consistency};
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{eventually, run};
-use crate::support::{TIMING, binary, in_turn, launch};
+use crate::support::{TIMING, binary, in_turn, launch, position};
 use crate::way_back::{between, newest, shell};
 use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
@@ -263,9 +263,7 @@ const FIRST_SEGMENT: &str = "segments/0000000000000001.segment";
 
 fn flip_compared(dir: &Path, mask: u8) -> anyhow::Result<()> {
     let file = dir.join(FIRST_SEGMENT);
-    let at = fs::read(&file)?
-        .windows(COMPARED.len())
-        .position(|bytes| bytes == COMPARED.as_bytes());
+    let at = position(&fs::read(&file)?, COMPARED.as_bytes());
     let at = at.context("the value is not there")?;
     change(&file, at..at + 1, |byte| byte ^ mask)
 }

@@ -2,7 +2,7 @@
 
 use crate::harness::block_on;
 use crate::harness::cluster::Cluster;
-use crate::support::{Site, assert_says, quorate, started};
+use crate::support::{Site, assert_says, position, quorate, started};
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
@@ -123,15 +123,13 @@ fn a_port_in_use() {
     assert!(!text.contains("--listen-client-urls"), "{text}");
 }
 
-#[test]
-fn a_directory_in_use() {
-    block_on(async {
-        let mut cluster = started(1, "").await?;
-        let data = cluster.data_dir(0);
-        let text = start_fails(&Site::new(), &format!("--data-dir {}", data.display()));
-        assert_says(&text, &[data.to_str().unwrap(), "use"]);
-        cluster.terminate(0)
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_in_use() -> anyhow::Result<()> {
+    let mut cluster = started(1, "").await?;
+    let data = cluster.data_dir(0);
+    let text = start_fails(&Site::new(), &format!("--data-dir {}", data.display()));
+    assert_says(&text, &[data.to_str().unwrap(), "use"]);
+    cluster.terminate(0)
 }
 
 #[test]
@@ -166,7 +164,7 @@ fn a_damaged_log() {
     segments.retain(|file| file.starts_with(node.data_dir(0).join("wal")));
     segments.sort();
     let mut bytes = std::fs::read(&segments[0]).unwrap();
-    let place = bytes.windows(6).position(|window| window == b"key100").unwrap();
+    let place = position(&bytes, b"key100").unwrap();
     // Two bits, because a start corrects one.
     bytes[place] ^= 0x11;
     std::fs::write(&segments[0], bytes).unwrap();

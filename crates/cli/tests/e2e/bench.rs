@@ -1,6 +1,5 @@
 //! `quorate bench` against real nodes.
 
-use crate::harness::block_on;
 use crate::harness::cluster::Cluster;
 use crate::harness::run;
 use crate::support::{binary, started};
@@ -10,29 +9,27 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-#[test]
-fn bench_writes_what_it_reads_and_counts_it() {
-    block_on(async {
-        let cluster = started(1, "").await?;
-        let flags = "--total 300 --clients 7 --conns 2 --key-space 50 --output json";
-        for workload in ["put", "range"] {
-            let line = format!("bench {workload} {flags} --endpoints {}", cluster.endpoint(0));
-            let figures: Value = serde_json::from_str(&run(Command::new(binary()).args(line.split(' ')))?)?;
-            ensure!(figures["answered"] == 300 && figures["failed"] == 0, "{figures}");
-            ensure!(figures["missing"] == 0, "{figures}");
-            ensure!(
-                figures["latency_us"]["p99"].as_u64() >= figures["latency_us"]["p50"].as_u64(),
-                "{figures}"
-            );
-        }
-        let all = cluster.client(0).everything(0).await?;
+#[tokio::test(flavor = "multi_thread")]
+async fn bench_writes_what_it_reads_and_counts_it() -> anyhow::Result<()> {
+    let cluster = started(1, "").await?;
+    let flags = "--total 300 --clients 7 --conns 2 --key-space 50 --output json";
+    for workload in ["put", "range"] {
+        let line = format!("bench {workload} {flags} --endpoints {}", cluster.endpoint(0));
+        let figures: Value = serde_json::from_str(&run(Command::new(binary()).args(line.split(' ')))?)?;
+        ensure!(figures["answered"] == 300 && figures["failed"] == 0, "{figures}");
+        ensure!(figures["missing"] == 0, "{figures}");
         ensure!(
-            all.len() == 50 && all.iter().all(|kv| kv.value.len() == 256),
-            "{} keys",
-            all.len()
+            figures["latency_us"]["p99"].as_u64() >= figures["latency_us"]["p50"].as_u64(),
+            "{figures}"
         );
-        Ok(())
-    });
+    }
+    let all = cluster.client(0).everything(0).await?;
+    ensure!(
+        all.len() == 50 && all.iter().all(|kv| kv.value.len() == 256),
+        "{} keys",
+        all.len()
+    );
+    Ok(())
 }
 
 fn bench(cluster: &Cluster, line: &str) -> Command {
@@ -43,60 +40,56 @@ fn bench(cluster: &Cluster, line: &str) -> Command {
     command
 }
 
-#[test]
-fn each_workload_is_answered_and_keeps_to_its_prefix() {
-    block_on(async {
-        let cluster = started(1, "").await?;
-        for (line, requests, events) in [
-            ("fill --objects", 2, None),
-            ("list --total 9 --page 40 --small-reads", 9, None),
-            ("list --count-only", 1, None),
-            ("fill", 2, None),
-            ("put --total 200 --random", 200, None),
-            ("mixed --total 200", 200, None),
-            ("txn --total 200", 200, None),
-            ("lease --total 20", 20, None),
-            ("watch --total 20 --watchers 100", 20, Some(2000)),
-            ("node-leases --total 200", 200, Some(1000)),
-        ] {
-            let figures: Value = serde_json::from_str(&run(&mut bench(&cluster, line))?)?;
-            ensure!(figures["answered"] == requests, "{figures}");
-            ensure!(figures["watch"]["events"].as_u64() == events, "{figures}");
-            let buckets = figures["histogram_us"].as_array().context("no histogram")?;
-            let counted: u64 = buckets.iter().filter_map(|bucket| bucket[1].as_u64()).sum();
-            ensure!(counted == requests, "{figures}");
-        }
-        // `fill`, `put` and `mixed` share their keys, and `lease` leaves none.
-        let all = cluster.client(0).everything(0).await?;
-        ensure!(all.len() == 4 * 150, "{} keys", all.len());
-        ensure!(all[0].key == "0000000000000000" && all[149].key == "0000000000000149");
-        ensure!(all[150..].iter().all(|kv| kv.key.starts_with(b"_qb/")));
-        Ok(())
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn each_workload_is_answered_and_keeps_to_its_prefix() -> anyhow::Result<()> {
+    let cluster = started(1, "").await?;
+    for (line, requests, events) in [
+        ("fill --objects", 2, None),
+        ("list --total 9 --page 40 --small-reads", 9, None),
+        ("list --count-only", 1, None),
+        ("fill", 2, None),
+        ("put --total 200 --random", 200, None),
+        ("mixed --total 200", 200, None),
+        ("txn --total 200", 200, None),
+        ("lease --total 20", 20, None),
+        ("watch --total 20 --watchers 100", 20, Some(2000)),
+        ("node-leases --total 200", 200, Some(1000)),
+    ] {
+        let figures: Value = serde_json::from_str(&run(&mut bench(&cluster, line))?)?;
+        ensure!(figures["answered"] == requests, "{figures}");
+        ensure!(figures["watch"]["events"].as_u64() == events, "{figures}");
+        let buckets = figures["histogram_us"].as_array().context("no histogram")?;
+        let counted: u64 = buckets.iter().filter_map(|bucket| bucket[1].as_u64()).sum();
+        ensure!(counted == requests, "{figures}");
+    }
+    // `fill`, `put` and `mixed` share their keys, and `lease` leaves none.
+    let all = cluster.client(0).everything(0).await?;
+    ensure!(all.len() == 4 * 150, "{} keys", all.len());
+    ensure!(all[0].key == "0000000000000000" && all[149].key == "0000000000000149");
+    ensure!(all[150..].iter().all(|kv| kv.key.starts_with(b"_qb/")));
+    Ok(())
 }
 
-#[test]
-fn watchers_outlive_the_leader_and_an_interrupted_run_reports() {
-    block_on(async {
-        let mut cluster = started(3, "").await?;
-        let leader = cluster.leader().await?;
-        let mut command = bench(&cluster, "watch --watchers 30 --duration 2m --progress json");
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let mut answered = BufReader::new(child.stderr.take().context("no pipe")?)
-            .lines()
-            .map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok())
-            .filter(|progress| progress["phase"] == "load")
-            .filter_map(|progress| progress["answered"].as_u64());
-        let before = answered.find(|count| *count > 0).context("no answer")?;
-        let killed = cluster.kill(leader);
-        let after = answered.find(|count| *count > before + 500);
-        kill_process(Pid::from_child(&child), Signal::INT)?;
-        let figures: Value = serde_json::from_slice(&child.wait_with_output()?.stdout)?;
-        let after = after.context("the answers did not resume")?;
-        ensure!(
-            figures["watch"]["events"].as_u64() >= Some(after * 30),
-            "{figures}"
-        );
-        killed
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_outlive_the_leader_and_an_interrupted_run_reports() -> anyhow::Result<()> {
+    let mut cluster = started(3, "").await?;
+    let leader = cluster.leader().await?;
+    let mut command = bench(&cluster, "watch --watchers 30 --duration 2m --progress json");
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut answered = BufReader::new(child.stderr.take().context("no pipe")?)
+        .lines()
+        .map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok())
+        .filter(|progress| progress["phase"] == "load")
+        .filter_map(|progress| progress["answered"].as_u64());
+    let before = answered.find(|count| *count > 0).context("no answer")?;
+    let killed = cluster.kill(leader);
+    let after = answered.find(|count| *count > before + 500);
+    kill_process(Pid::from_child(&child), Signal::INT)?;
+    let figures: Value = serde_json::from_slice(&child.wait_with_output()?.stdout)?;
+    let after = after.context("the answers did not resume")?;
+    ensure!(
+        figures["watch"]["events"].as_u64() >= Some(after * 30),
+        "{figures}"
+    );
+    killed
 }

@@ -2,7 +2,7 @@
 
 use crate::harness::cluster::loopback_network;
 use crate::harness::process::Process;
-use crate::harness::{block_on, eventually, run};
+use crate::harness::{eventually, run};
 use crate::support::{Site, assert_refused, assert_says, binary, started};
 use anyhow::{Context, ensure};
 use quorate_tls::testing::{Authority, Leaf};
@@ -67,72 +67,66 @@ impl SecuredNode {
 
 const COMMANDS: [&str; 3] = ["member list", "snapshot save backup.db", "bench put --total 10"];
 
-#[test]
-fn certificates_come_from_the_variables_of_etcdctl() {
-    block_on(async {
-        let node = SecuredNode::start().await?;
-        for words in COMMANDS {
-            node.run_with_certificate(words)?;
-            let empty = node.certificate().map(|(name, _)| (name, ""));
-            assert_refused(
-                run(node.command(words, "ca.pem").envs(empty)),
-                &["--cert and --key"],
-            );
-        }
-        let new = Ipv4Addr::from_bits(loopback_network());
-        let urls = format!("--peer-url http://{new}:2380 --client-url https://{new}:2379");
-        let added = node.run_with_certificate(&format!("member add --name b {urls}"))?;
-        ensure!(added.contains(" --trusted-ca-file FILE "), "{added}");
-        Ok(())
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_come_from_the_variables_of_etcdctl() -> anyhow::Result<()> {
+    let node = SecuredNode::start().await?;
+    for words in COMMANDS {
+        node.run_with_certificate(words)?;
+        let empty = node.certificate().map(|(name, _)| (name, ""));
+        assert_refused(
+            run(node.command(words, "ca.pem").envs(empty)),
+            &["--cert and --key"],
+        );
+    }
+    let new = Ipv4Addr::from_bits(loopback_network());
+    let urls = format!("--peer-url http://{new}:2380 --client-url https://{new}:2379");
+    let added = node.run_with_certificate(&format!("member add --name b {urls}"))?;
+    ensure!(added.contains(" --trusted-ca-file FILE "), "{added}");
+    Ok(())
 }
 
-#[test]
-fn a_client_that_is_refused_learns_the_reason() {
-    block_on(async {
-        let node = SecuredNode::start().await?;
-        let told = |words: &str, ca| {
-            let outcome = run(&mut node.command(words, ca)).map(drop);
-            let text = format!("{:#}", outcome.err().context("it was not refused")?);
-            ensure!(
-                !text.contains("transport error") && !text.contains("running there"),
-                "{text}"
-            );
-            anyhow::Ok(text)
-        };
-        for words in COMMANDS.into_iter().chain(["ctl put a b"]) {
-            assert_says(told(words, "ca.pem")?, &["--cert and --key"]);
-            assert_says(
-                told(words, "other-ca.pem")?,
-                &["authority that is trusted", "--cacert"],
-            );
-        }
-        Ok(())
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_is_refused_learns_the_reason() -> anyhow::Result<()> {
+    let node = SecuredNode::start().await?;
+    let told = |words: &str, ca| {
+        let outcome = run(&mut node.command(words, ca)).map(drop);
+        let text = format!("{:#}", outcome.err().context("it was not refused")?);
+        ensure!(
+            !text.contains("transport error") && !text.contains("running there"),
+            "{text}"
+        );
+        anyhow::Ok(text)
+    };
+    for words in COMMANDS.into_iter().chain(["ctl put a b"]) {
+        assert_says(told(words, "ca.pem")?, &["--cert and --key"]);
+        assert_says(
+            told(words, "other-ca.pem")?,
+            &["authority that is trusted", "--cacert"],
+        );
+    }
+    Ok(())
 }
 
 /// The second endpoint is asked long before the first has had its time.
-#[test]
-fn an_endpoint_that_does_not_answer_costs_little_time() {
-    block_on(async {
-        let mut cluster = started(1, "").await?;
-        // The system accepts connections, and nobody reads from them.
-        let silent = TcpListener::bind("127.0.0.1:0")?;
-        let endpoints = format!("{},{}", silent.local_addr()?, cluster.endpoint(0));
-        for words in ["ctl put a b", "member list", "snapshot save /dev/null/backup"] {
-            // A client that waits for the silent endpoint is slow each time, and a busy machine only at times.
-            eventually("a quick answer", async || {
-                let begun = Instant::now();
-                let mut command = Command::new(binary());
-                // The last of them finds the endpoint, and then no place for its file.
-                let _ = run(command
-                    .args(words.split(' '))
-                    .env("ETCDCTL_ENDPOINTS", &endpoints));
-                ensure!(begun.elapsed() < Duration::from_millis(1500), "{words:?}");
-                Ok(())
-            })
-            .await?;
-        }
-        cluster.terminate(0)
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_that_does_not_answer_costs_little_time() -> anyhow::Result<()> {
+    let mut cluster = started(1, "").await?;
+    // The system accepts connections, and nobody reads from them.
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let endpoints = format!("{},{}", silent.local_addr()?, cluster.endpoint(0));
+    for words in ["ctl put a b", "member list", "snapshot save /dev/null/backup"] {
+        // A client that waits for the silent endpoint is slow each time, and a busy machine only at times.
+        eventually("a quick answer", async || {
+            let begun = Instant::now();
+            let mut command = Command::new(binary());
+            // The last of them finds the endpoint, and then no place for its file.
+            let _ = run(command
+                .args(words.split(' '))
+                .env("ETCDCTL_ENDPOINTS", &endpoints));
+            ensure!(begun.elapsed() < Duration::from_millis(1500), "{words:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    cluster.terminate(0)
 }

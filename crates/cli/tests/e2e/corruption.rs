@@ -4,7 +4,9 @@ use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
 use crate::storage::segments;
-use crate::support::{TIMING, assert_refused, assert_says, in_turn, started, write_until_snapshots};
+use crate::support::{
+    TIMING, assert_refused, assert_says, in_turn, position, started, write_until_snapshots,
+};
 use anyhow::{Context, ensure};
 use quorate_wal::{Options, OsDisk, Record, Wal};
 use std::path::Path;
@@ -115,10 +117,6 @@ async fn has_no_alarm(client: &Client) -> anyhow::Result<()> {
         "{errors:?}"
     );
     Ok(())
-}
-
-fn position(bytes: &[u8], text: &[u8]) -> Option<usize> {
-    bytes.windows(text.len()).position(|window| window == text)
 }
 
 /// Writes the log of a stopped member again with the wrong value, which the member then applies at its start.

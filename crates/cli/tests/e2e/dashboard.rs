@@ -1,8 +1,8 @@
 //! `quorate dashboard` in front of real members. tests/browser has the tests of its page.
 
 use crate::harness::process::Process;
-use crate::harness::{block_on, eventually, run};
-use crate::support::{Site, assert_refused, binary, endpoints, http, quorate, started};
+use crate::harness::{eventually, run};
+use crate::support::{Site, assert_refused, binary, endpoints, http, quorate, started, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::process::Command;
@@ -52,64 +52,61 @@ impl Dashboard {
     }
 }
 
-#[test]
-fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() {
-    block_on(async {
-        let flags = "--enable-grpc-gateway=false --enable-dashboard=false";
-        let mut cluster = started(3, flags).await?;
-        let leader = cluster.leader().await?;
-        let frozen = cluster.others(leader)[0];
-        let endpoint = |node| endpoints(&cluster, [node]);
-        let page = Dashboard::start(&format!("{} --read-only", endpoint(leader))).await?;
-        let mut ids = Vec::new();
-        for node in 0..3 {
-            let report = async || {
-                let status = page.call("status", &json!({}))?;
-                let mut members = status["members"].as_array().into_iter().flatten();
-                let member = members.find(|member| member["name"] == cluster.name(node));
-                let id = &member.context("no such member")?["id"];
-                ensure!(page.call("status", &json!({"member": id}))?["id"] == *id);
-                Ok(id.clone())
-            };
-            ids.push(eventually("a report", report).await?);
-        }
+#[tokio::test(flavor = "multi_thread")]
+async fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() -> Result<()> {
+    let flags = "--enable-grpc-gateway=false --enable-dashboard=false";
+    let mut cluster = started(3, flags).await?;
+    let leader = cluster.leader().await?;
+    let frozen = cluster.others(leader)[0];
+    let endpoint = |node| endpoints(&cluster, [node]);
+    let page = Dashboard::start(&format!("{} --read-only", endpoint(leader))).await?;
+    let mut ids = Vec::new();
+    for node in 0..3 {
+        let report = async || {
+            let status = page.call("status", &json!({}))?;
+            let mut members = status["members"].as_array().into_iter().flatten();
+            let member = members.find(|member| member["name"] == cluster.name(node));
+            let id = &member.context("no such member")?["id"];
+            ensure!(page.call("status", &json!({"member": id}))?["id"] == *id);
+            Ok(id.clone())
+        };
+        ids.push(eventually("a report", report).await?);
+    }
 
-        let path = format!("{}api/status", page.root);
-        for (path, headers) in [
-            ("/api/status", "Host: localhost\r\n"),
-            (
-                "/00000000000000000000000000000000/api/status",
-                "Host: localhost\r\n",
-            ),
-            (&path, "Host: rebound.example\r\n"),
-            (&path, "Host: localhost\r\nOrigin: http://foreign.example\r\n"),
-        ] {
-            let (status, text) = page.post(path, headers, &json!({}))?;
-            ensure!(
-                status == 403 && !text.contains(&page.root),
-                "{path} {headers}: {text}"
-            );
-        }
-        for name in ["v3/kv/txn", "undo/write"] {
-            assert_refused(page.call(name, &json!({})), &["--read-only"]);
-        }
-
-        let both = Dashboard::start(&format!("{} {}", endpoint(frozen), endpoint(leader))).await?;
-        cluster.freeze(frozen)?;
-        let named = format!("{} sends no report", cluster.name(frozen));
-        eventually("the frozen member is named", async || {
-            let error = page.call("status", &json!({"member": ids[frozen]})).err();
-            ensure!(error.is_some_and(|error| error.to_string().contains(&named)));
-            Ok(())
-        })
-        .await?;
-        let status = eventually("another endpoint", async || both.call("status", &json!({}))).await?;
+    let path = format!("{}api/status", page.root);
+    for (path, headers) in [
+        ("/api/status", "Host: localhost\r\n"),
+        (
+            "/00000000000000000000000000000000/api/status",
+            "Host: localhost\r\n",
+        ),
+        (&path, "Host: rebound.example\r\n"),
+        (&path, "Host: localhost\r\nOrigin: http://foreign.example\r\n"),
+    ] {
+        let (status, text) = page.post(path, headers, &json!({}))?;
         ensure!(
-            status["id"] == ids[leader] && status["mayEdit"] == true,
-            "{status}"
+            status == 403 && !text.contains(&page.root),
+            "{path} {headers}: {text}"
         );
-        Ok(())
-    });
+    }
+    for name in ["v3/kv/txn", "undo/write"] {
+        assert_refused(page.call(name, &json!({})), &["--read-only"]);
+    }
+
+    let both = Dashboard::start(&format!("{} {}", endpoint(frozen), endpoint(leader))).await?;
+    cluster.freeze(frozen)?;
+    let named = format!("{} sends no report", cluster.name(frozen));
+    until("the frozen member is named", async || {
+        let error = page.call("status", &json!({"member": ids[frozen]})).err();
+        Ok(error.is_some_and(|error| error.to_string().contains(&named)))
+    })
+    .await?;
+    let status = eventually("another endpoint", async || both.call("status", &json!({}))).await?;
+    ensure!(
+        status["id"] == ids[leader] && status["mayEdit"] == true,
+        "{status}"
+    );
+    Ok(())
 }
 
 #[test]
@@ -118,42 +115,38 @@ fn the_page_is_served_on_loopback_only() {
     assert_refused(outcome, &["is not a loopback address"]);
 }
 
-#[test]
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
-fn a_login_outlasts_the_majority_and_is_renewed_when_its_token_ends() {
-    block_on(async {
-        let mut cluster = started(2, "--bcrypt-cost=4").await?;
-        let endpoints = format!("--endpoints={},{}", cluster.endpoint(0), cluster.endpoint(1));
-        let ctl_at = |endpoints: &str, words: &str| {
-            let flags = ["ctl", "--command-timeout=60s", "--user=root:secret", endpoints];
-            run(Command::new(binary()).args(flags).args(words.split(' ')))
-        };
-        let ctl = |words| ctl_at(&endpoints, words);
-        let catch_up = || {
-            let read = |node| ctl_at(&format!("--endpoints={}", cluster.endpoint(node)), "get a");
-            read(0).and_then(|_| read(1))
-        };
-        for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
-            ctl(words)?;
-        }
-        let page = Dashboard::start(&format!("{endpoints} --user=root:secret")).await?;
-        // This ends all tokens.
-        ctl("auth disable")?;
-        ctl("auth enable")?;
-        catch_up()?;
-        eventually("a new login", async || {
-            ensure!(page.call("caller", &json!({}))?["name"] == "root");
-            Ok(())
-        })
-        .await?;
-        // The other member must know of that login before it is alone.
-        catch_up()?;
-        ensure!(!page.call("hello", &json!({}))?.to_string().contains("secret"));
-        cluster.kill(0)?;
-        eventually("the report of the last member", async || {
-            ensure!(page.call("status", &json!({}))?["leader"].is_null());
-            Ok(())
-        })
-        .await
-    });
+async fn a_login_outlasts_the_majority_and_is_renewed_when_its_token_ends() -> Result<()> {
+    let mut cluster = started(2, "--bcrypt-cost=4").await?;
+    let endpoints = format!("--endpoints={},{}", cluster.endpoint(0), cluster.endpoint(1));
+    let ctl_at = |endpoints: &str, words: &str| {
+        let flags = ["ctl", "--command-timeout=60s", "--user=root:secret", endpoints];
+        run(Command::new(binary()).args(flags).args(words.split(' ')))
+    };
+    let ctl = |words| ctl_at(&endpoints, words);
+    let catch_up = || {
+        let read = |node| ctl_at(&format!("--endpoints={}", cluster.endpoint(node)), "get a");
+        read(0).and_then(|_| read(1))
+    };
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ctl(words)?;
+    }
+    let page = Dashboard::start(&format!("{endpoints} --user=root:secret")).await?;
+    // This ends all tokens.
+    ctl("auth disable")?;
+    ctl("auth enable")?;
+    catch_up()?;
+    until("a new login", async || {
+        Ok(page.call("caller", &json!({}))?["name"] == "root")
+    })
+    .await?;
+    // The other member must know of that login before it is alone.
+    catch_up()?;
+    ensure!(!page.call("hello", &json!({}))?.to_string().contains("secret"));
+    cluster.kill(0)?;
+    until("the report of the last member", async || {
+        Ok(page.call("status", &json!({}))?["leader"].is_null())
+    })
+    .await
 }

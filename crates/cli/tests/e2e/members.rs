@@ -4,26 +4,27 @@ use crate::harness::cluster::Cluster;
 use crate::harness::verify::{agreement, check_record};
 use crate::harness::workload::Workload;
 use crate::harness::{eventually, run};
-use crate::support::{TIMING, assert_refused, assert_says, binary, endpoints, on_cluster};
+use crate::support::{Site, TIMING, assert_refused, assert_says, binary, endpoints, on_cluster, until};
 use crate::way_back::between;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::future::ready;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-/// `quorate member WORDS`, at all of the nodes' endpoints.
-fn member(cluster: &Cluster, nodes: &[usize], words: &str) -> Command {
-    let mut command = Command::new(binary());
-    command.arg("member").args(words.split(' '));
-    command.args([&endpoints(cluster, nodes.to_vec()), "--output", "json"]);
-    command
+/// The command `member WORDS`, at all of the nodes' endpoints.
+fn member(cluster: &Cluster, nodes: &[usize], words: &str) -> String {
+    format!(
+        "member {words} {} --output json",
+        endpoints(cluster, nodes.to_vec())
+    )
 }
 
 /// Runs a command. It is repeated while it has changed nothing because a member was slow to answer.
 async fn json(cluster: &Cluster, nodes: &[usize], words: &str) -> anyhow::Result<Value> {
     let is_too_early = |text: &str| text.contains("does not serve yet") || text.contains("unhealthy cluster");
+    let line = member(cluster, nodes, words);
     let printed = eventually("members that answer", || {
-        ready(match run(&mut member(cluster, nodes, words)) {
+        ready(match run(Command::new(binary()).args(line.split(' '))) {
             Err(error) if is_too_early(&error.to_string()) => Err(error),
             answer => Ok(answer),
         })
@@ -44,13 +45,6 @@ fn names(listed: &Value) -> Vec<&str> {
     names
 }
 
-/// Fails while the command runs, or when it failed.
-fn ended(command: &mut Child) -> anyhow::Result<()> {
-    let status = command.try_wait()?.context("it runs")?;
-    ensure!(status.success(), "the command ended with {status}");
-    Ok(())
-}
-
 /// Waits until a node has ended because it was removed, and returns its last lines.
 async fn last_words_of_removed(cluster: &mut Cluster, node: usize) -> anyhow::Result<String> {
     let (status, words) = cluster.until_ended(node).await?;
@@ -60,17 +54,6 @@ async fn last_words_of_removed(cluster: &mut Cluster, node: usize) -> anyhow::Re
         "whoever starts what failed would start it again: {status}"
     );
     Ok(words)
-}
-
-/// A process that is killed when the test ends, however it ends.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -84,18 +67,16 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
 
         let url = cluster.peer_url(new);
         let words = format!("replace --dead n3 --name {} --peer-url {url}", cluster.name(new));
-        let mut command = member(cluster, &[0, 1, 2], &words);
-        let replacing = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let mut replacing = Running(replacing);
-        eventually("the new node is expected", async || {
+        let site = Site::new();
+        let mut replacing = site.spawn(&member(cluster, &[0, 1, 2], &words))?;
+        until("the new node is expected", async || {
             let listed = json(cluster, &[0], "list").await?;
             let members = listed["members"].as_array().context("no members")?;
-            ensure!(members.iter().any(|member| member["peerURLs"][0] == url.as_str()));
-            Ok(())
+            Ok(members.iter().any(|member| member["peerURLs"][0] == url.as_str()))
         })
         .await?;
         cluster.restart(new)?;
-        eventually("the command ends", || ready(ended(&mut replacing.0))).await?;
+        ensure!(replacing.wait()?.success(), "{}", site.log()?);
         // The new member may vote before it has published its name.
         eventually("the name of the new member", async || {
             let listed = json(cluster, &[0], "list").await?;
@@ -109,11 +90,7 @@ fn a_dead_node_is_replaced_under_load_with_one_command() {
         cluster.kill(0)?;
         cluster.leader_among(&[1, new]).await?;
         let before = workload.acknowledged();
-        eventually("writes go on", async || {
-            ensure!(workload.acknowledged() > before + 20);
-            Ok(())
-        })
-        .await?;
+        until("writes go on", async || Ok(workload.acknowledged() > before + 20)).await?;
         let record = workload.stop().await;
         cluster.check_running()?;
         let state = agreement(&[cluster.client(1), cluster.client(new)]).await?;
@@ -151,12 +128,7 @@ fn a_removed_node_ends_and_says_why() {
         let remove = format!("remove {}", cluster.name(leader));
         let others = cluster.others(leader);
         let listed = json(cluster, &others, &remove).await?;
-        ensure!(
-            listed["members"]
-                .as_array()
-                .is_some_and(|members| members.len() == 2),
-            "{listed}"
-        );
+        ensure!(listed["members"].as_array().map(Vec::len) == Some(2), "{listed}");
         last_words_of_removed(cluster, leader).await?;
         cluster.leader_among(&others).await?;
         cluster.client(others[0]).put_until_answered("a", "2").await?;

@@ -1,8 +1,8 @@
 //! The files by which a cluster moves from etcd and back. `tests/e2e/migration.sh` does the move with a real etcd.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::{block_on, eventually, run};
-use crate::support::{Site, assert_refused, binary, launch, quorate};
+use crate::harness::{eventually, run};
+use crate::support::{Site, assert_refused, binary, launch, position, quorate, until};
 use anyhow::ensure;
 use rustix::process::Signal;
 use std::fs;
@@ -22,37 +22,30 @@ async fn filled_member() -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-fn has(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
-}
+#[tokio::test(flavor = "multi_thread")]
+async fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() -> anyhow::Result<()> {
+    let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
+    let call =
+        |program: &Path, line: &str| run(Command::new(program).current_dir(&dir).args(line.split(' ')));
+    call(
+        binary(),
+        &format!("snapshot save b.db --endpoints {}", cluster.endpoint(0)),
+    )?;
+    // etcd 3.6 ends at its start if the version is higher than its own.
+    ensure!(position(&fs::read(dir.path().join("b.db"))?, b"clusterVersion3.5.0").is_some());
 
-#[test]
-fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() {
-    block_on(async {
-        let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
-        let call =
-            |program: &Path, line: &str| run(Command::new(program).current_dir(&dir).args(line.split(' ')));
-        call(
-            binary(),
-            &format!("snapshot save b.db --endpoints {}", cluster.endpoint(0)),
-        )?;
-        // etcd 3.6 ends at its start if the version is higher than its own.
-        ensure!(has(&fs::read(dir.path().join("b.db"))?, b"clusterVersion3.5.0"));
-
-        let (etcdutl, volume) = (dir.path().join("etcdutl"), dir.path().join("volume"));
-        symlink(binary(), &etcdutl)?;
-        fs::create_dir_all(volume.join("lost+found"))?;
-        symlink(&volume, dir.path().join("data"))?;
-        let restore =
-            "snapshot restore b.db --data-dir data --skip-hash-check=false --initial-memory-map-size 0";
-        call(&etcdutl, restore)?;
-        let status = call(binary(), "snapshot status --data-dir volume")?;
-        ensure!(status.contains("revision 2"), "{status}");
-        ensure!(call(&etcdutl, "-w json snapshot status b.db")?.contains(r#""revision":2"#));
-        call(&etcdutl, "defrag --data-dir data")?;
-        assert_refused(call(&etcdutl, restore), &["data is not empty"]);
-        Ok(())
-    });
+    let (etcdutl, volume) = (dir.path().join("etcdutl"), dir.path().join("volume"));
+    symlink(binary(), &etcdutl)?;
+    fs::create_dir_all(volume.join("lost+found"))?;
+    symlink(&volume, dir.path().join("data"))?;
+    let restore = "snapshot restore b.db --data-dir data --skip-hash-check=false --initial-memory-map-size 0";
+    call(&etcdutl, restore)?;
+    let status = call(binary(), "snapshot status --data-dir volume")?;
+    ensure!(status.contains("revision 2"), "{status}");
+    ensure!(call(&etcdutl, "-w json snapshot status b.db")?.contains(r#""revision":2"#));
+    call(&etcdutl, "defrag --data-dir data")?;
+    assert_refused(call(&etcdutl, restore), &["data is not empty"]);
+    Ok(())
 }
 
 /// An address that leads to `server` for one connection, and passes on only the beginning of what that sends.
@@ -68,41 +61,35 @@ fn stalling(server: SocketAddr) -> anyhow::Result<SocketAddr> {
     Ok(address)
 }
 
-#[test]
-fn an_interrupted_save_leaves_no_file() {
-    block_on(async {
-        let (cluster, site) = (filled_member().await?, Site::new());
-        let (file, part) = (site.path("b.db"), site.path("b.db.part"));
-        for (command, signal) in [
-            ("snapshot save", Signal::INT),
-            ("snapshot save", Signal::HUP),
-            (
-                "ctl snapshot save --dial-timeout=90s --command-timeout=90s --keepalive-timeout=90s",
-                Signal::TERM,
-            ),
-        ] {
-            let line = format!(
-                "{command} {} --endpoints={}",
-                file.display(),
-                stalling(cluster.endpoint(0))?
-            );
-            // Whoever runs the tests may have told them to ignore signals.
-            let mut save = site.spawn_in("--default-signal", &line)?;
-            let has_begun = async || {
-                ensure!(fs::metadata(&part)?.len() > 0);
-                Ok(())
-            };
-            eventually("the first bytes", has_begun).await?;
-            save.signal(signal)?;
-            let ended = save.wait()?;
-            ensure!(
-                !part.exists() && !file.exists(),
-                "{command}: {signal:?} has left a file"
-            );
-            ensure!(ended.code() == Some(128 + signal.as_raw()), "{command}: {ended}");
-        }
-        Ok(())
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_save_leaves_no_file() -> anyhow::Result<()> {
+    let (cluster, site) = (filled_member().await?, Site::new());
+    let (file, part) = (site.path("b.db"), site.path("b.db.part"));
+    for (command, signal) in [
+        ("snapshot save", Signal::INT),
+        ("snapshot save", Signal::HUP),
+        (
+            "ctl snapshot save --dial-timeout=90s --command-timeout=90s --keepalive-timeout=90s",
+            Signal::TERM,
+        ),
+    ] {
+        let line = format!(
+            "{command} {} --endpoints={}",
+            file.display(),
+            stalling(cluster.endpoint(0))?
+        );
+        // Whoever runs the tests may have told them to ignore signals.
+        let mut save = site.spawn_in("--default-signal", &line)?;
+        until("the first bytes", async || Ok(fs::metadata(&part)?.len() > 0)).await?;
+        save.signal(signal)?;
+        let ended = save.wait()?;
+        ensure!(
+            !part.exists() && !file.exists(),
+            "{command}: {signal:?} has left a file"
+        );
+        ensure!(ended.code() == Some(128 + signal.as_raw()), "{command}: {ended}");
+    }
+    Ok(())
 }
 
 #[test]

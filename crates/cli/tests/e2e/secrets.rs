@@ -1,17 +1,13 @@
 //! No piece of a key, a password or a token is in any output, whatever is damaged, misplaced or refused.
 
-use crate::harness::cluster::loopback_network;
+use crate::harness::block_on;
 use crate::harness::process::Process;
-use crate::harness::{block_on, eventually};
-use crate::support::{binary, http, patient_command, quorate};
-use anyhow::{Context, ensure};
+use crate::support::{Site, http, patient_command, position, quorate, until};
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
-use std::net::Ipv4Addr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tempfile::TempDir;
 
 const PASSWORD: &str = "hunter2Correct7Horse";
 /// The exit code of `timeout`.
@@ -21,7 +17,7 @@ const PIECE: usize = 12;
 
 /// A key, its certificate and every piece of the key, in all the forms in which something could print it.
 struct Secrets {
-    directory: TempDir,
+    site: Site,
     certificate: String,
     key_file: String,
     key: String,
@@ -30,8 +26,8 @@ struct Secrets {
 
 impl Secrets {
     fn new() -> Secrets {
-        let directory = tempfile::tempdir().unwrap();
-        let pair = quorate_tls::self_signed(directory.path(), "good", &["127.0.0.1".to_owned()]).unwrap();
+        let site = Site::new();
+        let pair = quorate_tls::self_signed(site.dir.path(), "good", &["127.0.0.1".to_owned()]).unwrap();
         let key = std::fs::read_to_string(&pair.key_file).unwrap();
         let lines = key.lines().filter(|line| !line.starts_with('-'));
         let mut pieces = HashSet::new();
@@ -41,7 +37,7 @@ impl Secrets {
             }
         }
         Secrets {
-            directory,
+            site,
             certificate: text(&pair.cert_file).to_owned(),
             key_file: text(&pair.key_file).to_owned(),
             key,
@@ -50,7 +46,7 @@ impl Secrets {
     }
 
     fn write(&self, name: &str, contents: &[u8]) -> PathBuf {
-        let file = self.directory.path().join(name);
+        let file = self.site.path(name);
         std::fs::write(&file, contents).unwrap();
         file
     }
@@ -143,8 +139,7 @@ fn base64(piece: &[u8]) -> String {
 
 /// The flags of a node; without certificates it cannot start.
 fn start(secrets: &Secrets, flags: &[&str]) -> Vec<OsString> {
-    let address = Ipv4Addr::from_bits(loopback_network());
-    let data = secrets.directory.path().join("data").display().to_string();
+    let (address, data) = (secrets.site.address, secrets.site.file("data"));
     let clients = format!("https://{address}:2379");
     let peers = format!("https://{address}:2380");
     let cluster = format!("default={peers}");
@@ -298,8 +293,7 @@ fn no_text(text: &str) -> OsString {
 #[test]
 fn clients_do_not_repeat_who_logs_in() {
     let secrets = Secrets::new();
-    let address = Ipv4Addr::from_bits(loopback_network());
-    let url = format!("http://root:{PASSWORD}@{address}:1");
+    let url = format!("http://root:{PASSWORD}@{}:1", secrets.site.address);
     let user = format!("root:{PASSWORD}");
     let short = ["--command-timeout", "100ms", "--endpoints", &url];
     for words in [
@@ -343,40 +337,33 @@ fn clients_do_not_repeat_who_logs_in() {
 /// A node that logs all it can, and serves clients with and without TLS.
 struct Node<'a> {
     secrets: &'a Secrets,
-    address: Ipv4Addr,
     process: Process,
 }
 
 impl Node<'_> {
     fn start(secrets: &Secrets) -> Node<'_> {
-        let address = Ipv4Addr::from_bits(loopback_network());
-        let directory = secrets.directory.path().display();
+        let (address, data) = (secrets.site.address, secrets.site.file("data"));
         let key_file = secrets.write("served.key", secrets.key.as_bytes());
         let words = format!(
-            "env RUST_LOG=trace {} start --data-dir {directory}/data --bcrypt-cost 4 \
+            "start --data-dir {data} --bcrypt-cost 4 \
              --listen-client-urls http://{address}:2379,https://{address}:2378 \
              --listen-peer-urls http://{address}:2380 --cert-file {} --key-file {}",
-            binary().display(),
             secrets.certificate,
             key_file.display()
         );
-        let process = Process::spawn_line(&words, &secrets.directory.path().join("log")).unwrap();
-        Node {
-            secrets,
-            address,
-            process,
-        }
+        let process = secrets.site.spawn_in("RUST_LOG=trace", &words).unwrap();
+        Node { secrets, process }
     }
 
     fn log(&self) -> Vec<u8> {
-        std::fs::read(self.secrets.directory.path().join("log")).unwrap()
+        std::fs::read(self.secrets.site.path("log")).unwrap()
     }
 
     /// Runs a command of `quorate ctl`. True if it succeeds.
     fn ctl(&self, words: &[&str]) -> bool {
         let mut command = patient_command("ctl");
         command.args(words);
-        command.env("ETCDCTL_ENDPOINTS", format!("{}:2379", self.address));
+        command.env("ETCDCTL_ENDPOINTS", format!("{}:2379", self.secrets.site.address));
         let output = command.output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         self.secrets.check(&format!("{words:?}"), &said);
@@ -385,7 +372,7 @@ impl Node<'_> {
 
     fn post(&self, path: &str, headers: &str, body: &str) {
         let head = format!("POST {path} HTTP/1.1\r\nhost: a\r\n{headers}connection: close\r\n");
-        let (_, answer) = http((self.address, 2379), &head, body).unwrap();
+        let (_, answer) = http((self.secrets.site.address, 2379), &head, body).unwrap();
         self.secrets
             .check(&format!("{path} {headers} {body}"), answer.as_bytes());
     }
@@ -393,10 +380,8 @@ impl Node<'_> {
 
 fn log_in_and_fail_to(node: &Node<'_>) {
     let root = format!("root:{PASSWORD}");
-    block_on(async {
-        let add = || async { node.ctl(&["user", "add", &root]).then_some(()).context("not yet") };
-        eventually("a user is added", add).await
-    });
+    let add = async || Ok(node.ctl(&["user", "add", &root]));
+    block_on(until("a user is added", add));
     assert!(node.ctl(&["user", "add", "alice", "--new-user-password", PASSWORD]));
     assert!(node.ctl(&["user", "grant-role", "root", "root"]) && node.ctl(&["auth", "enable"]));
     assert!(node.ctl(&["--user", &root, "put", "a", "b"]));
@@ -441,13 +426,10 @@ fn a_running_node_neither_logs_nor_answers_secrets() {
     send_what_cannot_be_read(&node);
     for damaged in secrets.damaged() {
         let told = node.log().len();
-        std::fs::copy(&damaged, secrets.directory.path().join("served.key")).unwrap();
-        block_on(eventually("the damage is noticed", || async {
-            let log = node.log();
-            let news = String::from_utf8_lossy(&log[told..]);
-            let is_told = news.contains("changed certificates cannot be used");
-            ensure!(is_told, "nothing is said");
-            Ok(())
+        std::fs::copy(&damaged, secrets.site.path("served.key")).unwrap();
+        block_on(until("the damage is noticed", async || {
+            let news = &node.log()[told..];
+            Ok(position(news, b"changed certificates cannot be used").is_some())
         }));
     }
     let log = node.log();

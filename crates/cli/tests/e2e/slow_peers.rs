@@ -7,7 +7,8 @@ use crate::harness::process::Process;
 use crate::harness::{PATIENCE, eventually};
 use crate::storage::segments;
 use crate::support::{
-    TIMING, assert_refused, ctl, in_turn, on_cluster, skip, snapshots_saved, started, write_until_snapshots,
+    TIMING, assert_refused, ctl, in_turn, on_cluster, position, skip, snapshots_saved, started, until,
+    write_until_snapshots,
 };
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::Compare;
@@ -182,7 +183,7 @@ fn stop_and_damage(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
     let (middle, mut found) = (&marked()[2000..2016], false);
     for file in segments(cluster, node) {
         let mut bytes = std::fs::read(&file)?;
-        while let Some(at) = bytes.windows(middle.len()).position(|window| window == middle) {
+        while let Some(at) = position(&bytes, middle) {
             bytes[at..at + middle.len()].fill(0);
             found = true;
         }
@@ -208,11 +209,9 @@ fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapsho
         ctl(&cluster, 0, &["compact", "--physical", &revision.to_string()])?;
         (0..2).try_for_each(|node| ctl(&cluster, node, &["defrag"]).map(drop))?;
         let middle = &marked()[2000..2016];
-        let has_it =
-            |file| std::fs::read(file).is_ok_and(|bytes| bytes.windows(16).any(|window| window == middle));
-        eventually("the others have forgotten the value", async || {
-            ensure!(!(0..2).flat_map(|node| segments(&cluster, node)).any(has_it));
-            Ok(())
+        let has_it = |file| std::fs::read(file).is_ok_and(|bytes| position(&bytes, middle).is_some());
+        until("the others have forgotten the value", async || {
+            Ok(!(0..2).flat_map(|node| segments(&cluster, node)).any(has_it))
         })
         .await?;
 

@@ -2,7 +2,7 @@
 
 use crate::bad_input::fails;
 use crate::harness::cluster::Cluster;
-use crate::harness::{block_on, eventually, run};
+use crate::harness::{eventually, run};
 use crate::support::{assert_says, quorate, started};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -42,51 +42,49 @@ pub(crate) fn restore_line(cluster: &Cluster, node: usize, file: &Path) -> Strin
     )
 }
 
-#[test]
-fn three_nodes_come_back_from_one_file_after_all_was_lost() {
-    block_on(async {
-        let dir = tempfile::tempdir()?;
-        let mut cluster = started(3, "").await?;
-        everything(&cluster, 0).await?;
-        let bench = format!(
-            "bench put --total 500 --key-space 60 --endpoints {}",
-            cluster.endpoint(0)
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_come_back_from_one_file_after_all_was_lost() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = started(3, "").await?;
+    everything(&cluster, 0).await?;
+    let bench = format!(
+        "bench put --total 500 --key-space 60 --endpoints {}",
+        cluster.endpoint(0)
+    );
+    run(&mut quorate(&bench))?;
+    let file = dir.path().join("backup.db");
+    cluster.caught_up(1).await?;
+    let before = everything(&cluster, 1).await?;
+    let saved = save(&cluster, 1, &file)?;
+    for node in 0..3 {
+        cluster.kill(node)?;
+    }
+    let mut ids = Vec::new();
+    for node in 0..3 {
+        let restored = restore(&cluster, node, &file)?;
+        ensure!(
+            restored["keys"] == 60 && restored["revision"] == saved["revision"],
+            "{restored}"
         );
-        run(&mut quorate(&bench))?;
-        let file = dir.path().join("backup.db");
-        cluster.caught_up(1).await?;
-        let before = everything(&cluster, 1).await?;
-        let saved = save(&cluster, 1, &file)?;
-        for node in 0..3 {
-            cluster.kill(node)?;
-        }
-        let mut ids = Vec::new();
-        for node in 0..3 {
-            let restored = restore(&cluster, node, &file)?;
-            ensure!(
-                restored["keys"] == 60 && restored["revision"] == saved["revision"],
-                "{restored}"
-            );
-            ids.push(restored["clusterId"].clone());
-            cluster.restart(node)?;
-        }
-        ensure!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
-        cluster.leader().await?;
-        for node in 0..3 {
-            let after = everything(&cluster, node).await?;
-            ensure!(after == before, "node {node} differs");
-            let again = save(&cluster, node, &dir.path().join("again.db"))?;
-            ensure!(again["revision"] == saved["revision"], "{again}");
-        }
-        // A node goes on by what its directory says, as any other.
-        cluster.kill(2)?;
-        cluster.restart(2)?;
-        let after = everything(&cluster, 2).await?;
-        ensure!(after == before, "it differs after a kill");
-        let left: Vec<_> = fs::read_dir(dir.path())?.filter_map(Result::ok).collect();
-        ensure!(left.len() == 2, "{left:?}");
-        Ok(())
-    });
+        ids.push(restored["clusterId"].clone());
+        cluster.restart(node)?;
+    }
+    ensure!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+    cluster.leader().await?;
+    for node in 0..3 {
+        let after = everything(&cluster, node).await?;
+        ensure!(after == before, "node {node} differs");
+        let again = save(&cluster, node, &dir.path().join("again.db"))?;
+        ensure!(again["revision"] == saved["revision"], "{again}");
+    }
+    // A node goes on by what its directory says, as any other.
+    cluster.kill(2)?;
+    cluster.restart(2)?;
+    let after = everything(&cluster, 2).await?;
+    ensure!(after == before, "it differs after a kill");
+    let left: Vec<_> = fs::read_dir(dir.path())?.filter_map(Result::ok).collect();
+    ensure!(left.len() == 2, "{left:?}");
+    Ok(())
 }
 
 #[test]

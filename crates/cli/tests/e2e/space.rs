@@ -220,21 +220,19 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() {
-    block_on(async {
-        let flags = format!("{TIMING} --snapshot-count 10");
-        let mut cluster = started(1, &flags).await?;
-        let (client, process) = (cluster.client(0), cluster.process_id(0)?);
-        let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
-        let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
-        run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
-        let value = Noise(0).text(5000);
-        for number in 0..300 {
-            client.put_until_answered(&format!("key{number}"), &value).await?;
-        }
-        write_until_snapshots(&cluster, &client, &value, 0, 11).await?;
-        ensure!(client.everything(0).await?.len() == 301);
-        cluster.terminate(0)
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() -> anyhow::Result<()> {
+    let flags = format!("{TIMING} --snapshot-count 10");
+    let mut cluster = started(1, &flags).await?;
+    let (client, process) = (cluster.client(0), cluster.process_id(0)?);
+    let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
+    let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
+    run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
+    let value = Noise(0).text(5000);
+    for number in 0..300 {
+        client.put_until_answered(&format!("key{number}"), &value).await?;
+    }
+    write_until_snapshots(&cluster, &client, &value, 0, 11).await?;
+    ensure!(client.everything(0).await?.len() == 301);
+    cluster.terminate(0)
 }

@@ -4,7 +4,7 @@ use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, Place, loopback_network};
 use crate::harness::process::Process;
 use crate::harness::{PATIENCE, block_on, eventually, run};
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs};
@@ -45,6 +45,11 @@ pub(crate) fn launch(program: &Path, size: u8, flags: &str) -> anyhow::Result<Cl
     Cluster::start(program, size, Place::Loopback, &flags)
 }
 
+/// Waits until a condition is true. An attempt that fails is repeated too.
+pub(crate) async fn until(what: &str, is_so: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    eventually(what, async || is_so().await?.then_some(()).context("not yet")).await
+}
+
 /// Writes `value` through `client` until a node has logged more than `count` snapshots.
 ///
 /// A follower that was behind may have received a snapshot instead, and saves one only after more writes.
@@ -55,10 +60,9 @@ pub(crate) async fn write_until_snapshots(
     node: usize,
     count: usize,
 ) -> anyhow::Result<()> {
-    eventually("a snapshot", async || {
+    until("a snapshot", async || {
         client.put("other", value).await?;
-        ensure!(snapshots_saved(cluster, node)? > count);
-        Ok(())
+        Ok(snapshots_saved(cluster, node)? > count)
     })
     .await
 }
@@ -166,6 +170,11 @@ pub(crate) fn http(address: impl ToSocketAddrs, head: &str, body: &str) -> anyho
     let response = String::from_utf8_lossy(&response).into_owned();
     let status = response.split(' ').nth(1).context("no status")?.parse()?;
     Ok((status, response))
+}
+
+/// The first place at which `part` is found in `bytes`.
+pub(crate) fn position(bytes: &[u8], part: &[u8]) -> Option<usize> {
+    bytes.windows(part.len()).position(|window| window == part)
 }
 
 /// Checks that a text contains each of these parts.

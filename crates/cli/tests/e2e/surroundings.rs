@@ -1,8 +1,8 @@
 //! A node under systemd, and a node whose log nobody reads.
 
-use crate::harness::client::Consistency;
+use crate::harness::client::{Client, Consistency};
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, block_on, eventually};
+use crate::harness::{PATIENCE, eventually};
 use crate::support::{Site, binary};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -95,8 +95,8 @@ fn the_status_says_whether_clients_are_served() {
     assert!(node.terminate().unwrap().success());
 }
 
-/// A node whose log goes to a pipe. It logs much more than a pipe takes.
-fn start_loud(site: &Site) -> anyhow::Result<Child> {
+/// Starts a node whose log goes to a pipe, and waits until it serves. It logs much more than a pipe takes.
+async fn start_loud(site: &Site) -> anyhow::Result<(Child, Client)> {
     let child = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "--"])
         .arg(binary())
@@ -106,7 +106,9 @@ fn start_loud(site: &Site) -> anyhow::Result<Child> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
-    Ok(child)
+    let client = site.client(2379);
+    eventually("a first write", || client.put("a", "1")).await?;
+    Ok((child, client))
 }
 
 fn terminate(mut node: Child) -> anyhow::Result<()> {
@@ -124,50 +126,42 @@ fn terminate(mut node: Child) -> anyhow::Result<()> {
     anyhow::bail!("the node does not end")
 }
 
-#[test]
-fn a_log_that_nobody_reads_holds_nothing_up() {
-    block_on(async {
-        let site = Site::new();
-        let node = start_loud(&site)?;
-        let client = site.client(2379);
-        eventually("a first write", || client.put("a", "1")).await?;
-        for n in 0..100 {
-            client.put_until_answered("a", &n.to_string()).await?;
-        }
-        ensure!(client.get("a", Consistency::Linearizable).await?.as_deref() == Some("99"));
-        terminate(node)
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_nobody_reads_holds_nothing_up() -> anyhow::Result<()> {
+    let site = Site::new();
+    let (node, client) = start_loud(&site).await?;
+    for n in 0..100 {
+        client.put_until_answered("a", &n.to_string()).await?;
+    }
+    ensure!(client.get("a", Consistency::Linearizable).await?.as_deref() == Some("99"));
+    terminate(node)
 }
 
-#[test]
-fn what_a_log_did_not_take_is_counted_in_it() {
-    block_on(async {
-        let site = Site::new();
-        let mut node = start_loud(&site)?;
-        let client = site.client(2379);
-        eventually("a first write", || client.put("a", "1")).await?;
-        let value = "x".repeat(1 << 10);
-        for _ in 0..3000 {
-            client.put_until_answered("a", &value).await?;
-        }
-        let log = BufReader::new(node.stderr.take().context("it has a pipe")?);
-        let (found, is_found) = std::sync::mpsc::channel();
-        let reading = std::thread::spawn(move || {
-            let mut last = String::new();
-            for line in log.lines().map_while(Result::ok) {
-                if line.contains("log lines were dropped") {
-                    let _ = found.send(line.clone());
-                }
-                last = line;
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_log_did_not_take_is_counted_in_it() -> anyhow::Result<()> {
+    let site = Site::new();
+    let (mut node, client) = start_loud(&site).await?;
+    let value = "x".repeat(1 << 10);
+    for _ in 0..3000 {
+        client.put_until_answered("a", &value).await?;
+    }
+    let log = BufReader::new(node.stderr.take().context("it has a pipe")?);
+    let (found, is_found) = std::sync::mpsc::channel();
+    let reading = std::thread::spawn(move || {
+        let mut last = String::new();
+        for line in log.lines().map_while(Result::ok) {
+            if line.contains("log lines were dropped") {
+                let _ = found.send(line.clone());
             }
-            last
-        });
-        is_found
-            .recv_timeout(PATIENCE)
-            .context("nothing is said of the lines that are missing")?;
-        terminate(node)?;
-        let last = reading.join().unwrap();
-        ensure!(!last.is_empty(), "the log ends in the middle");
-        Ok(())
+            last = line;
+        }
+        last
     });
+    is_found
+        .recv_timeout(PATIENCE)
+        .context("nothing is said of the lines that are missing")?;
+    terminate(node)?;
+    let last = reading.join().unwrap();
+    ensure!(!last.is_empty(), "the log ends in the middle");
+    Ok(())
 }

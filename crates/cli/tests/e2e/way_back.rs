@@ -2,7 +2,7 @@
 //! stand there.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::{block_on, eventually, run};
+use crate::harness::{eventually, run};
 use crate::snapshot::restore_line;
 use crate::support::{STEADY, TIMING, assert_says, binary, on_cluster, quorate, started};
 use anyhow::{Context, ensure};
@@ -288,18 +288,16 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
     });
 }
 
-#[test]
-fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() {
-    block_on(async {
-        let mut cluster = started(1, TIMING).await?;
-        let file = cluster.data_dir(0).join("member");
-        for _ in 0..2 {
-            cluster.leader().await?;
-            cluster.terminate(0)?;
-            ensure!(fs::read_to_string(&file)?.contains("etcdutl snapshot restore"));
-            fs::remove_file(&file)?;
-            cluster.restart(0)?;
-        }
-        Ok(())
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() -> anyhow::Result<()> {
+    let mut cluster = started(1, TIMING).await?;
+    let file = cluster.data_dir(0).join("member");
+    for _ in 0..2 {
+        cluster.leader().await?;
+        cluster.terminate(0)?;
+        ensure!(fs::read_to_string(&file)?.contains("etcdutl snapshot restore"));
+        fs::remove_file(&file)?;
+        cluster.restart(0)?;
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Users, roles, and a cluster that asks who calls.
 
-use crate::{Cluster, Outcome, equal, options, refusal};
+use crate::{Cluster, Outcome, equal, options, refused};
 use etcd_client::{Client, GetOptions, Permission, UserAddOptions};
 
 pub async fn users_and_roles(cluster: &Cluster) -> Outcome {
@@ -33,12 +33,8 @@ pub async fn users_and_roles(cluster: &Cluster) -> Outcome {
         client.user_delete(user).await?;
     }
     client.role_delete("reader").await?;
-    let refused = refusal(client.role_get("reader").await);
-    equal(
-        "deleted",
-        refused.as_str(),
-        "FailedPrecondition: etcdserver: role name not found",
-    )
+    let expected = "FailedPrecondition: etcdserver: role name not found";
+    refused("deleted", client.role_get("reader").await, expected)
 }
 
 /// Whatever becomes of it, authentication is off at the end: the other checks need that.
@@ -66,34 +62,18 @@ async fn log_in(cluster: &Cluster, user: &str, password: &str) -> Result<Client,
 async fn as_users(cluster: &Cluster) -> Outcome {
     let denied = "PermissionDenied: etcdserver: permission denied";
     let mut nobody = cluster.client().await?;
-    let refused = refusal(nobody.get("some/a", None).await);
-    equal(
-        "nobody",
-        refused.as_str(),
-        "InvalidArgument: etcdserver: user name is empty",
-    )?;
-    let wrong = refusal(log_in(cluster, "bob", "guess").await);
+    let expected = "InvalidArgument: etcdserver: user name is empty";
+    refused("nobody", nobody.get("some/a", None).await, expected)?;
+    let result = log_in(cluster, "bob", "guess").await;
     let expected = "InvalidArgument: etcdserver: authentication failed, invalid user ID or password";
-    equal("wrong password", wrong.as_str(), expected)?;
+    refused("wrong password", result, expected)?;
     let mut bob = log_in(cluster, "bob", "bobpw").await?;
     bob.put("some/a", "1", None).await?;
     equal("his own", bob.get("some/a", None).await?.count(), 1)?;
-    equal(
-        "another's",
-        refusal(bob.get("other", None).await).as_str(),
-        denied,
-    )?;
+    refused("another's", bob.get("other", None).await, denied)?;
     let everything = Some(GetOptions::new().with_all_keys());
-    equal(
-        "everything",
-        refusal(bob.get("", everything).await).as_str(),
-        denied,
-    )?;
-    equal(
-        "adding users",
-        refusal(bob.user_add("eve", "pw", None).await).as_str(),
-        denied,
-    )?;
+    refused("everything", bob.get("", everything).await, denied)?;
+    refused("adding users", bob.user_add("eve", "pw", None).await, denied)?;
     let mut watched = bob.watch("other", None).await?;
     let response = crate::watch::next(&mut watched).await?;
     equal("watching another's", response.canceled(), true)?;
@@ -103,9 +83,5 @@ async fn as_users(cluster: &Cluster) -> Outcome {
     log_in(cluster, "bob", "changed").await?;
     root.user_revoke_role("bob", "some").await?;
     let mut bob = log_in(cluster, "bob", "changed").await?;
-    equal(
-        "without a role",
-        refusal(bob.get("some/a", None).await).as_str(),
-        denied,
-    )
+    refused("without a role", bob.get("some/a", None).await, denied)
 }

@@ -1,6 +1,6 @@
 //! Keys, members, maintenance, TLS.
 
-use crate::{Cluster, Outcome, ensure, equal, options, refusal};
+use crate::{Cluster, Outcome, ensure, equal, options, refused};
 use etcd_client::{
     AlarmAction, AlarmType, Certificate, Client, Compare, CompareOp, DeleteOptions, GetOptions,
     KvClientPrefix, PutOptions, SortOrder, SortTarget, TlsOptions, Txn, TxnOp, TxnOpResponse,
@@ -70,12 +70,8 @@ pub async fn transactions(cluster: &Cluster) -> Outcome {
         other => return Err(format!("not the answers to a transaction and a get: {other:?}").into()),
     }
     let twice = Txn::new().and_then([TxnOp::put("txn/a", "", None), TxnOp::put("txn/a", "", None)]);
-    let refused = refusal(client.txn(twice).await);
-    equal(
-        "twice",
-        refused.as_str(),
-        "InvalidArgument: etcdserver: duplicate key given in txn request",
-    )
+    let expected = "InvalidArgument: etcdserver: duplicate key given in txn request";
+    refused("twice", client.txn(twice).await, expected)
 }
 
 pub async fn compaction(cluster: &Cluster) -> Outcome {
@@ -92,15 +88,12 @@ pub async fn compaction(cluster: &Cluster) -> Outcome {
         b"1",
     )?;
     client.compact(revisions[1], None).await?;
-    let refused = refusal(client.get("compacted", at(revisions[0])).await);
+    let result = client.get("compacted", at(revisions[0])).await;
     let expected = "OutOfRange: etcdserver: mvcc: required revision has been compacted";
-    equal("compacted", refused.as_str(), expected)?;
-    let refused = refusal(client.get("compacted", at(revisions[1] + 100_000)).await);
-    equal(
-        "future",
-        refused.as_str(),
-        "OutOfRange: etcdserver: mvcc: required revision is a future revision",
-    )
+    refused("compacted", result, expected)?;
+    let result = client.get("compacted", at(revisions[1] + 100_000)).await;
+    let expected = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
+    refused("future", result, expected)
 }
 
 pub async fn namespaces(cluster: &Cluster) -> Outcome {
@@ -160,9 +153,11 @@ pub async fn tls(cluster: &Cluster) -> Outcome {
     client.put("tls", "1", None).await?;
     equal("read back", client.get("tls", None).await?.kvs()[0].value(), b"1")?;
     let strict = options().with_tls(TlsOptions::new());
-    let refused = match Client::connect([&cluster.tls_endpoint], Some(strict)).await {
+    let is_refused = match Client::connect([&cluster.tls_endpoint], Some(strict)).await {
         Ok(mut client) => client.get("tls", None).await.is_err(),
         Err(_) => true,
     };
-    ensure(refused, || "a certificate by nobody known is believed".to_owned())
+    ensure(is_refused, || {
+        "a certificate by nobody known is believed".to_owned()
+    })
 }

@@ -134,13 +134,14 @@ fn equal<T: PartialEq<U> + Debug, U: Debug>(what: &str, found: T, expected: U) -
     })
 }
 
-/// The gRPC status and message of what must fail.
-fn refusal<T>(result: Result<T, etcd_client::Error>) -> String {
-    match result {
+/// Checks that a call has failed with this gRPC status and message.
+fn refused<T>(what: &str, result: Result<T, etcd_client::Error>, expected: &str) -> Outcome {
+    let found = match result {
         Ok(_) => "it was not refused".to_owned(),
         Err(etcd_client::Error::GRpcStatus(status)) => format!("{:?}: {}", status.code(), status.message()),
         Err(error) => format!("no status: {error}"),
-    }
+    };
+    equal(what, found, expected)
 }
 
 const PATIENCE: Duration = Duration::from_secs(120);

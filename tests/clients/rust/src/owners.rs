@@ -1,6 +1,6 @@
 //! What is owned for a time: leases, locks, elections.
 
-use crate::{Cluster, Outcome, ensure, equal, refusal};
+use crate::{Cluster, Outcome, ensure, equal, refused};
 use etcd_client::{
     GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, ProclaimOptions, PutOptions,
     ResignOptions, WatchOptions,
@@ -36,12 +36,8 @@ pub async fn leases(cluster: &Cluster) -> Outcome {
     })?;
     client.lease_revoke(ID).await?;
     equal("its key is gone", client.get("lease/a", None).await?.count(), 0)?;
-    let refused = refusal(client.lease_revoke(ID).await);
-    equal(
-        "twice",
-        refused.as_str(),
-        "NotFound: etcdserver: requested lease not found",
-    )?;
+    let expected = "NotFound: etcdserver: requested lease not found";
+    refused("twice", client.lease_revoke(ID).await, expected)?;
     ensure(client.lease_keep_alive(ID).await.is_err(), || {
         "what is revoked is kept alive".to_owned()
     })
@@ -102,8 +98,8 @@ pub async fn lock(cluster: &Cluster) -> Outcome {
 pub async fn election(cluster: &Cluster) -> Outcome {
     let (mut client, mut other) = (cluster.client().await?, cluster.client().await?);
     let lease = client.lease_grant(60, None).await?.id();
-    let refused = refusal(client.leader("office").await);
-    equal("nobody", refused.as_str(), "Unknown: election: no leader")?;
+    let expected = "Unknown: election: no leader";
+    refused("nobody", client.leader("office").await, expected)?;
     let won = client.campaign("office", "a", lease).await?;
     let leader = won.leader().ok_or("no leader")?.clone();
     equal("lease", leader.lease(), lease)?;
@@ -136,9 +132,5 @@ pub async fn election(cluster: &Cluster) -> Outcome {
     let late = client
         .proclaim("a3", Some(ProclaimOptions::new().with_leader(leader)))
         .await;
-    equal(
-        "one that has resigned",
-        refusal(late).as_str(),
-        "Unknown: election: not leader",
-    )
+    refused("one that has resigned", late, "Unknown: election: not leader")
 }
