@@ -53,11 +53,26 @@ impl Subject {
             }
             Call::CancelWatch { stream, id } => self.cancel_watch(*stream, *id).await?,
             Call::Progress(stream) => self.progress(*stream).await?,
-            Call::MemberList { .. }
-            | Call::MemberAdd { .. }
-            | Call::MemberRemove(_)
-            | Call::MemberUpdate { .. }
-            | Call::MemberPromote(_) => self.call_cluster(call, state).await,
+            &Call::MemberList { linearizable } => {
+                ask!(self.cluster.member_list, pb::MemberListRequest { linearizable })
+            }
+            Call::MemberAdd { urls } => {
+                let request = pb::MemberAddRequest {
+                    peer_ur_ls: urls.clone(),
+                    is_learner: false,
+                };
+                ask!(self.cluster.member_add, request)
+            }
+            &Call::MemberRemove(id) => ask!(self.cluster.member_remove, pb::MemberRemoveRequest { id }),
+            Call::MemberUpdate { member, urls } => {
+                let (id, peer_ur_ls) = (env.member(*member), urls.clone());
+                let request = pb::MemberUpdateRequest { id, peer_ur_ls };
+                ask!(self.cluster.member_update, request)
+            }
+            Call::MemberPromote(member) => {
+                let id = env.member(*member);
+                ask!(self.cluster.member_promote, pb::MemberPromoteRequest { id })
+            }
             Call::Status => ask!(self.maintenance.status, pb::StatusRequest {}),
             Call::HashKv(revision) => self.hash_twice(env.revision(*revision)).await,
             Call::Defragment => ask!(self.maintenance.defragment, pb::DefragmentRequest {}),
@@ -75,35 +90,6 @@ impl Subject {
             }
             Call::Auth(call) => self.call_auth(call).await?,
         })
-    }
-
-    async fn call_cluster(&mut self, call: &Call, state: State) -> Outcome {
-        let env = self.env(state);
-        if let Call::MemberList { linearizable } = call {
-            let linearizable = *linearizable;
-            return ask!(self.cluster.member_list, pb::MemberListRequest { linearizable });
-        }
-        if let Call::MemberAdd { urls } = call {
-            let (peer_ur_ls, is_learner) = (urls.clone(), false);
-            let request = pb::MemberAddRequest {
-                peer_ur_ls,
-                is_learner,
-            };
-            return ask!(self.cluster.member_add, request);
-        }
-        if let Call::MemberRemove(id) = call {
-            return ask!(self.cluster.member_remove, pb::MemberRemoveRequest { id: *id });
-        }
-        if let Call::MemberUpdate { member, urls } = call {
-            let (id, peer_ur_ls) = (env.member(*member), urls.clone());
-            let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-            return ask!(self.cluster.member_update, request);
-        }
-        if let Call::MemberPromote(member) = call {
-            let id = env.member(*member);
-            return ask!(self.cluster.member_promote, pb::MemberPromoteRequest { id });
-        }
-        Outcome::note(format!("no call of the cluster: {call:?}"))
     }
 
     async fn grant(&mut self, id: i64, ttl: i64) -> Outcome {

@@ -125,6 +125,26 @@ struct Totals {
     version: String,
 }
 
+impl Totals {
+    fn add(&mut self, report: &Report) {
+        self.passed += report.equal;
+        self.failed += usize::from(report.divergence.is_some());
+        for name in &report.known {
+            *self.known.entry(name).or_default() += 1;
+        }
+    }
+
+    /// Prints each known difference with the number of `things` that showed it, and then the last line.
+    fn finish(&self, things: &str, known: impl Iterator<Item = (&'static str, &'static str)>) -> ExitCode {
+        for (name, what) in known {
+            let count = self.known.get(name).copied().unwrap_or(0);
+            say(&format!("  {name}, {count} {things}: {what}"));
+        }
+        say(&format!("{} passed, {} failed", self.passed, self.failed));
+        ExitCode::from(u8::from(self.failed > 0))
+    }
+}
+
 async fn compare(options: &Options) -> Result<ExitCode> {
     if options.gateway {
         return gateway::run::compare(options).await;
@@ -147,12 +167,8 @@ async fn compare(options: &Options) -> Result<ExitCode> {
             generate::sequence(options.seed, number, length)
         };
         let report = run(options, &calls, &mut totals.version).await?;
-        totals.passed += report.equal;
-        for name in report.known {
-            *totals.known.entry(name).or_default() += 1;
-        }
+        totals.add(&report);
         if let Some(divergence) = report.divergence {
-            totals.failed += 1;
             explain(options, number, calls, divergence).await?;
             if totals.failed >= options.max_failures {
                 break;
@@ -164,11 +180,9 @@ async fn compare(options: &Options) -> Result<ExitCode> {
             totals.passed, totals.failed
         );
     }
-    print(&totals);
-    Ok(match totals.failed {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    })
+    say(&format!("Known differences to etcd {}:", totals.version));
+    let known = known().filter(|known| known.is_of(&totals.version));
+    Ok(totals.finish("calls", known.map(|known| (known.name, known.what))))
 }
 
 /// Makes calls to two empty servers.
@@ -278,15 +292,6 @@ fn brief(call: &Call) -> String {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
     }
-}
-
-fn print(totals: &Totals) {
-    say(&format!("Known differences to etcd {}:", totals.version));
-    for known in known().filter(|known| known.is_of(&totals.version)) {
-        let count = totals.known.get(known.name).copied().unwrap_or(0);
-        say(&format!("  {}, {count} calls: {}", known.name, known.what));
-    }
-    say(&format!("{} passed, {} failed", totals.passed, totals.failed));
 }
 
 #[allow(clippy::print_stdout)]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb as pb;
 use tokio::time::{Duration, Instant};
 
-use crate::call::{AuthCall, Call, Keys, MemberRef, Range, Rev, RoleCall, Stream};
+use crate::call::{AuthCall, Call, Keys, MemberRef, Range, RoleCall, Stream};
 use crate::generate;
 use crate::known::{
     COMPACT_BY_OTHERS, EMPTY_PASSWORD, MEMBER_URLS, NO_RIGHT, PERMISSION_RANGE, PROGRESS_OF_THE_FUTURE,
@@ -163,7 +163,7 @@ impl Pair {
         let Call::Watch(watch) = call else {
             return Ok(CallResult::Equal);
         };
-        let start = resolve(self.state, watch.start);
+        let start = self.etcd.env(self.state).revision(watch.start);
         if start == 0 || start >= self.state.compacted {
             return Ok(CallResult::Equal);
         }
@@ -187,13 +187,13 @@ impl Pair {
             return Some(PROGRESS_OF_THE_FUTURE);
         }
         if let Call::Watch(watch) = call
-            && resolve(self.state, watch.start) < 0
+            && self.etcd.env(self.state).revision(watch.start) < 0
         {
             return Some(WATCH_BEFORE_ALL);
         }
         if let Call::Watch(watch) = call
             && self.state.compacted > 0
-            && resolve(self.state, watch.start) == self.state.compacted
+            && self.etcd.env(self.state).revision(watch.start) == self.state.compacted
         {
             return Some(WATCH_AT_COMPACTED);
         }
@@ -224,10 +224,10 @@ impl Pair {
             self.state.current = self.state.current.max(revision);
         }
         if let (Call::Compact { revision, .. }, Some(_)) = (call, outcome.revision) {
-            self.state.compacted = resolve(before, *revision);
+            self.state.compacted = self.etcd.env(before).revision(*revision);
         }
         if let Call::Watch(watch) = call {
-            let (start, stream) = (resolve(before, watch.start), watch.stream as usize);
+            let (start, stream) = (self.etcd.env(before).revision(watch.start), watch.stream as usize);
             if start != 0 && start <= before.current {
                 self.catching_up[stream] = true;
             } else if start != 0 {
@@ -382,14 +382,6 @@ fn failed(place: usize, error: &anyhow::Error) -> Divergence {
         place,
         etcd: String::new(),
         quorate: format!("{error:#}"),
-    }
-}
-
-fn resolve(state: State, revision: Rev) -> i64 {
-    match revision {
-        Rev::Exactly(number) => number,
-        Rev::Current(distance) => state.current.saturating_add(distance),
-        Rev::Compacted(distance) => state.compacted.saturating_add(distance),
     }
 }
 

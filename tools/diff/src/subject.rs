@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quorate_etcd_api::etcdserverpb as pb;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::cluster_client::ClusterClient;
@@ -10,6 +10,7 @@ use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
+use quorate_harness::eventually;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -58,10 +59,13 @@ impl Subject {
         let token = Token::default();
         let wire = InterceptedService::new(channel.clone(), token.clone());
         let mut maintenance = MaintenanceClient::new(wire.clone());
-        let mut kv = KvClient::new(wire.clone()).max_decoding_message_size(usize::MAX);
-        wait_until_it_serves(&mut kv)
-            .await
-            .with_context(|| format!("{endpoint} does not serve"))?;
+        let kv = KvClient::new(wire.clone()).max_decoding_message_size(usize::MAX);
+        let request = pb::RangeRequest {
+            key: "a".into(),
+            ..Default::default()
+        };
+        let read = async || Ok(kv.clone().range(request.clone()).await?);
+        eventually(&format!("an answer of {endpoint}"), read).await?;
         let status = maintenance.status(pb::StatusRequest {}).await?.into_inner();
         let header = status.header.unwrap_or_default();
         Ok(Subject {
@@ -133,66 +137,41 @@ impl Subject {
         stream: Stream,
         request: pb::WatchCreateRequest,
     ) -> Result<Outcome> {
-        let (streams, ids) = self.streams();
-        let stream = &mut streams[stream as usize];
-        stream.send(RequestUnion::CreateRequest(request)).await?;
-        let answer = stream
-            .answer(&ids, |answer| matches!(answer, Answer::Created(_)))
+        self.streams[stream as usize]
+            .send(RequestUnion::CreateRequest(request))
             .await?;
-        Ok(answer_outcome(answer, &ids))
+        self.answer(stream, |answer| matches!(answer, Answer::Created(_)))
+            .await
     }
 
     /// Cancels a watcher, and waits for the answer if one is to come.
     pub(crate) async fn cancel_watch(&mut self, stream: Stream, id: i64) -> Result<Outcome> {
-        let (streams, ids) = self.streams();
-        let stream = &mut streams[stream as usize];
-        let request = pb::WatchCancelRequest { watch_id: id };
-        stream.send(RequestUnion::CancelRequest(request)).await?;
-        if !stream.is_watching(id) {
+        let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id });
+        self.streams[stream as usize].send(request).await?;
+        if !self.streams[stream as usize].is_watching(id) {
             return Ok(Outcome::note("nothing was canceled"));
         }
         let canceled = |answer: &Answer| matches!(answer, Answer::Canceled(canceled) if *canceled == id);
-        let answer = stream.answer(&ids, canceled).await?;
-        Ok(answer_outcome(answer, &ids))
+        self.answer(stream, canceled).await
     }
 
     pub(crate) async fn progress(&mut self, stream: Stream) -> Result<Outcome> {
+        let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+        self.streams[stream as usize].send(request).await?;
+        self.answer(stream, |answer| matches!(answer, Answer::Progress(_)))
+            .await
+    }
+
+    /// Waits for the answer to a request on a watch stream.
+    async fn answer(&mut self, stream: Stream, is_it: impl Fn(&Answer) -> bool) -> Result<Outcome> {
         let (streams, ids) = self.streams();
-        let stream = &mut streams[stream as usize];
-        let request = pb::WatchProgressRequest {};
-        stream.send(RequestUnion::ProgressRequest(request)).await?;
-        let answer = stream
-            .answer(&ids, |answer| matches!(answer, Answer::Progress(_)))
-            .await?;
-        Ok(answer_outcome(answer, &ids))
-    }
-}
-
-fn answer_outcome(answer: Answer, ids: &Ids<'_>) -> Outcome {
-    match answer {
-        Answer::Created(response) | Answer::Progress(response) => Outcome::answer(response, ids),
-        // The contents of the response are among the watcher's events.
-        Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
-    }
-}
-
-async fn wait_until_it_serves(kv: &mut KvClient<Wire>) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + STARTING;
-    loop {
-        let request = pb::RangeRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
-        match kv.range(request).await {
-            Ok(_) => return Ok(()),
-            Err(status) if tokio::time::Instant::now() > deadline => return Err(status.into()),
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
+        Ok(match streams[stream as usize].answer(&ids, is_it).await? {
+            Answer::Created(response) | Answer::Progress(response) => Outcome::answer(response, &ids),
+            // The contents of the response are among the watcher's events.
+            Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
+        })
     }
 }
 
 /// The longest time that a call may take.
 const PATIENCE: Duration = Duration::from_secs(15);
-
-/// The longest time that a server may take to start.
-const STARTING: Duration = Duration::from_secs(30);

@@ -24,6 +24,7 @@ use self::answer::Answer;
 use self::client::{Client, HttpRequest};
 use self::known::{KNOWN, Known, WithheldRequest};
 use self::symbols::Symbols;
+use crate::pair::{Divergence, Report};
 use crate::rng::Rng;
 
 /// A request by HTTP.
@@ -111,26 +112,6 @@ fn sequence(seed: u64, number: u64, length: usize) -> Vec<Request> {
 /// The least number of requests between two changes of members: etcd may leave a change unanswered that follows
 /// another at once.
 const MEMBERS_APART: usize = 8;
-
-/// The result of a sequence.
-#[derive(Debug, Default)]
-struct Report {
-    /// The number of requests with equal answers.
-    equal: usize,
-    /// The name of the known difference for each request that has one.
-    known: Vec<&'static str>,
-    /// The first request whose answers differ in any other way.
-    divergence: Option<Divergence>,
-}
-
-/// A request that was answered differently.
-#[derive(Clone, Debug)]
-struct Divergence {
-    /// The position of the request in its sequence.
-    place: usize,
-    etcd: String,
-    quorate: String,
-}
 
 /// Two servers that have received the same requests.
 struct Pair {

@@ -1,38 +1,33 @@
 //! Compares the gateways of two servers, sequence by sequence, and prints what differs.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Result;
 
-use super::{Divergence, Pair, Report, Request, brief, known, sequence};
+use super::{Pair, Request, brief, known, sequence};
+use crate::pair::{Divergence, Report};
 use crate::shrink::shrink;
-use crate::{MAX_ATTEMPTS, Options, say, start};
+use crate::{MAX_ATTEMPTS, Options, Totals, say, start};
 
 /// The comparison that `--gateway` selects.
 pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
     let started = Instant::now();
     let length = options.length.clamp(1, options.calls.max(1));
-    let (mut made, mut passed, mut failed, mut version) = (0, 0, 0, String::new());
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let (mut made, mut totals) = (0, Totals::default());
     let mut number = options.only.unwrap_or(0);
     while made < options.calls {
         let requests = sequence(options.seed, number, length);
-        let report = run(options, &requests, &mut version).await?;
-        passed += report.equal;
+        let report = run(options, &requests, &mut totals.version).await?;
+        totals.add(&report);
         made += report.equal + report.known.len();
-        for name in report.known {
-            *counts.entry(name).or_default() += 1;
-        }
         if let Some(divergence) = report.divergence {
-            failed += 1;
             let place = divergence.place;
             let head = format!("seed {}, sequence {number}, request {place}", options.seed);
             say(&format!("DIFFERENT: {head}: {}", brief(&requests[place])));
             explain(options, &requests[..=place], divergence).await;
         }
-        let seconds = started.elapsed().as_secs();
+        let (passed, failed, seconds) = (totals.passed, totals.failed, started.elapsed().as_secs());
         eprintln!(
             "sequence {number}: {passed} of {made} requests equal, {failed} sequences differ, {seconds} s"
         );
@@ -41,16 +36,9 @@ pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
         }
         number += 1;
     }
+    let version = &totals.version;
     say(&format!("Known differences to the gateway of etcd {version}:"));
-    for (name, what) in known::of_version(&version) {
-        let count = counts.get(name).copied().unwrap_or(0);
-        say(&format!("  {name}, {count} requests: {what}"));
-    }
-    say(&format!("{passed} passed, {failed} failed"));
-    Ok(match failed {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    })
+    Ok(totals.finish("requests", known::of_version(version)))
 }
 
 /// Sends requests to two fresh servers.
