@@ -13,7 +13,7 @@ use quorate_wal::{DiskOp, OsDisk};
 async fn on_failing_disk(cluster: &mut Cluster, node: u64) -> (Node, Arc<AtomicBool>) {
     let fails = Arc::new(AtomicBool::new(false));
     let has_died = Arc::clone(&fails);
-    let disk = OsDisk::open(&cluster.data_dir(node)).unwrap();
+    let disk = OsDisk::open(cluster.data_dir(node)).unwrap();
     let disk = Hooked::new(disk, move |operation, _, _| {
         match matches!(operation, DiskOp::Sync | DiskOp::SyncDir) && has_died.load(Ordering::SeqCst) {
             true => Err(io::Error::other("this disk has died")),
