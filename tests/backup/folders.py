@@ -4,13 +4,14 @@ import os
 import shutil
 import subprocess
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from backed import BackedCluster, run, succeed
 from history import read_keys, read_state
 from losses import waits
 from mistakes import is_refused
-from processes import Failure, Skipped, encode
+from processes import Failure, Node, Skipped, encode
 from restored import Restorer, Way
 from stores import Folder
 from trial import Trial, complains, needs, refused
@@ -20,7 +21,7 @@ GROUP, FIRST_USER = 54320, 54321
 
 
 def local_folders(trial: Trial) -> None:
-    """Each member has a folder of its own at the same path. The next leader writes nothing, and all say why."""
+    """Each member has a folder of its own at the same path. The followers say so, and the next leader writes nothing."""
     cluster = trial.cluster()
     cluster.url = "/proc/self/cwd/backup"
     nodes = cluster.enlist("abc")
@@ -33,17 +34,26 @@ def local_folders(trial: Trial) -> None:
     cluster.url = folders[owner].url
     cluster.move_leader(owner)
     cluster.wait_until_safe()
-    for other in [node for node in nodes if node is not owner]:
+    others = [node for node in nodes if node is not owner]
+    for other in others:
+        cluster.wait(f"{other.name} to miss the backup", partial(misses_backup, cluster, other))
+    for other in others:
         cluster.move_leader(other)
         for node in nodes:
             complains(cluster, node, "is empty", "the same on all members")
         if not all(cluster.lag(node) for node in nodes) or folders[other].names():
             raise Failure(f"the lags are {list(map(cluster.lag, nodes))}, and its folder has {folders[other].names()}")
-    cluster.move_leader(owner)
+    for other in others:
+        folders[other].path.rmdir()
+        folders[other].path.symlink_to(folders[owner].path)
     last = cluster.wait_until_safe()
     cluster.wait_for_no_finding()
     if cluster.spans() != [(1, 1, last)]:
         raise Failure(f"the backup has a gap: {cluster.spans()}")
+
+
+def misses_backup(cluster: BackedCluster, node: Node) -> bool:
+    return f"{node.name} cannot see the backup: the folder is empty" in node.log()
 
 
 def not_mounted(trial: Trial) -> None:

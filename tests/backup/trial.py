@@ -94,7 +94,8 @@ def check_text(cluster: BackedCluster, text: str, *words: str) -> None:
 def refused(cluster: BackedCluster, command: list[str], *words: str) -> None:
     """Fails unless the command, with the members' variables, fails with one line that has the words."""
     result = run(command, cluster.store.environment | cluster.environment)
-    if result.returncode != 1 or len(result.stderr.splitlines()) != 1:
+    # A slow machine adds lines about the progress.
+    if result.returncode != 1 or len([line for line in result.stderr.splitlines() if not line.endswith("are read")]) != 1:
         raise Failure(f"{' '.join(command)} must fail with one line, but: {result}")
     check_text(cluster, result.stdout + result.stderr, *words)
 

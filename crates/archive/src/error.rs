@@ -43,7 +43,8 @@ pub enum ArchiveError {
     Vanished,
     /// It is not known yet whether the cluster that has written the backup still runs.
     #[error(
-        "it waits up to {0} s for a sign that the last writer of the backup still runs, and then takes its place"
+        "it waits up to {0} s for a sign that the last writer of the backup still runs, and then takes its place; \
+         if this lasts, stop that cluster, or give each a folder of its own"
     )]
     Waiting(u64),
     /// Several lineages, which this text names, have the state that was asked for.

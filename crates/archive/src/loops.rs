@@ -56,13 +56,21 @@ impl ShipLoop {
         let is_witness = status.configuration.kind(status.id) == MemberKind::Witness;
         let (now, mut tracker) = (member.uptime(), member.tracker.lock());
         tracker.lead((status.role == RoleKind::Leader && !is_witness).then_some(status.term));
+        if self.pace.term != tracker.term() {
+            self.shipper.lead();
+            (self.pace, tracker.unseen) = (Pace::of(tracker.term()), None);
+        }
         let (Some(term), Some(present)) = (tracker.term(), member.present()) else {
+            if self.pace.term.is_none()
+                && !is_witness
+                && tracker.timeline.had_backup()
+                && now >= self.pace.due
+            {
+                drop(tracker);
+                self.look(member);
+            }
             return TICK;
         };
-        if self.pace.term != Some(term) {
-            self.shipper.lead();
-            self.pace = Pace::of(Some(term));
-        }
         if tracker.head().is_none() {
             self.shipper.forget();
         }
@@ -93,6 +101,23 @@ impl ShipLoop {
         }
         member.record(term, Task::Ship(head), outcome.err());
         pause
+    }
+
+    /// Looks for the backup as a follower. Unlike a bucket's URL, a path can lead to another folder on each machine.
+    fn look(&mut self, member: &Archiver) {
+        let archive = &member.setup.archive;
+        let error = match archive.bucket.is_file_system().then(|| archive.lineages()) {
+            Some(Ok(lineages)) => lineages
+                .is_empty()
+                .then(|| ArchiveError::Setting(UNSEEN.to_owned())),
+            Some(Err(error)) => error.is_lasting().then_some(error),
+            None => None,
+        };
+        match error {
+            Some(_) => self.pace.fail(member.uptime()),
+            None => self.pace.succeed(member.uptime() + LOOK_EVERY),
+        }
+        member.tracker.lock().unseen = error;
     }
 }
 
@@ -224,6 +249,8 @@ impl Pace {
 
 /// With a tick, an election and an upload this stays below 5 seconds. Each request costs money.
 const SHIP_EVERY: Duration = Duration::from_secs(2);
+const UNSEEN: &str = "the folder is empty: mount it, the same on all members";
+const LOOK_EVERY: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 /// A bound on the names of data directories in each object.
 const MOST_DIRECTORIES: usize = 128;

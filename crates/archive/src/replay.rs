@@ -448,6 +448,6 @@ impl<M: Machine> fmt::Debug for Replayed<M> {
 }
 
 /// The time for which a state that is restored by its time may lack writes.
-const PRECISION: Duration = Duration::from_secs(1);
+pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 const WITHOUT_KIND: &str = "the keys of a server, or the data of a raw machine";
 const NOT_CONTINUED: &str = "does not continue the entries before it";

@@ -10,6 +10,7 @@ use quorate_node::storage::archived::Archived;
 use quorate_raft::Index;
 
 use crate::objects::{Point, distance, millis_of, time_at};
+use crate::replay::PRECISION;
 
 /// The points after the last safe entry.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl Timeline {
     /// Notes the present state. `committed` is what the cluster has committed, if the member knows that.
     pub(crate) fn note(&mut self, mut point: Point, committed: Option<Index>) {
         let is_current = committed.is_some_and(|committed| point.index >= committed);
-        point.vague_since = self.vague_since();
+        point.vague_since = self.vague_since(point);
         self.was_current = is_current;
         if is_current {
             self.current_at = point.millis();
@@ -88,7 +89,7 @@ impl Timeline {
 
     /// The points for a shipper whose lineage is dated up to `dated`: those that are not safe, and the present one.
     pub(crate) fn points(&self, dated: Option<Index>, present: Point) -> Vec<Point> {
-        let vague_since = self.vague_since();
+        let vague_since = self.vague_since(present);
         let mut points = Vec::from_iter(self.points.iter().copied().chain([Point {
             vague_since,
             ..present
@@ -99,8 +100,10 @@ impl Timeline {
         points
     }
 
-    fn vague_since(&self) -> Option<u64> {
-        (!self.was_current).then_some(self.current_at)
+    /// A member that was frozen has not looked at its state meanwhile, although it had all entries before.
+    fn vague_since(&self, point: Point) -> Option<u64> {
+        let has_paused = point.time > time_at(self.current_at) + PRECISION;
+        (!self.was_current || has_paused).then_some(self.current_at)
     }
 
     /// What the data directory keeps of it, for the backup whose URL has the checksum `place`.

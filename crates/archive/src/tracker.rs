@@ -24,6 +24,8 @@ pub(crate) struct Tracker {
     pub(crate) timeline: Timeline,
     /// The cluster whose place this one may take. After a restore only one member may have that in its directory.
     pub(crate) predecessor: Option<Predecessor>,
+    /// The reason why this member, as a follower, does not find the backup at its path.
+    pub(crate) unseen: Option<ArchiveError>,
     url: String,
     leading: Option<Leading>,
     /// The last time at which this member has found that the backup lacks a part of the history.
@@ -57,6 +59,7 @@ impl Tracker {
         Self {
             timeline,
             predecessor,
+            unseen: None,
             url,
             leading: None,
             gap: None,
@@ -220,6 +223,9 @@ impl Tracker {
             )
         });
         let Some(leading) = &self.leading else {
+            if let Some(error) = &self.unseen {
+                return Some(format!("cannot see the backup: {error}"));
+            }
             let mut of_leader = verdict.findings.iter().filter(|it| it.member == leader);
             // A follower waits longer, so that the leader's report comes first.
             let is_unexplained =

@@ -98,14 +98,11 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "there are no credentials for {location}: set {credentials}"
         ));
     }
-    // Azure has no code for a wrong clock.
-    let meant = code.map(|code| {
-        if text.contains("Request date header too") {
-            SKEWED
-        } else {
-            code
-        }
-    });
+    // Azure tells a wrong clock, and its emulator a wrong key, only in words.
+    let meant = match text.contains("Request date header too") {
+        true => Some(SKEWED),
+        false => code.filter(|_| !text.contains("failed to authenticate")),
+    };
     let is_meant = |(words, _): &&(&str, _)| meant.is_some_and(|code| code.contains(words));
     if let Some((_, cause)) = CAUSES.iter().find(is_meant) {
         return lasting(format!("{location} refuses requests{said}, because {cause}"));
@@ -120,7 +117,7 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "the certificate of {location} is marked as an authority, and cannot be a server's too: make one with CA:FALSE"
         )),
         _ if text.contains("UnknownIssuer") => lasting(format!(
-            "the certificate of {location} is of an unknown authority: set SSL_CERT_FILE to a readable file that has that in PEM"
+            "the certificate of {location} is of an unknown authority: set SSL_CERT_FILE to a readable PEM file with that authority's certificate"
         )),
         _ if text.contains("invalid peer certificate") => lasting(format!(
             "the certificate of {location} is for another name, or not valid now: check it, this machine's clock, and {endpoint}"
