@@ -95,7 +95,7 @@ impl World {
         };
         self.managed.ending.healed = None;
         self.note(|| format!("the cluster lacks something: {lack}"));
-        if self.managed.ending.intact.is_none() && waited >= LIMIT / 2 && self.needs_backup(subject) {
+        if self.managed.ending.intact.is_none() && waited >= LIMIT / 2 && self.needs_backup(subject)? {
             self.end(HealingMark::Waiting);
         } else {
             ServiceRule::MembersHeal.require(waited < LIMIT, || format!("after {waited:?}, {lack}"))?;
@@ -366,9 +366,9 @@ impl World {
     }
 
     /// True if there has been a cluster, no survivor can be named for it, and no restore may begin by itself.
-    fn needs_backup(&mut self, subject: Option<ClusterId>) -> bool {
+    fn needs_backup(&mut self, subject: Option<ClusterId>) -> Checked<bool> {
         let is_forbidden = match self.filled_since() {
-            Some(_) => self.managed.bucket.with_data == Backup::Kept || !self.is_restorable(),
+            Some(_) => self.managed.bucket.with_data == Backup::Kept || !self.is_restorable()?,
             None => self.says_existing(),
         };
         // A first member that runs and has no entry must give way to a new cluster, once the others answer.
@@ -387,7 +387,7 @@ impl World {
         };
         let has_past = |host: usize| !self.host(host).volume.all().all(is_blank);
         let has_survivor = subject.and_then(|cluster| self.survivor(cluster)).is_some();
-        !has_survivor && (is_forbidden || self.listed_hosts().any(has_past))
+        Ok(!has_survivor && (is_forbidden || self.listed_hosts().any(has_past)))
     }
 
     /// The status of the subject's leader with the highest term.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::health::{Cause, Verdict};
+use quorate_node::health::{Cause, Finding, Verdict};
 use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
 
 use super::super::{Checked, HealingMark, World, machine};
@@ -243,7 +243,10 @@ impl World {
         let by_lag = by_lag
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));
-        let (led, has_finding) = (claims.led.map(|(_, since)| since), !said.1.is_empty());
+        let (led, has_finding) = (
+            claims.led.map(|(_, since)| since),
+            verdict.findings.iter().any(warns),
+        );
         if std::mem::replace(&mut claims.said, said.clone()) != said {
             self.tell(host, || format!("reports {said:?}, with a lag of {lag:?}"));
         }
@@ -300,12 +303,14 @@ impl World {
             .zip(led)
             .map(|((_, write), led)| write.applied.max(led));
         // Only `verify` finds damage in an object that was read back before.
-        let is_hidden = bucket.ledger.harmed.iter().any(|it| {
-            bucket.store.lock().places[0]
-                .objects
-                .get(it)
-                .is_some_and(|(_, made)| *made <= harmed)
-        });
+        let is_refused = bucket.ledger.restorable.iter().all(BTreeSet::is_empty);
+        let is_hidden = is_refused
+            && bucket.ledger.harmed.iter().any(|it| {
+                bucket.store.lock().places[0]
+                    .objects
+                    .get(it)
+                    .is_some_and(|(_, made)| *made <= harmed)
+            });
         has_finding.then(|| self.reach(HealingMark::LossReported));
         has_finding || is_hidden || since.is_none_or(|since| self.now() < since + NOTICED_WITHIN)
     }
@@ -342,11 +347,11 @@ impl World {
             || ledger.has_copy
             || ledger.heirs.len() > 1
             || place.owners.values().any(is_rival);
-        if ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster) {
-            // The remains of another cluster still run, and were the first at the new folder too.
-            return Ok(true);
-        }
         let asks = ADVICE.iter().any(|advice| findings.contains(advice));
+        if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster) {
+            // The remains of another cluster still run, and were the first at the new folder too.
+            return self.judge_bucket().map(|()| true);
+        }
         let needs_help = asks && has_reason
             || findings.contains("If-None-Match") && self.managed.bucket.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require(needs_help && ledger.helped.is_none(), || {
@@ -374,6 +379,11 @@ impl World {
         let old = Vec::from_iter(old.map(|(name, _)| name));
         ServiceRule::BackupCatchesUp.require(old.len() < 2, || format!("these have not expired: {old:?}"))
     }
+}
+
+/// True if it says that writes are not safe. A gap may be an hour old, and a follower's look tells nothing of them.
+fn warns(finding: &Finding) -> bool {
+    finding.cause == Cause::BackupBehind && !finding.detail.contains("cannot see")
 }
 
 /// The words of the findings that only a person can end.

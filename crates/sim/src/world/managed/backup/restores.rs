@@ -85,9 +85,10 @@ impl World {
         !self.managed.bucket.ledger.heirs.is_empty()
     }
 
-    /// True if a restore of the latest state needs no choice of a person.
-    pub(in crate::world::managed) fn is_restorable(&mut self) -> bool {
-        matches!(self.restore(&self.persons_archive(), Goal::default()), Ok(Ok(_)))
+    /// True if a restore of the latest state needs no choice of a person. A refusal must have a reason in the bucket.
+    pub(in crate::world::managed) fn is_restorable(&mut self) -> Checked<bool> {
+        self.judge_bucket()?;
+        Ok(self.restore(&self.persons_archive(), Goal::default())?.is_ok())
     }
 
     fn persons_archive(&self) -> Archive {
@@ -288,7 +289,8 @@ impl World {
                         .all(|loss| loss.lineage != it.lineage || loss.before.is_some())
             }
             Err(ArchiveError::Empty | ArchiveError::NotKept(_)) => {
-                newest.is_none() || harmed.is_some() || !survey.open.is_empty()
+                let is_unfinished = |open: &u64| survey.spans.iter().all(|it| it.lineage != *open);
+                newest.is_none() || harmed.is_some() || survey.open.iter().any(is_unfinished)
             }
             Err(ArchiveError::Ambiguous(_)) => {
                 survey.open.len() > 1
