@@ -2,7 +2,7 @@
 //!
 //! - [`ConnectionLimiter`] counts connections by address. It decides before a byte of a connection is read.
 //! - [`LogThrottle`] keeps repeated messages out of the log.
-//! - [`bind`], [`listen`] and [`accept`] serve IPv4 and IPv6 on one socket.
+//! - [`bind`] and [`accept`] serve IPv4 and IPv6 on one socket.
 //!
 //! The port for members and the port for clients both use it. It does not write to the log: each
 //! port words its own messages, with the names of its settings.
@@ -18,4 +18,4 @@ pub use limiter::{
     network_of,
 };
 pub use log_throttle::LogThrottle;
-pub use socket::{accept, bind, listen};
+pub use socket::{accept, bind};

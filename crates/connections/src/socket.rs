@@ -1,23 +1,9 @@
 //! Listening sockets. As in Go, and so in etcd, `0.0.0.0` stands for all addresses, also those of IPv6.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
-
-/// Listens at the first of these addresses that can be used. The listener does not block.
-///
-/// # Errors
-/// If none can be used.
-pub fn listen(addresses: impl ToSocketAddrs) -> io::Result<TcpListener> {
-    let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
-    for address in addresses.to_socket_addrs()? {
-        bound = bound.or_else(|_| bind(address, &[], |_| Ok(())));
-    }
-    let socket = bound?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
 
 /// Binds a socket that does not block, after `prepare` has set its options. `0.0.0.0` is left to IPv4 alone if the
 /// machine has no IPv6, or if one of the caller's `other` addresses needs that port of IPv6.
@@ -57,17 +43,17 @@ pub async fn accept(listener: &tokio::net::TcpListener) -> io::Result<(tokio::ne
     Ok((stream, caller))
 }
 
-const BACKLOG: i32 = 1024;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
     async fn all_addresses_are_those_of_both_families() {
-        let listener = tokio::net::TcpListener::from_std(listen("0.0.0.0:0").unwrap()).unwrap();
+        let socket = bind("0.0.0.0:0".parse().unwrap(), &[], |_| Ok(())).unwrap();
+        socket.listen(8).unwrap();
+        let listener = tokio::net::TcpListener::from_std(socket.into()).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let is_local = |host: &&str| TcpListener::bind((*host, 0)).is_ok();
+        let is_local = |host: &&str| std::net::TcpListener::bind((*host, 0)).is_ok();
         for host in ["127.0.0.1", "::1"].into_iter().filter(is_local) {
             let caller = std::net::TcpStream::connect((host, port)).unwrap();
             assert_eq!(accept(&listener).await.unwrap().1, caller.local_addr().unwrap());

@@ -101,8 +101,7 @@ where
         let unusable = |setting, problem| StartError::Config { setting, problem };
         let security = settings.tls.as_ref().map(PortSecurity::of_port).transpose();
         let security = security.map_err(|error| unusable("tls", error.to_string()))?;
-        let listener = quorate_connections::listen(&settings.listen).and_then(TcpListener::from_std);
-        let listener = listener.map_err(|error| {
+        let listener = TcpListener::bind(&settings.listen).await.map_err(|error| {
             let address = &settings.listen;
             unusable(
                 "listen",
@@ -183,7 +182,7 @@ where
             let accepted = tokio::select! {
                 biased;
                 Some(_) = connections.join_next() => continue,
-                accepted = quorate_connections::accept(&listener) => accepted,
+                accepted = listener.accept() => accepted,
             };
             let (socket, address) = match accepted {
                 Ok(accepted) => accepted,

@@ -342,7 +342,7 @@ pub(crate) fn listen(config: &Config) -> Result<PeerListener, StartError> {
     let given = config.listener.iter().chain(&config.listeners);
     let mut listeners: Vec<_> = given.map(|listener| listener.try_clone()).collect();
     if listeners.is_empty() {
-        listeners.push(quorate_connections::listen(&address));
+        listeners.push(TcpListener::bind(&address));
     }
     let listening = listeners.into_iter().map(|listener| {
         let listener = listener?;
