@@ -28,7 +28,7 @@ pub struct LoginFlags {
         hide_env_values = true
     )]
     user: Option<String>,
-    /// Password, if it is not in --user
+    /// Password, if it is not in --user [default: read from the standard input]
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -118,12 +118,16 @@ impl LoginFlags {
     }
 }
 
-/// The password that the user types. It is asked for once, and only at a terminal.
+/// The password that the user types, or the first line of a pipe. It is read once.
 fn asked_password() -> &'static str {
     static PASSWORD: OnceLock<String> = OnceLock::new();
     PASSWORD.get_or_init(|| match std::io::stdin().is_terminal() {
         true => crate::terminal::secret("Password: ").unwrap_or_default(),
-        false => String::new(),
+        false => std::io::stdin()
+            .lines()
+            .next()
+            .and_then(Result::ok)
+            .unwrap_or_default(),
     })
 }
 

@@ -1,5 +1,5 @@
 //! Self-signed certificates. They only keep data from being read on the way, and prove nothing about the other
-//! end. And the certificates of an [`Issuer`], which do.
+//! end. Certificates from an [`Issuer`] also prove who the other end is.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};

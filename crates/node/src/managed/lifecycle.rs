@@ -323,7 +323,7 @@ impl Lifecycle {
         }
         if self.directory.is_being_restored() {
             return Some(format!(
-                "{name} waits for the restore into its directory; if that was interrupted, run it again"
+                "{name} waits for the restore into its directory; if that was interrupted, repeat it, or delete the folder `unfinished-restore` and restart"
             ));
         }
         let data = match self.applying()?.found {

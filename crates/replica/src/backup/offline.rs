@@ -76,10 +76,12 @@ pub fn save_directory<M: Machine>(
     let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
     let directory = open(path)?;
     let (mut replay, header) = replay(path, &directory, machine, entries)?;
-    let (segments, last) = (replay.segments(), header.last.index);
+    let (segments, last) = (replay.segments(), header.last);
     let chunks = chunks_of(replay.machine_mut()).map_err(|error| failed(&error))?;
     Ok(Backup {
-        left_out: directory.indexes().end().0.saturating_sub(last.0),
+        left_out: directory
+            .last_after(last)
+            .map_or(0, |end| end.index.0 - last.index.0),
         ..save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?
     })
 }

@@ -20,17 +20,11 @@ use super::BackupError;
 #[derive(Debug)]
 pub struct Staging {
     target: PathBuf,
-    place: Place,
+    /// The directory beside a missing data directory.
+    beside: Option<PathBuf>,
+    /// A lock on that, or else on the data directory, which keeps other restores out.
+    _lock: File,
     is_finished: bool,
-}
-
-#[derive(Debug)]
-enum Place {
-    Beside(PathBuf),
-    /// With a lock on the data directory, which keeps other restores out.
-    Within {
-        _lock: File,
-    },
 }
 
 /// Refuses a data directory with anything that is not the rest of an earlier attempt.
@@ -52,46 +46,39 @@ pub fn refuse_unless_empty(target: &Path) -> Result<(), BackupError> {
 }
 
 impl Staging {
-    /// Creates the temporary directory for `target`, if `check` accepts what that has besides the rest of an earlier attempt.
+    /// Removes what an earlier attempt has left, runs `check` on `target`, and creates the temporary directory.
     ///
     /// # Errors
-    /// If it does not, another restore is at work there, or the directory cannot be made.
+    /// If `check` fails, another restore is at work there, or the directory cannot be made.
     pub fn begin(
         target: &Path,
         check: impl FnOnce(&Path) -> Result<(), BackupError>,
     ) -> Result<Staging, BackupError> {
         let target = behind_dangling_links(target);
-        let place = match target.exists() {
-            true => Place::Within {
-                _lock: lock(&target)?,
-            },
-            false => {
-                let nameless = || at(&target)(io::Error::other("it names no directory that can be made"));
-                let mut name = target.file_name().ok_or_else(nameless)?.to_os_string();
-                name.push(BESIDE);
-                Place::Beside(target.with_file_name(name))
-            }
+        let beside = match target.exists() {
+            true => None,
+            false if target.file_name().is_none() => return Err(at(&target)(io::Error::other(NAMELESS))),
+            false => Some(target.with_added_extension(BESIDE)),
         };
+        beside.iter().try_for_each(|path| create(path))?;
         let staging = Staging {
+            _lock: lock(beside.as_ref().unwrap_or(&target))?,
             target,
-            place,
+            beside,
             is_finished: false,
         };
         let path = staging.path();
         staging.clear().map_err(at(&path))?;
         check(&staging.target)?;
-        let made = DirBuilder::new().recursive(true).mode(PRIVATE).create(&path);
-        made.map_err(at(&path))?;
-        Ok(staging)
+        create(&path).map(|()| staging)
     }
 
     /// The directory to write to.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        match &self.place {
-            Place::Beside(path) => path.clone(),
-            Place::Within { .. } => self.target.join(WITHIN).join("data"),
-        }
+        self.beside
+            .clone()
+            .unwrap_or_else(|| self.target.join(WITHIN).join("data"))
     }
 
     /// Puts the data into its place, and makes that durable.
@@ -99,9 +86,9 @@ impl Staging {
     /// # Errors
     /// If something has appeared there since the check, or the disk fails.
     pub fn finish(mut self) -> Result<(), BackupError> {
-        let finished = match self.place {
-            Place::Beside(_) => self.rename(),
-            Place::Within { .. } => self.move_up(),
+        let finished = match self.beside {
+            Some(_) => self.rename(),
+            None => self.move_up(),
         };
         self.is_finished = finished.is_ok();
         finished.map_err(at(&self.target))
@@ -145,8 +132,8 @@ impl Staging {
 
     /// Removes what this attempt or an earlier one has written.
     fn clear(&self) -> io::Result<()> {
-        if let Place::Beside(path) = &self.place {
-            return remove(path);
+        if let Some(path) = &self.beside {
+            return names(path)?.iter().try_for_each(|name| remove(&path.join(name)));
         }
         for name in moved(&self.target) {
             remove(&self.target.join(name))?;
@@ -159,7 +146,9 @@ impl Drop for Staging {
     fn drop(&mut self) {
         if !self.is_finished {
             // If this fails, the next attempt removes it. No start uses it.
-            let _ = self.clear();
+            let _ = self
+                .clear()
+                .and_then(|()| self.beside.iter().try_for_each(fs::remove_dir));
         }
     }
 }
@@ -184,6 +173,14 @@ fn behind_dangling_links(path: &Path) -> PathBuf {
         }
     }
     path
+}
+
+fn create(path: &Path) -> Result<(), BackupError> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(PRIVATE)
+        .create(path)
+        .map_err(at(path))
 }
 
 fn lock(directory: &Path) -> Result<File, BackupError> {
@@ -230,8 +227,8 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     |source| BackupError::file(path, source)
 }
 
-/// The suffix of the temporary directory beside a missing data directory.
-const BESIDE: &str = ".restoring";
+/// The extension of the temporary directory beside a missing data directory.
+const BESIDE: &str = "restoring";
 const WITHIN: &str = Directory::UNFINISHED_RESTORE;
 /// The file in that folder with the names of what is moved up.
 const MOVED: &str = "moved";
@@ -241,6 +238,7 @@ const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 /// Other users of the machine must not read the data (CVE-2020-15113).
 const PRIVATE: u32 = 0o700;
+const NAMELESS: &str = "it names no directory that can be made";
 const MAX_LINKS: usize = 40;
 
 #[cfg(test)]
@@ -288,7 +286,9 @@ mod tests {
     fn a_link_to_a_missing_directory_is_followed() {
         let dir = tempfile::tempdir().unwrap();
         symlink("disk/data", dir.path().join("link")).unwrap();
-        filled(&dir.path().join("link/")).finish().unwrap();
+        let staging = filled(&dir.path().join("link/"));
+        assert!(begin(&dir.path().join("link")).is_err());
+        staging.finish().unwrap();
         assert_eq!(sorted(&dir.path().join("disk/data")), [IDENTITY, "wal"]);
     }
 

@@ -100,16 +100,14 @@ impl<M: Machine> Stopped<'_, M> {
         chunks.peek().ok_or(Unreadable::Witness)?;
         let listed = self.directory.segments(id)?;
         let salvage = self.salvage.filter(|_| listed.is_some());
-        let segments = match machine.segment_options() {
+        let mut segments = match machine.segment_options() {
             None if listed.is_some() => return Err(StorageError::NeedsSegments { id }.into()),
             options => options.map(|_| listed.unwrap_or_else(Segments::in_memory)),
         };
         segments.iter().for_each(|it| machine.attach(it.clone()));
         if let Err(error) = machine.restore(&mut chunks) {
-            self.directory
-                .segments(id)?
-                .into_iter()
-                .for_each(|it| machine.attach(it));
+            segments = self.directory.segments(id)?;
+            segments.iter().for_each(|it| machine.attach(it.clone()));
             let mut unchecked = self.directory.snapshot(id)?.1.unchecked().map(Ok);
             let lost = salvage.and_then(|rebuild| rebuild(machine, &mut unchecked));
             let lost = lost.ok_or_else(|| Unreadable::Incomplete(error.to_string()))?;

@@ -1,9 +1,9 @@
 //! The salt from which the ids of a restored cluster are computed.
 //!
 //! Members compute their ids from names, URLs and the token. A restored cluster may have the same settings as
-//! the original and must nevertheless have other ids. So a salt is added, which is a hash of the backup and
-//! the options of the restore. Members restored from different backups or with different options have
-//! different salts and refuse to work together.
+//! the original and must nevertheless have other ids. So a salt is added, which is a hash of the backup, or of
+//! the place of a replayed state in its history, and of the options of the restore. Members restored from different
+//! backups or with different options have different salts and refuse to work together.
 //!
 //! The ids themselves are stored in the data directory, as for any member. The file with the salt is only
 //! needed by the first release, which computes the ids at every start:
