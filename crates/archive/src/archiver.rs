@@ -114,6 +114,9 @@ impl Archiver {
         let (present, mut tracker) = (self.present(), self.tracker.lock());
         let leader = status.leader.and_then(|leader| verdict.members.get(&leader));
         let committed = leader.map(|leader| leader.applied_index.max(status.commit_index));
+        let committed = committed
+            .zip(tracker.inherited(status))
+            .map(|(own, earlier)| own.max(earlier));
         present.inspect(|present| tracker.timeline.note(*present, committed));
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
         self.hold.keep_after(tracker.needs_after());

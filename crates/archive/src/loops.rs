@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use quorate_node::health::TICK;
 use quorate_node::storage::archived::Archived;
+use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{KnownPeers, StorageError};
-use quorate_raft::{Index, MemberKind, RoleKind, Status, Term};
+use quorate_raft::{EntryId, MemberKind, RoleKind, Status, Term};
 
 use crate::archiver::Archiver;
 use crate::error::ArchiveError;
@@ -33,9 +34,9 @@ pub struct UpkeepLoop {
     next_id: u64,
 }
 
-/// The loop that saves the timeline.
+/// The loop that saves the timeline and the predecessor, with what it has saved.
 #[derive(Default)]
-pub struct SaveLoop(Option<Archived>);
+pub struct SaveLoop(Option<Archived>, Option<Predecessor>);
 
 impl ShipLoop {
     /// The loop of a member that has not led yet.
@@ -75,7 +76,8 @@ impl ShipLoop {
             self.shipper.forget();
         }
         let is_due = now >= self.pace.due || member.is_urgent.load(Ordering::Relaxed);
-        if !is_due || self.shipper.is_idle(present.index, now) {
+        let is_current = tracker.inherited(status).is_some_and(|it| present.index >= it);
+        if !is_due || !is_current || self.shipper.is_idle(present.index, now) {
             return TICK;
         }
         let dated = tracker.head().map(|head| head.reached.index);
@@ -156,7 +158,7 @@ impl UpkeepLoop {
         }
         let work = upkeep.work(&head, member.now(), &mut |index| {
             self.next_id = self.next_id.wrapping_add(1);
-            member.snapshot(index, self.next_id, save)
+            member.snapshot(EntryId::new(index, term), self.next_id, save)
         });
         member.record(term, Task::Work(upkeep.last_check()), upkeep.error());
         match work {
@@ -170,7 +172,15 @@ impl SaveLoop {
     /// Saves the timeline if it has changed. A new loop always does, which is of use when the member stops.
     pub fn step(&mut self, member: &Archiver) -> Duration {
         let place = Tracker::place(&member.setup.url);
-        let present = member.tracker.lock().timeline.save(place);
+        let (present, disk) = (
+            member.tracker.lock().timeline.save(place),
+            member.setup.disk.as_ref(),
+        );
+        // The restored member may lose its directory before the cluster has begun its lineage.
+        let restored_from = member.tracker.lock().predecessor.filter(|it| it.end.is_some());
+        self.1 = self
+            .1
+            .or_else(|| restored_from.filter(|it| it.write(disk).is_ok()));
         // The time alone is no reason to save, so that an idle member writes nothing.
         self.0
             .iter_mut()
@@ -179,7 +189,7 @@ impl SaveLoop {
             return TICK;
         }
         // Health reports a disk that fails. What is not saved is vague after a restart.
-        self.0 = present.write(member.setup.disk.as_ref()).ok().map(|()| present);
+        self.0 = present.write(disk).ok().map(|()| present);
         SHIP_EVERY
     }
 }
@@ -202,10 +212,14 @@ impl Archiver {
         }
     }
 
-    /// A snapshot that reaches `index`. If there is none, it calls `save`, which has no effect while one is being saved.
-    fn snapshot(&self, index: Index, id: u64, save: &dyn Fn()) -> Result<Option<Snapshot>, ArchiveError> {
+    /// A snapshot that reaches this index and this term: one of an earlier term may have been outdated when it was begun.
+    /// If there is none, it calls `save`, which has no effect while one is being saved.
+    fn snapshot(&self, least: EntryId, id: u64, save: &dyn Fn()) -> Result<Option<Snapshot>, ArchiveError> {
         let begun = self.begun.lock().clone();
-        for (last, revision, at) in begun.into_iter().filter(|(last, ..)| last.index >= index) {
+        for (last, revision, at) in begun
+            .into_iter()
+            .filter(|(last, ..)| last.index >= least.index && last.term >= least.term)
+        {
             let time = self.time_at(at).ok_or(ArchiveError::Stopped)?;
             let files = match self.snapshots.send(last) {
                 Err(StorageError::NoSnapshot { .. }) => continue,

@@ -426,25 +426,21 @@ impl Shipper {
     }
 }
 
-/// The lineage that a predecessor has left, unless it has grown since the restore or has another successor.
+/// A predecessor's newest lineage, unless it has begun or grown since the restore, or has another successor.
 fn left_by(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
-    let tip = tips.iter().find(|tip| {
-        let is_its = tip
-            .predecessor()
-            .is_some_and(|it| it.cluster == predecessor.cluster);
-        is_its
-            && predecessor
-                .end
-                .is_none_or(|(lineage, _)| lineage == tip.lineage.0)
-    })?;
+    let is_its = |tip: &&Tip| {
+        tip.predecessor()
+            .is_some_and(|it| it.cluster == predecessor.cluster)
+    };
+    let tip = tips.iter().find(is_its)?;
     // A successor may have failed between closing it and beginning the next one.
     let is_vacant = tip
         .object()?
         .closed_for
         .is_some_and(|next| tips[0].lineage < next);
-    let is_unchanged = predecessor
-        .end
-        .is_none_or(|(_, last)| tip.last <= last.saturating_add(is_vacant.into()));
+    let is_unchanged = predecessor.end.is_none_or(|(lineage, last)| {
+        lineage == tip.lineage.0 && tip.last <= last.saturating_add(is_vacant.into())
+    });
     (is_unchanged && (tip.is_open || is_vacant)).then_some(tip)
 }
 

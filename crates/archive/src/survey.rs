@@ -136,7 +136,8 @@ impl Archive {
             };
             let lacks_base = bases.is_empty() && end > 1 && !is_excused;
             let needed = bases.iter().map(|(base, _)| base.name.log.object).min();
-            log.retain(|number, _| *number >= needed.unwrap_or(end));
+            // The last object tells whose the lineage is, and until when it was current.
+            log.retain(|number, _| *number >= needed.unwrap_or(end) || number + 1 == end);
             let after_objects = needed.into_iter().chain(log.keys().map(|number| number + 1));
             let missing = after_objects.filter(|number| *number < end && !log.contains_key(number));
             let damage = missing
@@ -210,7 +211,8 @@ impl Archive {
         contents.damage.retain(|damage| {
             let mut objects = gone.iter().flat_map(|(base, _)| base.pieces.values());
             let number = contents.lineage.parse_log_object(&damage.object);
-            number.is_none_or(|number| number >= needed) && !objects.any(|it| it.name == damage.object)
+            number.is_none_or(|number| number >= needed || number + 1 == contents.end)
+                && !objects.any(|it| it.name == damage.object)
         });
         Ok(())
     }

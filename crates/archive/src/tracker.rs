@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_node::health::{BackupReport, Cause, Effect, Finding, Span, Verdict};
 use quorate_node::storage::predecessor::Predecessor;
-use quorate_raft::{Index, NodeId, Term};
+use quorate_raft::{EntryId, Index, NodeId, Status, Term};
 
 use crate::check::Check;
 use crate::error::ArchiveError;
@@ -22,10 +22,12 @@ use crate::timeline::Timeline;
 pub(crate) struct Tracker {
     /// The writes that are not safe.
     pub(crate) timeline: Timeline,
-    /// The cluster whose place this one may take. After a restore only one member may have that in its directory.
+    /// The cluster whose place this one may take. Members that have joined it learn that from the reports.
     pub(crate) predecessor: Option<Predecessor>,
     /// The reason why this member, as a follower, does not find the backup at its path.
     pub(crate) unseen: Option<ArchiveError>,
+    /// An early entry of the present term.
+    inherited: EntryId,
     url: String,
     leading: Option<Leading>,
     /// The last time at which this member has found that the backup lacks a part of the history.
@@ -60,6 +62,7 @@ impl Tracker {
             timeline,
             predecessor,
             unseen: None,
+            inherited: EntryId::ZERO,
             url,
             leading: None,
             gap: None,
@@ -81,6 +84,14 @@ impl Tracker {
                 errors: Default::default(),
             });
         }
+    }
+
+    /// An index that covers all that earlier leaders have committed. The commit index does not, early in a term.
+    pub(crate) fn inherited(&mut self, status: &Status) -> Option<Index> {
+        if self.inherited.term != status.last.term {
+            self.inherited = status.last;
+        }
+        (self.inherited.term == status.term).then_some(self.inherited.index)
     }
 
     /// The term in which this member leads.

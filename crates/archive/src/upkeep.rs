@@ -23,7 +23,7 @@ use crate::archive::{Archive, Base};
 use crate::check::Check;
 use crate::error::{ArchiveError, or_damage};
 use crate::names::{BaseName, Cursor, Piece};
-use crate::objects::{Answer, BaseEnd, Part, Point, distance};
+use crate::objects::{Answer, BaseEnd, LogObject, Part, Point, distance};
 use crate::shipper::Head;
 
 /// The sizes and times of an archive.
@@ -433,7 +433,8 @@ impl Upkeep {
         let before = self
             .archive
             .log_object(listed.get(&(next - 1)).ok_or(ArchiveError::Stopped)?)?;
-        if before.is_ok_and(|before| before.bytes_through() != bytes) || !self.archive.has_head(head)? {
+        let is_other = |it: LogObject| it.bytes_through() != bytes || it.last() > base.name.point.index;
+        if before.is_ok_and(is_other) || !self.archive.has_head(head)? {
             return Err(ArchiveError::Stopped);
         }
         self.add(&mut base, Piece::End, &end.encode())?;

@@ -25,9 +25,10 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     ] {
         marks.add(&run(seed, 0).marks);
     }
-    // The last five have found bugs: two writers in a swapped bucket, a lag that shrank, copies that never expired, and
-    // writes that a frozen member dated too late.
-    for seed in [6, 55, 57, 208, 769, 1570, 94, 224, 711, 1286, 1386] {
+    // Those from 94 on have found bugs of owners, of the lag, of expiry and of dates.
+    for seed in [
+        6, 55, 57, 208, 769, 94, 224, 711, 1286, 1386, 2523, 5523, 9161, 26468, 27698,
+    ] {
         marks.add(&run_in("backup", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_healing().partition(|(_, count)| *count > 0);

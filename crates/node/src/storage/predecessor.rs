@@ -48,6 +48,14 @@ impl Predecessor {
         Ok(text.and_then(|text| Self::parse(std::str::from_utf8(&text).ok()?)))
     }
 
+    /// Replaces the file.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        whole_file::replace(disk, FILE, &self.format())
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let words: Vec<&str> = text.strip_prefix(HEAD)?.split_whitespace().collect();
         let cluster = ClusterId(u64::from_str_radix(words.get(1)?, 16).ok()?);
