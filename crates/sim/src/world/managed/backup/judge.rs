@@ -70,6 +70,15 @@ pub(in crate::world::managed) struct Claims {
 }
 
 impl Claims {
+    fn note_leader(&mut self, status: &Status, verdict: &Verdict, now: Time) {
+        let leader = status.leader.and_then(|it| verdict.members.get(&it));
+        let steady = self
+            .led
+            .filter(|(term, _)| *term == status.term && now < self.last + PRECISION);
+        let led = steady.or(Some((status.term, now)));
+        (self.led, self.last) = (led.filter(|_| leader.is_some_and(|it| it.has_report)), now);
+    }
+
     /// Forgets the times that a member need not have saved.
     pub(super) fn end_life(&mut self) {
         self.seen.retain(|(_, at)| *at + SAVED_WITHIN < self.last);
@@ -202,6 +211,8 @@ impl World {
             .state()
             .value();
         let is_wrong = |time: Duration| time.abs_diff(FIRST_DAY + now.since(Time::START)) > PRECISION;
+        // A member goes by its own clock until it knows the cluster's time.
+        let is_dated = time.is_some() || !is_wrong(self.servers[&machine(host)].clock.reading(now).real);
         let (own, ledger) = (&mut self.managed.hosts[host], &mut self.managed.bucket.ledger);
         ledger.has_wrong_time |= time.is_some_and(is_wrong);
         ledger.has_copy |= own.is_copy && !own.part.is_staging && status.role == RoleKind::Leader;
@@ -213,13 +224,7 @@ impl World {
             time.filter(|_| claims.seen.iter().all(|it| it.0 != state))
                 .map(|_| (state, now)),
         );
-        let is_led = status
-            .leader
-            .is_some_and(|it| verdict.members.get(&it).is_some_and(|it| it.has_report));
-        let steady = claims
-            .led
-            .filter(|(term, _)| *term == status.term && now < claims.last + PRECISION);
-        (claims.led, claims.last) = (steady.or(Some((status.term, now))).filter(|_| is_led), now);
+        claims.note_leader(status, verdict, now);
 
         let safe = verdict
             .members
@@ -239,7 +244,7 @@ impl World {
         let by_lag = claims
             .seen
             .iter()
-            .rfind(|(_, at)| *at + lag + PRECISION < now && !ledger.has_wrong_time);
+            .rfind(|(_, at)| *at + lag + PRECISION < now && is_dated && !ledger.has_wrong_time);
         let by_lag = by_lag
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));
@@ -331,9 +336,16 @@ impl World {
             .values()
             .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
         let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !findings.contains("cannot");
+        // No full copy can be made of a record that the others have compacted away, until the leader has done so too.
+        let limit = CAUGHT_UP_WITHIN
+            * if findings.contains("is damaged at byte") {
+                3
+            } else {
+                1
+            };
         if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
             return Ok(true);
-        } else if now < since + CAUGHT_UP_WITHIN {
+        } else if now < since + limit {
             return Ok(false);
         } else if is_whole {
             self.judge_expiry(cluster)?;
