@@ -166,8 +166,8 @@ impl World {
             change.is_deletion.then(|| self.reach(HealingMark::Expired));
             return Ok(());
         };
-        // The parts of a base that is never finished only take room.
-        if !change.is_deletion && name.contains(".part-") {
+        // The parts of a base that is never finished only take room. So does a claim that arrives after the owner's has expired.
+        if !change.is_deletion && (name.contains(".part-") || number == Some(0)) {
             return Ok(());
         }
         let is_lively = |host: usize| {
@@ -348,7 +348,7 @@ impl World {
         } else if now < since + limit {
             return Ok(false);
         } else if is_whole {
-            self.judge_expiry(cluster)?;
+            self.judge_upkeep(cluster)?;
             return self.judge_bucket().map(|()| true);
         }
         let place = self.managed.bucket.store.lock().places[0].clone();
@@ -378,11 +378,14 @@ impl World {
         Ok(false)
     }
 
-    /// Only one of a cluster's bases is much older than the retention.
-    fn judge_expiry(&self, cluster: ClusterId) -> Checked {
+    /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
+    fn judge_upkeep(&self, cluster: ClusterId) -> Checked {
         let (ledger, store) = (&self.managed.bucket.ledger, self.managed.bucket.store.lock());
         let (place, is_old) = (&store.places[0], |made: Time| made + 2 * RETENTION < self.now());
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
+        let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && self.now() < *heard + LEASE;
+        let is_alive = !is_plain || place.owners.values().any(is_heard);
+        ServiceRule::BackupHasOwner.require(is_alive, || format!("the cluster {cluster} is silent"))?;
         let is_own = |name: &str| place.owners[&super::store::lineage_of(name)].0 == cluster;
         let old = place
             .objects
