@@ -99,6 +99,7 @@ KINDS = {
         Kind(restores.retention, [FOLDER]),
         Kind(losses.recovered, [FOLDER]),
         Kind(losses.all_killed, [BUCKET]),
+        Kind(losses.lost_again, []),
         Kind(losses.restored_beside, [FOLDER]),
         Kind(owners.staging_stays, []),
         Kind(owners.forgetful_heir, []),

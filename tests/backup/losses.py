@@ -65,6 +65,22 @@ def restore_by_itself(trial: Trial, names: str) -> None:
         raise Failure("the revision has not jumped")
 
 
+def lost_again(trial: Trial) -> None:
+    """A restored cluster is lost before it has written to the backup. The next restore has a higher revision still."""
+    cluster = trial.cluster()
+    cluster.is_managed = True
+    (node,) = cluster.begin("a", "--backup-auto-restore")
+    cluster.wait_until_safe()
+    seen = 0
+    for _ in range(2):
+        node.destroy()
+        cluster.start(node)
+        cluster.settle()
+        if (found := current_revision(cluster, node)) <= seen:
+            raise Failure(f"clients have seen the revision {seen}, and the restored one is {found}")
+        seen = cluster.put("seen")
+
+
 def restored_beside(trial: Trial) -> None:
     """A person restores into the directory of a member that waits. It waits for the end of that, and serves the data."""
     cluster = trial.cluster()

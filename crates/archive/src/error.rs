@@ -66,7 +66,8 @@ pub enum ArchiveError {
     },
     /// The newest lineage belongs to the cluster with this id, which is not this cluster.
     #[error(
-        "the folder holds the backup of another cluster ({0:016x}), which stays as it is: give this cluster a folder of its own"
+        "the folder holds the backup of another cluster ({0:016x}), which stays as it is: give this cluster a folder of its \
+         own, or, if it has lost its data, stop it and restore that backup"
     )]
     OtherCluster(u64),
     /// The newest lineage has entries that this cluster does not have.

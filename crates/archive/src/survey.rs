@@ -227,7 +227,7 @@ impl Archive {
                 true => later.first.revision > earlier.last.revision.saturating_add(1),
                 false => later.first.time > earlier.until,
             };
-            if is_apart && earlier.lineage < later.lineage {
+            if is_apart && earlier.lineage < later.lineage && !survey.open.contains(&earlier.lineage) {
                 let (lineage, after, before) = (later.lineage, Some(earlier.last), Some(later.first));
                 survey.gaps.push(Loss {
                     lineage,

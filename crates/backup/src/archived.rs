@@ -1,5 +1,7 @@
 //! Reads a state of the keyspace from a continuous backup.
 
+use std::time::SystemTime;
+
 use quorate::archive::{Archive, ArchiveError, Goal, Moment, Point, Scratch, Watch};
 use quorate::storage::predecessor::Predecessor;
 
@@ -19,6 +21,8 @@ pub struct Archived {
     pub later_lineages: u64,
     /// The highest revision that the backup has ever held.
     pub highest_revision: u64,
+    /// A time at which the old cluster had this state, or an earlier one.
+    pub time: SystemTime,
     /// The cluster whose backup a cluster with this state may continue.
     pub predecessor: Option<Predecessor>,
 }
@@ -27,7 +31,7 @@ pub struct Archived {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Origin {
-    /// Its revision and its time, unless a revision was asked for.
+    /// Its revision and its time, unless a revision was asked for, or its time is not known.
     pub point: Option<Point>,
     /// True if the backup has later writes that cannot be restored.
     pub skips_writes: bool,
@@ -51,13 +55,16 @@ impl Archived {
         };
         let machine = || Replaying::new(Some(until.unwrap_or(u64::MAX)), Losses::Refused);
         let replayed = scratch.replay(archive, goal, machine, watch)?;
+        // An object that is full can end between two points.
+        let is_dated = until.is_none() && replayed.point.revision == replayed.revision();
         Ok(Archived {
             source: [replayed.cluster, replayed.lineage],
             state: OfflineState::of(replayed.replay),
             origin: Origin {
-                point: until.is_none().then_some(replayed.point),
+                point: is_dated.then_some(replayed.point),
                 skips_writes: replayed.skips_writes,
             },
+            time: replayed.point.time,
             later_lineages: replayed.later_lineages,
             highest_revision: replayed.highest_revision,
             predecessor: replayed.predecessor,

@@ -28,7 +28,7 @@ pub enum BackupError {
     },
     /// The file does not end with a hash.
     #[error(
-        "{} has no hash at its end: it is a backup that was cut off, or a file from etcd's data directory; save a backup with `etcdctl snapshot save`, or add --skip-hash-check to use it unchecked",
+        "{} has no hash at its end: it is empty, a backup that was cut off, or a file from etcd's data directory; save a backup with `etcdctl snapshot save`, or add --skip-hash-check to use it unchecked",
         path.display()
     )]
     NoHash {

@@ -60,6 +60,11 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let mut goal = Goal::from(moment.unwrap_or_default());
     goal.lineage = options.lineage;
     if let Some(file) = options.file {
+        let key = options.source.key_file.and_then(|key| key.canonicalize().ok());
+        ensure!(
+            key.is_none() || key != file.canonicalize().ok(),
+            "--file names the key file: name another"
+        );
         return output::print(&interruptible(move |stop| save(&archive, goal, &file, output, stop)).await?);
     }
     let bump = Bump::By {

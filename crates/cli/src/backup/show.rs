@@ -58,7 +58,9 @@ fn text(survey: &Survey) -> String {
             .map(|damage| format!("The object {damage}.\n")),
     );
     text.extend(survey.losses.iter().map(|loss| format!("Lost: {loss}.\n")));
-    text.extend(survey.gaps.iter().map(|gap| format!("Gap: {gap}.\n")));
+    for (after, before) in survey.gaps.iter().filter_map(|gap| gap.after.zip(gap.before)) {
+        text += &format!("Gap: no state is kept between {after} and {before}.\n");
+    }
     if let Some(span) = survey.spans.last() {
         text += &format!("It was last known to be current at {}.\n", rfc3339(span.until));
     }

@@ -42,7 +42,7 @@ pub(crate) struct Undo {
     #[arg(long, value_name = "URL", requires = "to")]
     from: Option<String>,
     /// File with the key of that backup, if it is encrypted
-    #[arg(long, value_name = "FILE", requires = "from")]
+    #[arg(long, alias = "key-file", value_name = "FILE", requires = "from")]
     backup_key_file: Option<PathBuf>,
     /// The lineage of that backup, if several have the revision or the time
     #[arg(long, value_name = "NUMBER", requires = "from")]

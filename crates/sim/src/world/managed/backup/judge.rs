@@ -337,12 +337,10 @@ impl World {
             .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
         let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !findings.contains("cannot");
         // No full copy can be made of a record that the others have compacted away, until the leader has done so too.
-        let limit = CAUGHT_UP_WITHIN
-            * if findings.contains("is damaged at byte") {
-                3
-            } else {
-                1
-            };
+        // And a leader begins a lineage beside a copy's only after it has been refused for a while.
+        let is_late =
+            findings.contains("is damaged at byte") || ledger.has_copy && findings.contains("still writing");
+        let limit = CAUGHT_UP_WITHIN * if is_late { 3 } else { 1 };
         if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
             return Ok(true);
         } else if now < since + limit {
