@@ -156,7 +156,9 @@ impl Round<'_> {
         });
         let is_displaced =
             found(place).is_some_and(|it| it != node) && listed.iter().any(|at| found(at) == Some(node));
-        (is_displaced || self.moved.contains_key(&node)) && listed.contains(place)
+        // One that is heard at this address has a twin here, and a copy there.
+        let is_here = node != self.status.id && is_heard(self.status, node);
+        (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(place)
     }
 
     /// The description of a node in a place. One that has moved gets the new address.
