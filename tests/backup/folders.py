@@ -1,5 +1,6 @@
 """Trials with folders as companies have them: local by mistake, not mounted, without hard links, of several users."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -11,7 +12,7 @@ from backed import BackedCluster, run, succeed
 from history import read_keys, read_state
 from losses import waits
 from mistakes import is_refused
-from processes import Failure, Node, Skipped, encode
+from processes import CLIENT_PORT, Failure, Node, Skipped, encode
 from restored import Restorer, Way
 from stores import Folder
 from trial import Trial, complains, needs, refused
@@ -29,31 +30,36 @@ def local_folders(trial: Trial) -> None:
     for node in nodes:
         node.wrapper = ["/usr/bin/env", f"--chdir={node.folder}"]
     cluster.start_all()
-    cluster.put("first")
+    first = cluster.put("first")
     owner = cluster.wait("a backup", lambda: next((node for node in nodes if folders[node].names()), None))
     cluster.url = folders[owner].url
     cluster.move_leader(owner)
     cluster.wait_until_safe()
     others = [node for node in nodes if node is not owner]
     for other in others:
-        cluster.wait(f"{other.name} to miss the backup", partial(misses_backup, cluster, other))
+        cluster.wait(f"{other.name} to miss the backup", partial(reports, other, "cannot see the backup"))
     for other in others:
         cluster.move_leader(other)
+        cluster.wait(f"{other.name} to refuse its folder", partial(reports, other, "in it to begin anew"))
         for node in nodes:
             complains(cluster, node, "is empty", "the same on all members")
-        if not all(cluster.lag(node) for node in nodes) or folders[other].names():
-            raise Failure(f"the lags are {list(map(cluster.lag, nodes))}, and its folder has {folders[other].names()}")
+        cluster.wait("a lag on all members", lambda: all(cluster.lag(node) for node in nodes))
+        if folders[other].names():
+            raise Failure(f"its folder has {folders[other].names()}")
     for other in others:
         folders[other].path.rmdir()
         folders[other].path.symlink_to(folders[owner].path)
     last = cluster.wait_until_safe()
     cluster.wait_for_no_finding()
-    if cluster.spans() != [(1, 1, last)]:
+    # The first full copy may have the first write.
+    if cluster.spans() not in ([(1, 1, last)], [(1, first, last)]):
         raise Failure(f"the backup has a gap: {cluster.spans()}")
 
 
-def misses_backup(cluster: BackedCluster, node: Node) -> bool:
-    return f"{node.name} cannot see the backup: the folder is empty" in node.log()
+def reports(node: Node, words: str) -> bool:
+    """True if the member has a finding about itself with these words."""
+    verdict = json.loads(node.request(CLIENT_PORT, "/health?verbose", None, 30)[1])["verdict"]
+    return any(each["text"].startswith(f"{node.name} ") and words in each["text"] for each in verdict["findings"])
 
 
 def not_mounted(trial: Trial) -> None:
