@@ -438,9 +438,7 @@ impl World {
                 machine(host)
             )
         })?;
-        // A process that is paused cannot look at its list.
-        let resumed = own.turned.max(self.servers[&machine(host)].paused_until);
-        let is_old = self.now().since(own.edition.1.max(resumed)) > NAMED_WITHIN;
+        let is_old = self.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));
         let must_name =

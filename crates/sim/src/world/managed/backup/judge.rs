@@ -166,8 +166,8 @@ impl World {
             change.is_deletion.then(|| self.reach(HealingMark::Expired));
             return Ok(());
         };
-        // The parts of a base that is never finished only take room. So does a claim that arrives after the owner's has expired.
-        if !change.is_deletion && (name.contains(".part-") || number == Some(0)) {
+        // The parts of a base that is never finished only take room.
+        if !change.is_deletion && name.contains(".part-") {
             return Ok(());
         }
         let is_lively = |host: usize| {
@@ -211,8 +211,6 @@ impl World {
             .state()
             .value();
         let is_wrong = |time: Duration| time.abs_diff(FIRST_DAY + now.since(Time::START)) > PRECISION;
-        // A member goes by its own clock until it knows the cluster's time.
-        let is_dated = time.is_some() || !is_wrong(self.servers[&machine(host)].clock.reading(now).real);
         let (own, ledger) = (&mut self.managed.hosts[host], &mut self.managed.bucket.ledger);
         ledger.has_wrong_time |= time.is_some_and(is_wrong);
         ledger.has_copy |= own.is_copy && !own.part.is_staging && status.role == RoleKind::Leader;
@@ -244,7 +242,7 @@ impl World {
         let by_lag = claims
             .seen
             .iter()
-            .rfind(|(_, at)| *at + lag + PRECISION < now && is_dated && !ledger.has_wrong_time);
+            .rfind(|(_, at)| *at + lag + PRECISION < now && !ledger.has_wrong_time);
         let by_lag = by_lag
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));
@@ -336,14 +334,9 @@ impl World {
             .values()
             .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
         let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !findings.contains("cannot");
-        // No full copy can be made of a record that the others have compacted away, until the leader has done so too.
-        // And a leader begins a lineage beside a copy's only after it has been refused for a while.
-        let is_late =
-            findings.contains("is damaged at byte") || ledger.has_copy && findings.contains("still writing");
-        let limit = CAUGHT_UP_WITHIN * if is_late { 3 } else { 1 };
         if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
             return Ok(true);
-        } else if now < since + limit {
+        } else if now < since + CAUGHT_UP_WITHIN {
             return Ok(false);
         } else if is_whole {
             self.judge_upkeep(cluster)?;
