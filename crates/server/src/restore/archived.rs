@@ -72,9 +72,9 @@ impl ArchiveRestore {
         // Whole multiples give all members the same result, even if the old cluster writes between their restores.
         let needed = ahead.saturating_add(step / 2).max(1);
         let mut by = needed.checked_next_multiple_of(step).unwrap_or(step);
-        if self.bump == Bump::BeyondClients {
+        if self.bump == Bump::BeyondClients && self.member.initial_cluster.iter().count() < 2 {
             // An earlier restore may have served clients, and been lost before it wrote to the backup. It has made
-            // fewer than one write a microsecond.
+            // fewer than one write a microsecond. Several members cannot go by their clocks, because they must agree.
             let since = archived.time.elapsed().unwrap_or_default();
             by = by.saturating_add(since.as_micros().try_into().unwrap_or(u64::MAX));
         }
