@@ -47,8 +47,8 @@ pub(crate) async fn run(action: Action) -> anyhow::Result<()> {
     let mut said = String::new();
     loop {
         let outcome = match &action {
-            Action::Certificates { secrets } => tokio::time::timeout(PATIENCE, fill(secrets)).await,
-            Action::Setup(setup) => tokio::time::timeout(PATIENCE, set_up(setup)).await,
+            Action::Certificates { secrets } => tokio::time::timeout(TIMEOUT, fill(secrets)).await,
+            Action::Setup(setup) => tokio::time::timeout(TIMEOUT, set_up(setup)).await,
         };
         let error = match outcome.context("the cluster or Kubernetes' API does not answer") {
             Ok(Ok(())) => return output::print("done\n"),
@@ -65,7 +65,7 @@ pub(crate) async fn run(action: Action) -> anyhow::Result<()> {
 async fn set_up(setup: &Setup) -> anyhow::Result<()> {
     let targets = setup.cluster.targets(|endpoint| endpoint)?;
     ensure!(!targets.is_empty(), "no endpoint is given");
-    let served = select_ok(targets.iter().map(|it| it.connect_served(PATIENCE))).await;
+    let served = select_ok(targets.iter().map(|it| it.connect_served(TIMEOUT))).await;
     let mut auth = AuthClient::new(served.context("no member serves, and their logs say why")?.0);
     let refused = |status| anyhow!(reason(&status));
     // This call needs a majority, and no login.
@@ -140,7 +140,7 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
         is_default: true,
         name: None,
     };
-    let api = target(&address, &tls, |it| it.connect_timeout(PATIENCE / 2))?;
+    let api = target(&address, &tls, |it| it.connect_timeout(TIMEOUT / 2))?;
     let unreached = || format!("cannot reach Kubernetes' API at {address}: allow that, or see setup.env");
     let mut channel = api.connect().await.with_context(unreached)?;
     let request = hyper::Request::builder()
@@ -161,5 +161,5 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
 const HOST: &str = "KUBERNETES_SERVICE_HOST";
 const PORT: &str = "KUBERNETES_SERVICE_PORT";
 const NO_PASSWORD: &str = "there is no password for root: check auth.secret and auth.key";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(250);
