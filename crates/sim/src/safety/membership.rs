@@ -204,12 +204,13 @@ fn votes_differ(a: &Configuration, b: &Configuration) -> bool {
     a.voters() != b.voters() || a.outgoing() != b.outgoing()
 }
 
-/// True if every quorum of one meets every quorum of the other. This tries every set of members.
+/// True if every quorum of one meets every quorum of the other. This tries every set of voters.
 pub(super) fn quorums_meet(a: &Configuration, b: &Configuration) -> bool {
     if !votes_differ(a, b) {
         return true;
     }
-    let members: Vec<NodeId> = a.members().union(&b.members()).copied().collect();
+    let votes = |node: &NodeId| a.is_voter(*node) || b.is_voter(*node);
+    let members: Vec<NodeId> = a.members().union(&b.members()).copied().filter(votes).collect();
     (0_u64..1 << members.len()).all(|set| {
         let inside: BTreeSet<NodeId> = chosen(&members, set).collect();
         !(is_quorum(a, |node| inside.contains(&node)) && is_quorum(b, |node| !inside.contains(&node)))
