@@ -5,6 +5,7 @@
 //! whether it still has a place and where the others are. A healthy cluster asks nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
@@ -29,8 +30,10 @@ pub struct Keeper {
     leaderless_since: Option<Duration>,
     /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
     stuck_since: Option<Duration>,
-    /// The checksum of the list, and the time since which it has been that.
-    list_since: Option<(u32, Duration)>,
+    /// The checksum of the list, and the times of the looks between which it has become that.
+    list_since: Option<(u32, Range<Duration>)>,
+    /// The time of the last look.
+    looked: Option<Duration>,
     /// The members that have answered only at their listed addresses, and not at those in the log.
     moved: BTreeMap<NodeId, String>,
 }
@@ -63,6 +66,7 @@ impl Keeper {
             leaderless_since: None,
             stuck_since: None,
             list_since: None,
+            looked: None,
             moved: BTreeMap::new(),
         }
     }
@@ -122,7 +126,7 @@ impl Keeper {
                 cluster: self.cluster,
                 status,
                 wanted,
-                is_list_steady: self.is_list_steady(now),
+                is_list_steady: self.has_lasted(self.list_since.as_ref().map(|(_, it)| it.end), now),
                 answers,
                 moved: &self.moved,
                 gone: gone.map(|(node, _)| *node).collect(),
@@ -224,10 +228,9 @@ impl Keeper {
     /// The lines in which the list differs from the voters, although a change has had the time to begin.
     fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
-        if members.is_unknown()
-            || !members.is_member(status.id)
-            || !self.is_list_steady(now.saturating_sub(self.patience))
-        {
+        // A pause of this process must not delay the warning.
+        let since = self.list_since.as_ref().map(|(_, it)| it.start + self.patience);
+        if members.is_unknown() || !members.is_member(status.id) || !self.has_lasted(since, now) {
             return None;
         }
         let name_of = |node: &NodeId| MemberContext::of(&members.info(*node)).name;
@@ -260,11 +263,9 @@ impl Keeper {
     }
 
     fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
-        let list = wanted.digest();
-        self.list_since = self
-            .list_since
-            .filter(|(same, _)| *same == list)
-            .or(Some((list, now)));
+        let (list, before) = (wanted.digest(), self.looked.replace(now).unwrap_or(now));
+        self.list_since.take_if(|(last, _)| *last != list);
+        self.list_since.get_or_insert((list, before..now));
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = status.leader.is_none().then_some(since);
         self.stuck_since = self.stuck_since.filter(|_| status.leader.is_none());
@@ -291,10 +292,6 @@ impl Keeper {
             address_of(members, *node).is_none_or(has_left)
                 && wanted.members().iter().any(|listed| listed.address == *new)
         });
-    }
-
-    fn is_list_steady(&self, now: Duration) -> bool {
-        self.has_lasted(self.list_since.map(|(_, since)| since), now)
     }
 
     fn has_lasted(&self, since: Option<Duration>, now: Duration) -> bool {
