@@ -160,10 +160,12 @@ class BackedCluster(Cluster):
         return revision
 
     def lag(self, node: Node) -> float:
-        text = self.wait("the metrics", partial(node.probe, "/metrics"))[1]
-        if not (found := re.search(r"^quorate_backup_lag_seconds (\S+)$", text, re.MULTILINE)):
-            raise Failure(f"{node.name} has no metric quorate_backup_lag_seconds")
-        return float(found[1])
+        """The member's lag. After a start it may give none until it knows the cluster's time."""
+
+        def find() -> re.Match[str] | None:
+            return re.search(r"^quorate_backup_lag_seconds (\S+)$", node.probe("/metrics")[1], re.MULTILINE)
+
+        return float(self.wait(f"the lag of {node.name}", find)[1])
 
     def finding(self, node: Node, cause: str = "backup_behind") -> str | None:
         """The message of the member's finding with that cause."""

@@ -81,6 +81,7 @@ KINDS = {
         Kind(honesty.swapped, [FOLDER], (FOLDER,)),
         Kind(honesty.restarted, [BUCKET], (BUCKET,)),
         Kind(clouds.true_causes, [FOLDER], (FOLDER,)),
+        Kind(clouds.overwriting, [FOLDER], (FOLDER,)),
         Kind(clouds.undeletable, [FOLDER], (FOLDER,)),
         Kind(clouds.hiccups, [FOLDER], (FOLDER,)),
         Kind(restores.plain_history, [FOLDER]),

@@ -161,6 +161,31 @@ def true_causes(trial: Trial) -> None:
         refused(cluster, cluster.command("list"), words)
 
 
+def overwriting(trial: Trial) -> None:
+    """A service that ignores If-None-Match gets no backup and keeps no object, until it is mended."""
+    cluster, cloud = in_cloud(trial)
+    written: list[str] = []
+
+    def careless(request: Request) -> Answer | None:
+        if request.method != "PUT":
+            return None
+        written.append(request.name)
+        cloud.put(request.name, request.body)
+        return 200, b""
+
+    cloud.fault = careless
+    (node,) = cluster.enlist("a")
+    cluster.start(node)
+    cluster.settle()
+    complains(cluster, node, "ignores the condition If-None-Match")
+    if any("lineage-" in name for name in written):
+        raise Failure(f"these objects were written: {written}")
+    cloud.fault = lambda _: None
+    cluster.wait_until_safe()
+    if left := [name for name in cloud.names() if "lineage-" not in name]:
+        raise Failure(f"these objects were left: {left}")
+
+
 def undeletable(trial: Trial) -> None:
     """Deletions are denied with the status 200. That is a finding, which ends when they are allowed."""
     cluster, cloud = in_cloud(trial)
@@ -178,6 +203,10 @@ def undeletable(trial: Trial) -> None:
     cloud.fault = lambda _: None
     cluster.wait("old objects to go", lambda: cluster.put("next") and cluster.spans()[0].first > 1, every=0.5)
     cluster.wait_for_no_finding()
+    claim, second = (f"lineage-000001/log/000000000/{number:012}" for number in (0, 1))
+    cluster.wait("the old log to go", lambda: cluster.put("next") and second not in cloud.objects, every=0.5)
+    if claim not in cloud.objects:
+        raise Failure("the object that claims the lineage has expired")
 
 
 def backs_off(trial: Trial) -> None:

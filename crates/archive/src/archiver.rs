@@ -119,6 +119,9 @@ impl Archiver {
             .map(|(own, earlier)| own.max(earlier));
         present.inspect(|present| tracker.timeline.note(*present, committed));
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
+        // This machine's clock may have been set back since the points were saved.
+        let is_unknown = time.is_none() && tracker.timeline.oldest().is_some();
+        verdict.backup_lag.take_if(|_| is_unknown);
         self.hold.keep_after(tracker.needs_after());
     }
 

@@ -37,6 +37,18 @@ pub trait Bucket: Send + Sync {
     /// # Errors
     /// If it may not exist.
     fn create_folder(&self, name: &str) -> Result<(), BucketError>;
+
+    /// True if [`Self::create`] replaces objects, as some imitations of S3 do. It tries that with a name of the caller's own.
+    ///
+    /// # Errors
+    /// If that is still unknown.
+    fn overwrites(&self, name: &str) -> Result<bool, BucketError> {
+        self.create(name, Bytes::from_static(b"1"))?;
+        let second = self.create(name, Bytes::from_static(b"2"))?;
+        // If the object stays, it does no harm.
+        _ = self.delete(&[name.to_owned()]);
+        Ok(second == Creation::Created)
+    }
 }
 
 /// The outcome of [`Bucket::create`].

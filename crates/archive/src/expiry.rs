@@ -1,5 +1,7 @@
 //! Deletes bases and logs, in an order that leaves no damage if it is interrupted. `upkeep` decides which have expired.
 
+use std::ops::Range;
+
 use crate::archive::{Archive, Base, Tip};
 use crate::bucket::{BucketError, Object};
 use crate::error::ArchiveError;
@@ -39,15 +41,15 @@ impl Archive {
     pub(crate) fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<bool, ArchiveError> {
         let first = kept[0].name.lineage;
         for lineage in lineages.iter().filter(|lineage| **lineage < first) {
-            if self.delete_log(*lineage, NUMBER_LIMIT)? {
+            if self.delete_log(*lineage, 0..NUMBER_LIMIT)? {
                 return Ok(true);
             }
         }
         // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
-        // stays too: it may be the end of the log.
+        // stays too: it may be the end of the log. And object 0 keeps a late writer from claiming the lineage again.
         let later = kept.iter().filter(|base| base.name.lineage == first);
         let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
-        self.delete_log(first, needed.saturating_sub(1))
+        self.delete_log(first, 1..needed.max(2) - 1)
     }
 
     /// The end goes first, so that what an interruption leaves is unfinished, and not damaged.
@@ -70,14 +72,11 @@ impl Archive {
     }
 
     /// The last object goes last, so that what an interruption leaves is still closed.
-    fn delete_log(&self, lineage: Lineage, end: u64) -> Result<bool, ArchiveError> {
-        for first in self
-            .log_folders(lineage)?
-            .into_iter()
-            .filter(|first| *first < end)
-        {
+    fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<bool, ArchiveError> {
+        let folders = self.log_folders(lineage)?;
+        for first in folders.into_iter().filter(|first| *first < numbers.end) {
             let objects = self.log_folder(lineage, first)?;
-            let mut expired = objects.range(..end).map(|(_, object)| object);
+            let mut expired = objects.range(numbers.clone()).map(|(_, object)| object);
             if let Some(last) = expired.next_back() {
                 self.bucket
                     .delete(&Vec::from_iter(expired.map(|it| it.name.clone())))?;

@@ -32,6 +32,8 @@ pub struct UpkeepLoop {
     checking: Pace,
     /// The number for the name of the next base.
     next_id: u64,
+    /// True if the member has damaged records, of which no base can be made.
+    is_damaged: bool,
 }
 
 /// The loop that saves the timeline and the predecessor, with what it has saved.
@@ -130,6 +132,7 @@ impl UpkeepLoop {
             upkeep: Upkeep::new(member.setup.archive.clone(), member.setup.policy),
             checking: Pace::of(None),
             next_id: member.setup.random,
+            is_damaged: false,
         }
     }
 
@@ -142,8 +145,13 @@ impl UpkeepLoop {
             upkeep.forget();
             self.checking = Pace::of(term);
         }
-        if member.snapshots.records().is_some_and(|it| it.is_scarce()) {
+        let records = member.snapshots.records();
+        if records.as_ref().is_some_and(|it| it.is_scarce()) {
             upkeep.spare_disk(member.now());
+        }
+        let is_damaged = records.is_some_and(|it| it.segments().usage().damaged_records > 0);
+        if std::mem::replace(&mut self.is_damaged, is_damaged) && !is_damaged {
+            upkeep.end_pause();
         }
         let (Some(term), Some(head), Some(_)) = (term, head, member.present()) else {
             return TICK;

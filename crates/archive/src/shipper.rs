@@ -219,9 +219,6 @@ impl Shipper {
             let is_whole =
                 *number == tip.last && !its_bases.any(|base| base.is_beyond(object.last(), number + 1));
             if comparison == Comparison::Equal && tip.is_open && is_whole {
-                if *number == 0 {
-                    self.refuse_overwrites(tip.lineage, object)?;
-                }
                 return Ok(Some(Head::after(tip.lineage, *number, object)));
             }
             own.push((tip, comparison));
@@ -235,9 +232,6 @@ impl Shipper {
         if let Some(tip) = self.replaced(&tips, &own, source)?.filter(|tip| tip.is_open)
             && let Some(object) = tip.object()
         {
-            if tip.last == 0 {
-                self.refuse_overwrites(tip.lineage, object)?;
-            }
             let mut last = object.next();
             last.closed_for = Some(next);
             if self.create(tip.lineage, tip.last + 1, &last)?.is_none() {
@@ -264,10 +258,11 @@ impl Shipper {
         let tip = match damaged.or(own.first()) {
             Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
             Some((tip, Comparison::Unknown)) => tip,
-            Some((_, Comparison::Lacking)) => {
-                // A leader that has just been replaced finds such entries too, but it does not go on leading.
+            Some((tip, Comparison::Lacking)) => {
+                // A leader that has just been replaced lacks entries too. It has no other ones, and does not go on leading.
                 self.refusals = self.refusals.map(|count| count + 1);
-                let is_overtaken = self.refusals > Some(STALE_STEPS);
+                let differs = self.diverged == Some(tip.lineage);
+                let is_overtaken = self.refusals.is_some_and(|count| differs || count > STALE_STEPS);
                 return is_overtaken.then_some(None).ok_or(ArchiveError::Diverged);
             }
             None => {
@@ -347,22 +342,13 @@ impl Shipper {
             closes_earlier: false,
         };
         self.archive.bucket.create_folder(&lineage.folder())?;
-        let head = self.create(lineage, 0, &first)?;
-        if head.is_some() {
-            self.refuse_overwrites(lineage, &first)?;
-        }
-        self.written = source.now;
-        Ok(head)
-    }
-
-    /// Creates the first object of a lineage once more. All safety rests on the failure of that, and some imitations
-    /// of S3 ignore the condition. No writer adds a second object before it has passed this test.
-    fn refuse_overwrites(&self, lineage: Lineage, first: &LogObject) -> Result<(), ArchiveError> {
-        if self.create(lineage, 0, first)?.is_some() {
-            self.archive.bucket.delete(&[lineage.log_object(0)])?;
+        // All safety rests on the failure of a second creation.
+        let probe = format!("probe-{}", source.writer.directories[0]);
+        if self.archive.bucket.overwrites(&probe)? {
             return Err(ArchiveError::Overwrites);
         }
-        Ok(())
+        self.written = source.now;
+        self.create(lineage, 0, &first)
     }
 
     /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.

@@ -107,12 +107,8 @@ impl Archive {
     fn contents(&self, lineages: &[Lineage]) -> Result<(Vec<Contents>, Survey), ArchiveError> {
         let (mut all, mut survey) = (Vec::<Contents>::new(), Survey::default());
         let tips = self.tips(lineages)?;
-        survey.open.extend(
-            tips.iter()
-                .rev()
-                .filter(|tip| tip.is_open)
-                .map(|tip| tip.lineage.0),
-        );
+        let open = tips.iter().rev().filter(|tip| tip.is_open);
+        survey.open.extend(open.map(|tip| tip.lineage.0));
         for &lineage in lineages {
             // A cluster deletes a base before its log. In this order, no listed base lacks objects that have expired.
             let mut log = self.log(lineage, 0..NUMBER_LIMIT)?;
@@ -123,15 +119,11 @@ impl Archive {
             survey.objects += objects.clone().count() as u64;
             survey.bytes = survey.bytes.saturating_add(bytes_of(objects));
             let end = log.last_key_value().map_or(0, |(number, _)| number + 1);
-            let bases = Vec::from_iter(
-                bases
-                    .into_iter()
-                    .filter(Base::is_finished)
-                    .map(|base| (base, true)),
-            );
+            let finished = bases.into_iter().filter(Base::is_finished);
+            let bases = Vec::from_iter(finished.map(|base| (base, true)));
             let is_excused = match lineages.last() == Some(&lineage) {
-                // A folder of objects takes half an hour, and the first object stays until a base has expired.
-                true => end <= OBJECTS_IN_A_FOLDER && log.contains_key(&0),
+                // A folder of objects takes half an hour, and object 1 stays until a base has expired.
+                true => end <= OBJECTS_IN_A_FOLDER && log.contains_key(&1),
                 false => all.iter().all(|earlier| earlier.bases.is_empty()),
             };
             let lacks_base = bases.is_empty() && end > 1 && !is_excused;

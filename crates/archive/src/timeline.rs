@@ -80,11 +80,15 @@ impl Timeline {
         self.began.is_some()
     }
 
-    /// The age of the oldest write that is not safe, or zero.
-    pub(crate) fn lag(&self, now: SystemTime) -> Duration {
+    /// The time of the oldest write that is not safe.
+    pub(crate) fn oldest(&self) -> Option<SystemTime> {
         let first = self.points.front().map(|point| point.time);
-        let oldest = self.lacks_from.into_iter().chain(first).min();
-        oldest.map_or(Duration::ZERO, |oldest| distance(now, oldest))
+        self.lacks_from.into_iter().chain(first).min()
+    }
+
+    /// The age of that write, or zero.
+    pub(crate) fn lag(&self, now: SystemTime) -> Duration {
+        self.oldest().map_or(Duration::ZERO, |it| distance(now, it))
     }
 
     /// The points for a shipper whose lineage is dated up to `dated`: those that are not safe, and the present one.

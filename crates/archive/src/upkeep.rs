@@ -191,6 +191,11 @@ impl Upkeep {
         }
     }
 
+    /// Lets the work go on at once, because the cause of its failure may be gone.
+    pub(crate) fn end_pause(&mut self) {
+        self.failure.iter_mut().for_each(|it| it.pause = FIRST_PAUSE);
+    }
+
     /// Does one step of work, if any is due. After a failure it pauses, twice as long each time.
     pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
         let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());

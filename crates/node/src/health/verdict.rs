@@ -21,7 +21,8 @@ pub struct Verdict {
     pub findings: Vec<Finding>,
     /// All members, this one included.
     pub members: BTreeMap<NodeId, MemberHealth>,
-    /// The age of the oldest write that is not in the continuous backup, or zero if all are. `None` without such a backup.
+    /// The age of the oldest write that is not in the continuous backup, or zero if all are. `None` without such a backup,
+    /// and while there is such a write and the member does not know the cluster's time.
     pub backup_lag: Option<Duration>,
 }
 

@@ -159,7 +159,7 @@ impl World {
     fn judge_change(&mut self, change: &Change) -> Checked {
         let (Change { name, by, .. }, number, bucket) =
             (change, log_number(&change.name), &self.managed.bucket);
-        let is_trusted = bucket.store.lock().overwrites && number != Some(0);
+        let is_trusted = bucket.store.lock().overwrites;
         ServiceRule::BackupHasOwner
             .require(!is_trusted, || format!("{name} is in a bucket that overwrites"))?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
@@ -238,11 +238,15 @@ impl World {
             .history(state)
             .find(|(_, write)| is_safe(write))
             .map(|(it, _)| it);
-        let lag = verdict.backup_lag.expect("it has a backup");
+        let lag = verdict.backup_lag;
+        assert!(
+            lag.is_some() || time.is_none(),
+            "it knows the time, and gives no lag"
+        );
         let by_lag = claims
             .seen
             .iter()
-            .rfind(|(_, at)| *at + lag + PRECISION < now && !ledger.has_wrong_time);
+            .rfind(|(_, at)| lag.is_some_and(|lag| *at + lag + PRECISION < now) && !ledger.has_wrong_time);
         let by_lag = by_lag
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));

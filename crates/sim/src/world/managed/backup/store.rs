@@ -223,6 +223,10 @@ impl Bucket for Client {
         })
     }
 
+    fn overwrites(&self, _: &str) -> Result<bool, BucketError> {
+        self.call(|store, _| store.overwrites)
+    }
+
     fn is_file_system(&self) -> bool {
         self.store.lock().is_folder
     }
