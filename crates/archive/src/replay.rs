@@ -356,10 +356,10 @@ impl Archive {
             // A member that was behind may have saved the base long after its entries.
             until = applied.map_or(until, |point| point.time);
             if let Some(&after) = object.points.get(early) {
-                if after
-                    .vague_since
-                    .is_some_and(|since| moment.is_after(until.max(time_at(since))))
-                {
+                // The member that has made a vague point may have been behind at its time.
+                let is_shown = state.point.vague_since.is_none() || until > state.point.time;
+                let known = |since| if is_shown { until.max(since) } else { since };
+                if (after.vague_since).is_some_and(|since| moment.is_after(known(time_at(since)))) {
                     state.refuse_undated(after, &waiting)?;
                 }
                 until = after.time;

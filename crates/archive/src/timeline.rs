@@ -42,12 +42,13 @@ impl Timeline {
             return;
         }
         if self.points.len() >= MOST_POINTS {
-            // The first one stays, because it gives the lag.
-            self.points = self.points.iter().copied().step_by(2).collect();
-            self.points
-                .iter_mut()
-                .skip(1)
-                .for_each(|point| point.vague_since = Some(0));
+            // The first one stays, because it gives the lag. So does the last one, because their number is odd.
+            let old = self.points.split_off(0);
+            let thinned = (2..old.len()).step_by(2).map(|at| Point {
+                vague_since: old[at - 1].vague_since.or(Some(old[at - 2].millis())),
+                ..old[at]
+            });
+            self.points.extend([old[0]].into_iter().chain(thinned));
         }
         self.points.push_back(point);
     }
@@ -148,7 +149,7 @@ impl From<Archived> for Timeline {
 }
 
 /// Enough for an hour at four points a second. After that the older ones are thinned out.
-const MOST_POINTS: usize = 16_384;
+const MOST_POINTS: usize = 16_385;
 
 #[cfg(test)]
 mod tests {
@@ -160,6 +161,7 @@ mod tests {
         let at = |n| Point::new(Index(n), n, secs(n));
         (1..100_000).for_each(|n| timeline.note(at(n), Some(Index(n))));
         assert!(timeline.points.len() <= MOST_POINTS);
+        assert_eq!(timeline.points[2].vague_since, Some(timeline.points[1].millis()));
         assert_eq!(timeline.lag(at(100_000).time), secs(99_999));
         timeline.note_safe(Index(99_990), at(99_992).time);
         let mut timeline = Timeline::from(timeline.save(0));
