@@ -40,6 +40,10 @@ def doomed(request: Request) -> list[str]:
     return re.findall("<Key>(.*?)</Key>", request.body.decode())
 
 
+def expires(request: Request) -> bool:
+    return request.method == "POST" and any("lineage-" in name for name in doomed(request))
+
+
 def deletion(request: Request, outcome: str) -> Answer:
     return 200, f"<DeleteResult>{''.join(map(outcome.format, doomed(request)))}</DeleteResult>".encode()
 
@@ -197,7 +201,7 @@ def undeletable(trial: Trial) -> None:
 
     cloud.fault = denied
     (node,) = cluster.begin("a", "--backup-retention", "4s")
-    cluster.wait("a deletion", lambda: cluster.put("next") and any(it.method == "POST" for it in requests), every=0.3)
+    cluster.wait("a deletion", lambda: cluster.put("next") and any(map(expires, requests)), every=0.3)
     complains(cluster, node, "refuses to delete objects (AccessDenied)")
     cluster.wait_until_safe()
     cloud.fault = lambda _: None
@@ -218,7 +222,7 @@ def backs_off(trial: Trial) -> None:
     def denied(request: Request) -> Answer | None:
         if request.method == "GET" and ".part-" in request.name:
             reads.append(request.name)
-        if request.method != "POST":
+        if not expires(request):
             return None
         deletions.append(time.monotonic())
         return deletion(request, DENIAL)

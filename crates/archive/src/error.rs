@@ -56,7 +56,7 @@ pub enum ArchiveError {
     /// It is not known which of the writes between two points came before the time that was asked for.
     #[error(
         "the backup does not know when the writes after {before} and up to {after} were made, because its writer was \
-         not following the cluster then: ask for a revision, or for one of these times"
+         not following the cluster then: ask for a revision, or for the later time"
     )]
     Undated {
         /// The last point before that time.

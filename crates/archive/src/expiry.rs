@@ -49,7 +49,7 @@ impl Archive {
         // stays too: it may be the end of the log. And object 0 keeps a late writer from claiming the lineage again.
         let later = kept.iter().filter(|base| base.name.lineage == first);
         let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
-        self.delete_log(first, 1..needed.max(2) - 1)
+        self.delete_log(first, 1..needed.saturating_sub(1).max(1))
     }
 
     /// The end goes first, so that what an interruption leaves is unfinished, and not damaged.

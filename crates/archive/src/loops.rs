@@ -38,7 +38,10 @@ pub struct UpkeepLoop {
 
 /// The loop that saves the timeline and the predecessor, with what it has saved.
 #[derive(Default)]
-pub struct SaveLoop(Option<Archived>, Option<Predecessor>);
+pub struct SaveLoop {
+    timeline: Option<Archived>,
+    predecessor: Option<Predecessor>,
+}
 
 impl ShipLoop {
     /// The loop of a member that has not led yet.
@@ -151,7 +154,7 @@ impl UpkeepLoop {
         }
         let is_damaged = records.is_some_and(|it| it.segments().usage().damaged_records > 0);
         if std::mem::replace(&mut self.is_damaged, is_damaged) && !is_damaged {
-            upkeep.end_pause();
+            upkeep.shorten_pause();
         }
         let (Some(term), Some(head), Some(_)) = (term, head, member.present()) else {
             return TICK;
@@ -180,24 +183,22 @@ impl SaveLoop {
     /// Saves the timeline if it has changed. A new loop always does, which is of use when the member stops.
     pub fn step(&mut self, member: &Archiver) -> Duration {
         let place = Tracker::place(&member.setup.url);
-        let (present, disk) = (
-            member.tracker.lock().timeline.save(place),
-            member.setup.disk.as_ref(),
-        );
+        let disk = member.setup.disk.as_ref();
+        let present = member.tracker.lock().timeline.save(place);
         // The restored member may lose its directory before the cluster has begun its lineage.
         let restored_from = member.tracker.lock().predecessor.filter(|it| it.end.is_some());
-        self.1 = self
-            .1
-            .or_else(|| restored_from.filter(|it| it.write(disk).is_ok()));
+        if self.predecessor.is_none() {
+            self.predecessor = restored_from.filter(|it| it.write(disk).is_ok());
+        }
         // The time alone is no reason to save, so that an idle member writes nothing.
-        self.0
-            .iter_mut()
-            .for_each(|saved| saved.current = present.current);
-        if self.0.as_ref() == Some(&present) {
+        if let Some(saved) = &mut self.timeline {
+            saved.current = present.current;
+        }
+        if self.timeline.as_ref() == Some(&present) {
             return TICK;
         }
         // Health reports a disk that fails. What is not saved is vague after a restart.
-        self.0 = present.write(disk).ok().map(|()| present);
+        self.timeline = present.write(disk).ok().map(|()| present);
         SHIP_EVERY
     }
 }

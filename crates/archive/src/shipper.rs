@@ -219,6 +219,10 @@ impl Shipper {
             let is_whole =
                 *number == tip.last && !its_bases.any(|base| base.is_beyond(object.last(), number + 1));
             if comparison == Comparison::Equal && tip.is_open && is_whole {
+                // Release 0.2.0 tests the store only after its first object.
+                if *number == 0 && object.lease.is_none() {
+                    self.refuse_overwrites(source.writer)?;
+                }
                 return Ok(Some(Head::after(tip.lineage, *number, object)));
             }
             own.push((tip, comparison));
@@ -229,7 +233,9 @@ impl Shipper {
             // Its folders may be those of a creation that has failed, or that is under way.
             Lineage(newest.0 + u64::from(used.any(|lineage| lineage == newest)))
         });
-        if let Some(tip) = self.replaced(&tips, &own, source)?.filter(|tip| tip.is_open)
+        let replaced = self.replaced(&tips, &own, source)?;
+        self.refuse_overwrites(source.writer)?;
+        if let Some(tip) = replaced.filter(|tip| tip.is_open)
             && let Some(object) = tip.object()
         {
             let mut last = object.next();
@@ -259,7 +265,7 @@ impl Shipper {
             Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
             Some((tip, Comparison::Unknown)) => tip,
             Some((tip, Comparison::Lacking)) => {
-                // A leader that has just been replaced lacks entries too. It has no other ones, and does not go on leading.
+                // A replaced leader lacks entries too. But none of its own differs, and it does not go on leading.
                 self.refusals = self.refusals.map(|count| count + 1);
                 let differs = self.diverged == Some(tip.lineage);
                 let is_overtaken = self.refusals.is_some_and(|count| differs || count > STALE_STEPS);
@@ -342,13 +348,15 @@ impl Shipper {
             closes_earlier: false,
         };
         self.archive.bucket.create_folder(&lineage.folder())?;
-        // All safety rests on the failure of a second creation.
-        let probe = format!("probe-{}", source.writer.directories[0]);
-        if self.archive.bucket.overwrites(&probe)? {
-            return Err(ArchiveError::Overwrites);
-        }
         self.written = source.now;
         self.create(lineage, 0, &first)
+    }
+
+    /// Tests the store, because all safety rests on the failure of a second creation.
+    fn refuse_overwrites(&self, writer: &Writer) -> Result<(), ArchiveError> {
+        let probe = format!("probe-{}", writer.directories[0]);
+        let is_safe = !self.archive.bucket.overwrites(&probe)?;
+        is_safe.then_some(()).ok_or(ArchiveError::Overwrites)
     }
 
     /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.

@@ -135,13 +135,10 @@ impl Archive {
             let damage = missing
                 .map(|number| Damage::missing(&lineage.log_object(number)))
                 .collect();
-            let tip = tips
-                .iter()
-                .find(|tip| tip.lineage == lineage)
-                .and_then(Tip::object);
+            let tip = tips.iter().find(|tip| tip.lineage == lineage);
             all.push(Contents {
                 lineage,
-                tip: tip.map(|object| (object.last(), object.as_of)),
+                tip: tip.and_then(Tip::object).map(|it| (it.last(), it.as_of)),
                 bases,
                 log,
                 end,
@@ -185,20 +182,15 @@ impl Archive {
 
     /// Leaves out what a running cluster has deleted while it was being read.
     fn forget_expired(&self, contents: &mut Contents) -> Result<(), ArchiveError> {
-        let present = self
-            .bases(contents.lineage)?
-            .into_iter()
-            .filter(Base::is_finished);
-        let present: BTreeSet<_> = present.map(|base| base.name).collect();
+        let mut present = self.bases(contents.lineage)?;
+        present.retain(Base::is_finished);
+        let present: BTreeSet<_> = present.iter().map(|base| base.name).collect();
         let is_present = |(base, _): &(Base, bool)| present.contains(&base.name);
         let (kept, gone): (Vec<_>, Vec<_>) = std::mem::take(&mut contents.bases)
             .into_iter()
             .partition(is_present);
-        let needed = kept
-            .iter()
-            .map(|(base, _)| base.name.log.object)
-            .min()
-            .unwrap_or(NUMBER_LIMIT);
+        let firsts = kept.iter().map(|(base, _)| base.name.log.object);
+        let needed = firsts.min().unwrap_or(NUMBER_LIMIT);
         contents.bases = kept;
         contents.damage.retain(|damage| {
             let mut objects = gone.iter().flat_map(|(base, _)| base.pieces.values());

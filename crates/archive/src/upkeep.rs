@@ -191,8 +191,8 @@ impl Upkeep {
         }
     }
 
-    /// Lets the work go on at once, because the cause of its failure may be gone.
-    pub(crate) fn end_pause(&mut self) {
+    /// Makes the pause as short as the first one, because the cause of the failure may be gone.
+    pub(crate) fn shorten_pause(&mut self) {
         self.failure.iter_mut().for_each(|it| it.pause = FIRST_PAUSE);
     }
 

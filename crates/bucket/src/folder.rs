@@ -1,6 +1,7 @@
 //! Creates objects in a folder, whose file system may have no hard links, and whose users may differ.
 //!
-//! - Nothing is created outside a top folder that exists, so nothing is written beneath a mount that has gone.
+//! - Only the brief test for overwriting creates anything outside a top folder that exists, so no backup
+//!   is written beneath a mount that has gone.
 //! - The objects hold all keys and values. They are open only to those who may write to the root.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};

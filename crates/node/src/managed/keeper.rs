@@ -225,7 +225,7 @@ impl Keeper {
         })
     }
 
-    /// The lines in which the list differs from the voters, although a change has had the time to begin.
+    /// The lines in which the list differs from the voters, once a change should have begun.
     fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
         // A pause of this process must not delay the warning.

@@ -31,7 +31,8 @@ pub enum Bump {
         /// True if all earlier revisions are marked as compacted.
         mark_compacted: bool,
     },
-    /// It is raised above all that clients can have seen, and their watches start over.
+    /// It is raised above all that clients can have seen, and their watches start over. Several members
+    /// cannot pass the revisions of an earlier restore that has never written to the backup.
     BeyondClients,
 }
 

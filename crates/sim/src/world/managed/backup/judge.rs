@@ -159,9 +159,9 @@ impl World {
     fn judge_change(&mut self, change: &Change) -> Checked {
         let (Change { name, by, .. }, number, bucket) =
             (change, log_number(&change.name), &self.managed.bucket);
-        let is_trusted = bucket.store.lock().overwrites;
+        let overwrites = bucket.store.lock().overwrites;
         ServiceRule::BackupHasOwner
-            .require(!is_trusted, || format!("{name} is in a bucket that overwrites"))?;
+            .require(!overwrites, || format!("{name} is in a bucket that overwrites"))?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
             change.is_deletion.then(|| self.reach(HealingMark::Expired));
             return Ok(());
@@ -239,10 +239,9 @@ impl World {
             .find(|(_, write)| is_safe(write))
             .map(|(it, _)| it);
         let lag = verdict.backup_lag;
-        assert!(
-            lag.is_some() || time.is_none(),
-            "it knows the time, and gives no lag"
-        );
+        ServiceRule::SafeMeansRestorable.require(lag.is_some() || time.is_none(), || {
+            format!("{} knows the cluster's time, and gives no lag", machine(host))
+        })?;
         let by_lag = claims
             .seen
             .iter()
