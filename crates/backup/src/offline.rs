@@ -78,7 +78,7 @@ pub enum OfflineStateError {
     Witness(PathBuf),
     /// The directory belongs to a program that embeds the library.
     #[error(
-        "{} holds the data of {kind} in a program that uses the library, not the keys of a server: save it from that program, with `Config::backup`",
+        "{} holds the data of {kind} in a program that uses the library, not the keys of a server: save it from that program, with `Setup::backup`",
         directory.display()
     )]
     OfLibrary {

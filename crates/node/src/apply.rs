@@ -11,6 +11,7 @@
 //! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
 
 mod detached;
+mod differing;
 mod layered;
 mod rescue;
 mod saving;
@@ -27,6 +28,8 @@ use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payl
 use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError, TooNew};
 use crate::saver::Retry;
 use crate::storage::{RecordStore, Snapshots, StorageError};
+use crate::supervisor::{Culprit, Effect};
+pub use differing::{Reconciliation, Remedies};
 pub(crate) use supervision::{Outcome, dispatch};
 
 /// Work for the apply side, to be done in the order of the fields.
@@ -144,6 +147,19 @@ pub enum ApplyFailure {
         "`apply` panicked at entry {0}: correct `apply` and start again; all members apply the same entries, so the others have stopped too, or will. `quorate::describe_entry` prints the entry"
     )]
     Panicked(EntryId),
+    /// Code of the machine panicked that has run at this entry, and is not the entry's own command.
+    #[error(
+        "{culprit} panicked at entry {id}: correct that and start again; the other members have stopped too, or will"
+    )]
+    PanickedIn {
+        /// The id of the entry.
+        id: EntryId,
+        /// The code, such as "`migrate` to version 2".
+        culprit: String,
+    },
+    /// The data is sound, and this program must not use it. Unlike damage, that is no reason to replace the member.
+    #[error("{0}")]
+    Refused(String),
     /// The file of a snapshot cannot be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -185,6 +201,7 @@ pub struct Applier<M: Machine, A> {
     is_owed: bool,
     /// Set while the snapshot that is owed waits for disk space.
     retry: Option<Retry>,
+    remedies: Remedies,
 }
 
 /// The state of the snapshot being made.
@@ -266,6 +283,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             before: None,
             is_owed: false,
             retry: None,
+            remedies: Remedies::default(),
         };
         // The snapshot at index 0 only names the first members. It has no state to restore.
         if start.id.index > Index::ZERO {
@@ -393,11 +411,23 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     }
 
     /// As [`Self::begin_snapshot`], even if nothing was applied since the last one. Used when the file of the last
-    /// one is damaged.
+    /// one is damaged. A snapshot that must [wait for its turn](Self::awaits_turn) stays due.
     pub fn begin_snapshot_again(&mut self) -> Option<SnapshotMeta> {
+        if self.can_snapshot() && self.machine.supervisor().is_some_and(|it| !it.may_snapshot()) {
+            self.is_owed = true;
+            return None;
+        }
+        self.begin_snapshot_now()
+    }
+
+    fn can_snapshot(&self) -> bool {
         let is_idle = matches!(self.view, View::None) && self.applied.index > Index::ZERO;
         // The core takes no snapshot that is ahead of what it has given.
-        if !is_idle || self.configuration.is_unknown() || self.given < self.applied.index {
+        is_idle && !self.configuration.is_unknown() && self.given >= self.applied.index
+    }
+
+    fn begin_snapshot_now(&mut self) -> Option<SnapshotMeta> {
+        if !self.can_snapshot() {
             return None;
         }
         self.view = match self.kind {
@@ -495,7 +525,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 let (misses, machine) = (self.misses(), &mut self.machine);
                 // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
                 let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
-                let applied = applied.map_err(|_told| ApplyFailure::Panicked(id))?;
+                let applied = applied.map_err(|told| match told.downcast::<Culprit>() {
+                    Ok(named) => ApplyFailure::PanickedIn { id, culprit: named.0 },
+                    Err(_) => ApplyFailure::Panicked(id),
+                })?;
                 if applied.is_err() && self.misses() > misses && self.rescue(id)? {
                     proposers.next_for(id).into_iter().for_each(P::lose);
                     return Ok(None);
@@ -504,10 +537,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                     (Outcome::Response(response), proposer) => answer = proposer.map(|to| (to, response)),
                     (Outcome::Refused(reason), Some(proposer)) => proposer.refuse(reason),
                     (Outcome::Refused(_), None) => {}
-                    (Outcome::Own { is_upgrade }, proposer) => {
-                        // After this snapshot no restart needs the rules of the earlier version.
-                        self.is_owed |= is_upgrade;
+                    (Outcome::Own(effect), proposer) => {
                         proposer.into_iter().for_each(P::lose);
+                        match effect {
+                            // After this snapshot no restart needs the rules of the earlier version.
+                            Effect::Upgraded => self.is_owed = true,
+                            Effect::Agrees(check) => self.on_agreement(check),
+                            Effect::Differs(difference) if self.on_difference(id, &difference)? => {
+                                return Ok(None);
+                            }
+                            Effect::Differs(_) | Effect::None => {}
+                        }
                     }
                 }
             }
@@ -552,7 +592,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let count = |chunk: &io::Result<Bytes>| bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         let restored = self.machine.restore(&mut snapshot.chunks.inspect(count));
         self.snapshot_bytes = bytes;
-        restored.map_err(|error| ApplyFailure::Restore { id, error })
+        restored.map_err(|error| match error {
+            // The checksums of the file were right, so the user's types are at fault.
+            RestoreError::Invalid(_) if self.machine.supervisor().is_some() => {
+                ApplyFailure::Refused(format!("snapshot {id}: {error}"))
+            }
+            RestoreError::Invalid(_) | RestoreError::Read(_) => ApplyFailure::Restore { id, error },
+        })
     }
 
     fn close_view(&mut self, next: View<M>) {

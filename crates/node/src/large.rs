@@ -13,6 +13,7 @@ use quorate_segments::{Options, Position, Segments};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::{hash_unordered, mix};
 use crate::machine::{
     ApplyError, Context, DecodeResponseError, EncodeError, EncodedState, HasCommands, Machine, Publishes,
     Repeatable, RestoreError, SnapshotError, never_called,
@@ -37,7 +38,7 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// As [`StateMachine::OLDEST_VERSION`](crate::StateMachine::OLDEST_VERSION).
     const OLDEST_VERSION: u32 = 1;
 
-    /// As [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES). The handles are compared, not the values.
+    /// As [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES). Of a value, only the bytes that are inserted are compared.
     const COMPARES_STATES: bool = true;
 
     /// Changes the state. All members must insert the same values in the same order.
@@ -94,6 +95,8 @@ pub struct Values {
     segments: Segments,
     /// The first error of the present command.
     failure: OnceCell<String>,
+    /// A hash of the values that the present command has inserted.
+    inserted: u64,
 }
 
 impl Values {
@@ -103,6 +106,7 @@ impl Values {
         Self {
             segments: Segments::in_memory(),
             failure: OnceCell::new(),
+            inserted: 0,
         }
     }
 
@@ -113,6 +117,7 @@ impl Values {
     pub fn insert<T: Serialize>(&mut self, value: &T) -> io::Result<Stored<T>> {
         let number = self.segments.last().main + 1;
         let bytes = self.noted(rmp_serde::to_vec_named(value))?;
+        self.inserted = mix(self.inserted, hash_unordered(&bytes));
         self.noted(
             self.segments
                 .append(Position::new(number, 0), bytes.into_boxed_slice().into()),
@@ -273,10 +278,17 @@ struct OnDisk<S> {
 
 impl<S> OnDisk<S> {
     /// Changes the state. An error of the values counts even if `change` hides it.
-    fn change<T>(&mut self, change: impl FnOnce(&mut S, &mut Values) -> io::Result<T>) -> Result<T, String> {
+    fn change<T>(
+        &mut self,
+        effects: &mut Effects,
+        change: impl FnOnce(&mut S, &mut Values, &mut Effects) -> io::Result<T>,
+    ) -> Result<T, String> {
         // The error of a query has changed nothing.
         self.values.failure.take();
-        let outcome = change(&mut self.state, &mut self.values).map_err(|error| error.to_string())?;
+        self.values.inserted = 0;
+        let outcome =
+            change(&mut self.state, &mut self.values, effects).map_err(|error| error.to_string())?;
+        effects.note_output("value", self.values.inserted);
         self.values.failure.take().map_or(Ok(outcome), Err)
     }
 }
@@ -303,11 +315,15 @@ impl<S: LargeStateMachine> Application for OnDisk<S> {
     }
 
     fn apply(&mut self, command: S::Command, effects: &mut Effects) -> Result<S::Response, String> {
-        self.change(|state, values| state.apply_with(command, values, &mut effects.context()))
+        self.change(effects, |state, values, effects| {
+            state.apply_with(command, values, &mut effects.context())
+        })
     }
 
     fn migrate(&mut self, effects: &mut Effects) -> Result<(), String> {
-        self.change(|state, values| state.migrate(values, &mut effects.context()))
+        self.change(effects, |state, values, effects| {
+            state.migrate(values, &mut effects.context())
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_raft::{Config, ConfigError, EntryId, MemberKind, Node};
 use quorate_wal::Disk;
 
 use crate::admission::Admission;
-use crate::apply::{Applier, ApplyFailure, Respond, SnapshotPolicy};
+use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
 use crate::machine::Machine;
 use crate::saver::Saver;
 use crate::storage::{Allowance, Damage, Housekeeper, LogHold, Opened, Storage, StorageError};
@@ -41,6 +41,8 @@ pub struct Settings {
     pub core: Config,
     /// True if a list manages the members. Only the log then says whether the data is a witness's.
     pub is_managed: bool,
+    /// True if the member is to get past the differences between the members' states.
+    pub reconciles: bool,
     /// See [`Node::with_learned_patience`].
     pub learns_patience: bool,
     /// The amount of log after which a snapshot is made.
@@ -59,6 +61,7 @@ impl Settings {
             directory,
             core,
             is_managed: false,
+            reconciles: false,
             learns_patience: false,
             snapshots: SnapshotPolicy::default(),
             allowance: None,
@@ -123,6 +126,11 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         };
         let mut applier = restore(machine, storage.snapshots(), &stored.snapshot, settings.snapshots)?;
         applier.replay_first(opened.committed);
+        let last = stored.last.index;
+        applier.set_remedies(Remedies {
+            heals_alone: settings.is_managed,
+            reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),
+        });
         let node =
             Node::restarted(settings.core, stored, opened.committed)?.with_unique_commands(M::is_unique);
         let housekeeper = |allowance| {

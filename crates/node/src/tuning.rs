@@ -253,7 +253,7 @@ pub(crate) const MOST_BROKEN_STREAMS: u32 = 6;
 /// The interval at which a receiver gives up transfers that nobody resumes.
 pub const EXPIRE_TRANSFERS_EVERY: Duration = Duration::from_secs(60);
 /// The pause between two rounds of requests for a snapshot.
-pub(crate) const SNAPSHOT_SEARCH_PAUSE: Duration = Duration::from_millis(200);
+pub const SNAPSHOT_SEARCH_PAUSE: Duration = Duration::from_millis(200);
 /// The time in which all members together must have sent the copy of a record.
 pub const COPY_PATIENCE: Duration = Duration::from_secs(10);
 /// The time for which one member may be silent when it is asked for a copy.

@@ -41,7 +41,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let peers = [1, 2, 3].map(|id| (id, format!("127.0.0.1:712{id}")));
     let start = |id| {
         let config = Config::new(id).peers(peers.clone());
-        config.data_dir(format!("{dir}/{id}")).start_large::<Documents>()
+        config
+            .data_dir(format!("{dir}/{id}"))
+            .machine(Documents::default())
+            .start()
     };
     let nodes = [start(1)?, start(2)?, start(3)?];
     for number in 1..=count {

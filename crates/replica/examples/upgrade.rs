@@ -99,7 +99,10 @@ struct Process<S: StateMachine<Response = u64>> {
 
 impl<S: StateMachine<Response = u64>> Process<S> {
     fn start(config: Config, buy: fn() -> S::Command) -> Result<Self, Failure> {
-        let node = config.start_with_sessions::<S>(SessionLimits::default())?;
+        let node = config
+            .machine(S::default())
+            .with_sessions(SessionLimits::default())
+            .start()?;
         let (through, (leave, mut left)) = (node.clone(), oneshot::channel());
         let customer = tokio::spawn(async move {
             let (session, mut paid) = (through.open_session().await?, 0);

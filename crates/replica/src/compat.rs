@@ -6,9 +6,15 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate_wal::{DirLock, Disk, OsDisk};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use crate::backup::{Backup, BackupError, Entries};
 use crate::storage::{SEGMENTS_DIR, StorageError, failed, owner, remove_segments};
-use crate::{Config, Machine, Replica, Start, StartError};
+use crate::{
+    Client, ClientConfig, ClientError, Config, Large, LargeStateMachine, Machine, Replica,
+    ReplicaWithSessions, SessionLimits, Start, StartError, StateMachine, Values,
+};
 
 /// Prepares the directory of a stopped node for a release without segments: its snapshot is replaced by the
 /// [`export`](crate::Machine::export). Returns false if there was nothing to do. After a crash it can be called again.
@@ -69,3 +75,100 @@ pub type SnapshotWay = crate::SnapshotDirection;
 #[cfg(feature = "tls")]
 #[deprecated(since = "0.2.0", note = "renamed to `TlsPolicy`")]
 pub type TlsTerms = crate::TlsPolicy;
+
+#[doc(hidden)]
+impl Config {
+    #[deprecated(since = "0.2.1", note = "use `machine(state).start()`")]
+    pub fn start_large<S: LargeStateMachine>(self) -> Result<Replica<Large<S>>, StartError> {
+        self.machine(S::default()).start()
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).with_sessions(limits).start()`")]
+    pub fn start_with_sessions<S: StateMachine<Response: Serialize + DeserializeOwned>>(
+        self,
+        limits: SessionLimits,
+    ) -> Result<ReplicaWithSessions<S>, StartError> {
+        self.machine(S::default()).with_sessions(limits).start()
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).backup(file)`")]
+    pub fn backup<S: StateMachine>(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        self.machine(S::default()).backup(file)
+    }
+
+    #[deprecated(
+        since = "0.2.1",
+        note = "use `machine(state).with_sessions(limits).backup(file)`"
+    )]
+    pub fn backup_with_sessions<S: StateMachine<Response: Serialize + DeserializeOwned>>(
+        &self,
+        file: impl AsRef<Path>,
+    ) -> Result<Backup, BackupError> {
+        self.machine(S::default())
+            .with_sessions(SessionLimits::default())
+            .backup(file)
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).backup(file)`")]
+    pub fn backup_large<S: LargeStateMachine>(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        self.machine(S::default()).backup(file)
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).bootstrap()`")]
+    pub fn bootstrap<S: StateMachine>(&self, state: S) -> Result<(), StartError> {
+        self.machine(state).bootstrap()
+    }
+
+    #[deprecated(
+        since = "0.2.1",
+        note = "use `machine(state).with_sessions(limits).bootstrap()`"
+    )]
+    pub fn bootstrap_with_sessions<S: StateMachine<Response: Serialize + DeserializeOwned>>(
+        &self,
+        state: S,
+    ) -> Result<(), StartError> {
+        self.machine(state)
+            .with_sessions(SessionLimits::default())
+            .bootstrap()
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).bootstrap_with(fill)`")]
+    pub fn bootstrap_large<S: LargeStateMachine>(
+        &self,
+        state: impl FnOnce(&mut Values) -> io::Result<S>,
+    ) -> Result<(), StartError> {
+        self.machine(S::default())
+            .bootstrap_with(|it| it.begin_with(state))
+    }
+
+    #[deprecated(since = "0.2.1", note = "use `machine(state).bootstrap_with(fill)`")]
+    pub fn bootstrap_machine<M: Machine>(
+        &self,
+        machine: M,
+        fill: impl FnOnce(&mut M) -> io::Result<()>,
+    ) -> Result<(), StartError> {
+        self.machine(machine).bootstrap_with(fill)
+    }
+}
+
+#[doc(hidden)]
+impl ClientConfig {
+    #[deprecated(since = "0.2.1", note = "use `Client::<Large<S>>::connect`")]
+    pub async fn connect_large<S: LargeStateMachine<Response: Serialize + DeserializeOwned>>(
+        self,
+    ) -> Result<Client<Large<S>>, ClientError> {
+        Client::connect(self).await
+    }
+}
+
+/// The old form of [`crate::Setup::backup_with`].
+#[deprecated(since = "0.2.1", note = "use `Setup::backup_with`")]
+pub fn save_directory<M: Machine>(
+    data_dir: impl AsRef<Path>,
+    machine: M,
+    entries: Entries,
+    file: impl AsRef<Path>,
+) -> Result<Backup, BackupError> {
+    let config = Config::new(0).data_dir(data_dir.as_ref());
+    config.machine(machine).backup_with(entries, file)
+}

@@ -11,8 +11,6 @@ pub use quorate_node::SnapshotPolicy;
 pub use quorate_node::codec::frame::ClusterId;
 use quorate_raft::{Configuration, Delivery, Event, GroupId, MemberInfo, MemberKind, NodeId};
 pub use quorate_raft::{DriftBound, Limits};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::archive::ArchiveConfig;
 use crate::cluster_id;
@@ -23,7 +21,6 @@ use crate::error::StartError;
 pub use crate::host::Host;
 use crate::machine::{StateMachine, Typed};
 use crate::replica::Replica;
-use crate::sessions::{SessionLimits, Sessions};
 use crate::tls::PeerTls;
 #[cfg(feature = "tls")]
 pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
@@ -125,6 +122,8 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Receives what happens in the node. The log and the metrics for the crate `metrics` need no observer.
     pub observer: Option<Arc<dyn Observer>>,
+    /// True if the node gets past differences between the members' states. See [`Config::reconcile`].
+    pub reconciles: bool,
     /// The program that runs the node. Only Quorate's server sets it.
     #[doc(hidden)]
     pub host: Host,
@@ -225,6 +224,7 @@ impl Config {
             max_pending_peer_connections: 128,
             segment_bytes: crate::tuning::LOG_FILE_BYTES,
             observer: None,
+            reconciles: false,
             host: Host::Library,
             is_managed: false,
         }
@@ -270,7 +270,7 @@ impl Config {
         self
     }
 
-    /// Starts a node whose state is `S`. Blocks while the data directory is read.
+    /// Starts a node whose state is `S`: short for [`machine(S::default())`](Self::machine)`.start()`.
     ///
     /// # Errors
     /// If a setting is wrong, the directory cannot be used, or the address is taken.
@@ -278,34 +278,30 @@ impl Config {
         Replica::start(self, Typed::default())
     }
 
-    /// Starts a node whose state is `S`, with its values on disk.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub fn start_large<S: crate::LargeStateMachine>(self) -> Result<Replica<crate::Large<S>>, StartError> {
-        Replica::start(self, crate::Large::default())
-    }
-
-    /// Starts a node whose state is `S` and whose clients may have sessions: in a session, a repeated command is
-    /// applied once. All nodes of a cluster must be started this way, from their first start on.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub fn start_with_sessions<S>(
-        self,
-        limits: SessionLimits,
-    ) -> Result<Replica<Sessions<Typed<S>>>, StartError>
-    where
-        S: StateMachine<Response: Serialize + DeserializeOwned>,
-    {
-        Replica::start(self, Sessions::new(Typed::default(), limits))
-    }
-
     /// Sets that this node joins an existing group. See [`Start::Join`].
     #[must_use]
     pub fn join(mut self) -> Self {
         self.start = Start::Join;
         self
+    }
+
+    /// Gets a cluster back whose members have stopped because their states differ. Correct the cause, and start each
+    /// member with this setting. A member that still differs then takes the state of the majority, or that of one
+    /// member if all differ, and loses its own. Once it is found equal, a new difference stops it as usual.
+    ///
+    /// A backup or restore with this setting replays the log without comparing.
+    #[must_use]
+    pub fn reconcile(mut self) -> Self {
+        self.reconciles = true;
+        self
+    }
+
+    /// Prepares a machine for replaying a log outside of any node.
+    pub(crate) fn for_replay<M: crate::Machine>(&self, mut machine: M) -> M {
+        if let Some(supervisor) = machine.supervisor().filter(|_| self.reconciles) {
+            supervisor.ignore_verdicts();
+        }
+        machine
     }
 
     /// The kind of this node by its settings: a full member or a witness.
@@ -355,6 +351,15 @@ impl Config {
             });
         }
         self.check_limits()
+    }
+
+    pub(crate) fn check_local(&self) -> Result<(), StartError> {
+        match self.archive {
+            Some(_) => Err(StartError::of_archive(
+                "a node of a `LocalNetwork` has no files to copy",
+            )),
+            None => self.check_limits(),
+        }
     }
 
     /// Checks the settings that count for a node without a data directory, too.

@@ -36,7 +36,7 @@ impl Host {
     pub(crate) fn restore_from(self, directory: &str) -> String {
         match self {
             Self::Library => format!(
-                "stop all members, save the state in {directory} (`Config::backup`), and restore every member from that \
+                "stop all members, save the state in {directory} (`Setup::backup`), and restore every member from that \
                  file (`Config::restore`)"
             ),
             Self::Server => format!(

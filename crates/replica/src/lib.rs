@@ -48,6 +48,8 @@
 //!
 //! - [`Replica`]: proposals, reads, changes of members, a task for the leader, shutdown.
 //! - [`Config`]: members, data directory, timeouts, limits, TLS between peers.
+//! - [`Setup`]: starting, bootstrapping and backing up a machine of any kind, with or without sessions.
+//! - [`blocking`]: the same calls in a program without tokio.
 //! - [`Context`]: the time, timers and published [`Changes`] in `apply`.
 //! - [`sessions`] and [`client`]: commands that are applied once, from a member or from another program.
 //! - [`backup`]: saving the state to a file, and making a new cluster of it.
@@ -82,6 +84,7 @@
 #[cfg(feature = "archive")]
 pub mod archive;
 pub mod backup;
+pub mod blocking;
 pub mod client;
 #[doc(hidden)]
 pub mod clock;
@@ -109,7 +112,9 @@ mod compat;
 mod host;
 mod leading;
 mod metrics;
+mod overview;
 mod queue;
+mod setup;
 mod supervision;
 mod threads;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
@@ -130,12 +135,14 @@ pub use leading::FencingToken;
 pub use local::LocalNetwork;
 #[doc(inline)]
 pub use machine::{Context, Publishes, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
+pub use overview::{MemberOverview, Overview};
 pub use quorate_node::large::{LargeStateMachine, Stored, Values};
 pub use quorate_raft::NodeId;
 #[doc(inline)]
 pub use replica::{Consistency, Replica};
 #[doc(inline)]
 pub use sessions::{Session, SessionLimits};
+pub use setup::Setup;
 #[cfg(feature = "tls")]
 pub use tls::{ClientTls, KeyPairFiles, PeerTls, PortTls};
 

@@ -9,6 +9,7 @@
 //! - A snapshot is copied from replica to replica on a thread of the sender.
 
 mod log;
+mod processes;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,11 +19,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 use quorate_node::transfer::{self, Answer, Goal, Receiver, Search, Sender, Stream, TransferError};
-use quorate_raft::{Delivery, Envelope, MemberKind, NodeId, SendSnapshot};
+use quorate_raft::{Delivery, Envelope, Index, MemberKind, NodeId, SendSnapshot};
 use quorate_wal::{Disk, MemDisk};
 
 pub(crate) use self::log::MemoryLog;
+pub(crate) use self::processes::{Answering, LocalProcess};
 use crate::codec::frame::FETCH_BYTES;
+use crate::config::FIRST_GROUP;
 use crate::error::StartError;
 use crate::storage::Snapshots;
 use crate::threads::Fetcher;
@@ -38,6 +41,8 @@ use crate::transport::Deliver;
 pub struct LocalNetwork {
     links: Arc<RwLock<Links>>,
     data: Arc<Mutex<BTreeMap<NodeId, NodeData>>>,
+    /// The managed processes, by address.
+    processes: Arc<Mutex<BTreeMap<String, processes::Process>>>,
     /// Notified when a replica has ended.
     ended: Arc<Condvar>,
 }
@@ -159,6 +164,11 @@ impl LocalNetwork {
         deliver: Arc<dyn Deliver>,
         snapshots: Snapshots,
     ) -> (LocalOutbox, LocalCourier, LocalStopper) {
+        let links = Arc::downgrade(&self.links);
+        snapshots.set_fetcher(Box::new(move |least| {
+            let stations = links.upgrade().map(|links| links.read().reached(node));
+            fetch_snapshot(stations.unwrap_or_default(), node, least)
+        }));
         let own = LocalEndpoint {
             deliver,
             receiver: Arc::new(Mutex::new(Receiver::new(node, snapshots.clone()))),
@@ -207,10 +217,19 @@ impl LocalNetwork {
 impl Links {
     /// The receiving end of `to`, if it runs and `from` reaches it.
     fn station(&self, from: NodeId, to: NodeId) -> Option<&LocalEndpoint> {
-        let is_cut = self.cuts.contains_key(&(from, to))
-            || self.isolated.contains(&from)
-            || self.isolated.contains(&to);
-        self.stations.get(&to).filter(|_| from == to || !is_cut)
+        self.stations
+            .get(&to)
+            .filter(|_| from == to || !self.is_cut(from, to))
+    }
+
+    fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.cuts.contains_key(&(from, to)) || self.isolated.contains(&from) || self.isolated.contains(&to)
+    }
+
+    /// The replicas that `node` reaches, itself included.
+    fn reached(&self, node: NodeId) -> BTreeMap<NodeId, LocalEndpoint> {
+        let reached = |peer: &NodeId| Some((*peer, self.station(node, *peer)?.clone()));
+        self.stations.keys().filter_map(reached).collect()
     }
 
     fn cut(&mut self, one: NodeId, other: NodeId) {
@@ -248,11 +267,7 @@ impl LocalCourier {
     pub(crate) fn fetcher(&self) -> Fetcher {
         let (node, network) = (self.node, self.network.clone());
         Box::new(move |wanted| {
-            let stations: BTreeMap<NodeId, LocalEndpoint> = {
-                let links = network.links.read();
-                let reached = |peer: &NodeId| Some((*peer, links.station(node, *peer)?.clone()));
-                links.stations.keys().filter_map(reached).collect()
-            };
+            let stations = network.links.read().reached(node);
             // A witness answers that it has no copies.
             let peers = Vec::from_iter(stations.keys().map(|peer| (*peer, MemberKind::Full)));
             Search::new(Goal::Copies).run_at_once(&peers, |peer| {
@@ -287,20 +302,55 @@ impl LocalCourier {
         let Some(peer) = peer else {
             return Ok(Delivery::Failed);
         };
-        let mut sender = Sender::open(&self.own.snapshots, request, 0)?;
-        let stream = Stream {
-            // The receiver is locked for the whole transfer, so it never sees two streams at once.
-            number: 0,
-            peer: self.node,
-            requested: None,
-        };
-        let mut receiver = peer.receiver.lock();
-        let announcement = transfer::carry(&mut sender, &mut receiver, stream, FETCH_BYTES)
-            // Nothing resumes this transfer. A draft that cannot be removed goes at the next start.
-            .inspect_err(|_| _ = receiver.abandon())?;
+        let announcement = peer.take(Sender::open(&self.own.snapshots, request, 0)?, self.node, None)?;
         peer.deliver.receive(&mut vec![announcement]);
         Ok(Delivery::Delivered)
     }
+}
+
+impl LocalEndpoint {
+    fn take(
+        &self,
+        mut sender: Sender,
+        peer: NodeId,
+        requested: Option<Index>,
+    ) -> Result<Envelope, TransferError> {
+        // The receiver is locked for the whole transfer, so it never sees two streams at once.
+        let (mut receiver, number) = (self.receiver.lock(), 0);
+        let stream = Stream {
+            number,
+            peer,
+            requested,
+        };
+        transfer::carry(&mut sender, &mut receiver, stream, FETCH_BYTES)
+            // Nothing resumes this transfer. A draft that cannot be removed goes at the next start.
+            .inspect_err(|_| _ = receiver.abandon())
+    }
+}
+
+/// Asks each other replica once for a snapshot that reaches `least`. Returns false if `node` has ended.
+fn fetch_snapshot(mut stations: BTreeMap<NodeId, LocalEndpoint>, node: NodeId, least: Index) -> bool {
+    let Some(own) = stations.remove(&node) else {
+        return false;
+    };
+    for (peer, other) in stations {
+        let sender = other.snapshots.newest().ok().flatten().and_then(|meta| {
+            Sender::on_request(
+                &other.snapshots,
+                &meta.configuration,
+                (FIRST_GROUP, peer, node),
+                least,
+                0,
+            )
+            .ok()?
+        });
+        if sender.is_some_and(|sender| own.take(sender, peer, Some(least)).is_ok()) {
+            return true;
+        }
+        other.deliver.snapshot_wanted();
+    }
+    std::thread::sleep(crate::tuning::SNAPSHOT_SEARCH_PAUSE);
+    true
 }
 
 impl Drop for LocalStopper {

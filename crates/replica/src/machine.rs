@@ -10,6 +10,7 @@ pub use quorate_segments as segments;
 
 #[doc(inline)]
 pub use crate::replica::{bootstrap, bootstrap_with_segments};
+pub use crate::setup::IntoMachine;
 
 /// A running node that replicates the state machine `S`: the type to write in your own structs and functions.
 pub type ReplicaOf<S> = crate::Replica<Typed<S>>;

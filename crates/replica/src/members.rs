@@ -17,8 +17,9 @@ pub use quorate_raft::{
 };
 use quorate_raft::{NodeId, Rejection, Status};
 use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
+use crate::blocking::in_runtime;
 use crate::driver::{DriverInput, Failure};
 use crate::error::ReconfigureError;
 use crate::machine::Machine;
@@ -211,7 +212,7 @@ impl<M: Machine> Replica<M> {
                 let target = Box::new(target);
                 Ok(Reconfiguring { replica: self.clone(), state: State::UnderWay { target, ended } })
             }
-            () = tokio::time::sleep_until(deadline) => Err(ReconfigureError::Unknown),
+            () = in_runtime(|| sleep_until(deadline)) => Err(ReconfigureError::Unknown),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The handle of a running node.
 //!
-//! - A handle is cheap to clone and may be used from any task of any tokio runtime with timers.
+//! - A handle is cheap to clone and may be used from any tokio runtime with timers, or from [none](crate::blocking).
 //! - Proposals and reads work on every node: followers pass them on to the leader.
 //! - A rejected proposal was not applied, and is repeated until its deadline. A proposal of unknown outcome is
 //!   never repeated, because it could be applied twice. In a [session](crate::sessions) it is repeated and still
@@ -16,10 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_raft::{EntryId, NodeId, Rejection, RoleKind, Status, Transferee};
 use quorate_wal::Disk;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::apply::Reading;
+use crate::blocking::in_runtime;
 use crate::codec::Incarnation;
 use crate::config::Config;
 use crate::driver::{DriverInput, Failure};
@@ -34,7 +36,7 @@ use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Runn
 /// Prepares the data directory of a node whose cluster begins with a given state. All
 /// first members must be prepared with the same state and the same peers, and are then started as usual.
 ///
-/// [`Config::bootstrap`] and [`Config::restore`] do this for a state in memory and for a backup.
+/// [`Setup::bootstrap`](crate::Setup::bootstrap) and [`Config::restore`] do this for a state in memory and for a backup.
 ///
 /// `state` yields the chunks of a snapshot, as [`Machine::snapshot_chunk`] makes them, of up to 256 KiB each.
 /// `files` are written into the directory beside it, by name. If the preparation is cut short, no node starts in
@@ -123,16 +125,11 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// If a setting is wrong, or a node of this id still runs on the network.
     pub fn start_local(config: Config, machine: M, network: &LocalNetwork) -> Result<Self, StartError> {
-        config.check_limits()?;
-        if config.archive.is_some() {
-            return Err(StartError::of_archive(
-                "a node of a `LocalNetwork` has no files to copy",
-            ));
-        }
+        config.check_local()?;
         Self::start_at(config, machine, Backend::Memory(network.clone()))
     }
 
-    fn start_at(config: Config, machine: M, place: Backend) -> Result<Self, StartError> {
+    pub(crate) fn start_at(config: Config, machine: M, place: Backend) -> Result<Self, StartError> {
         let shared = Arc::new(threads::start(config, machine, place)?);
         Ok(Self { shared })
     }
@@ -177,7 +174,7 @@ impl<M: Machine> Replica<M> {
         // Most commands succeed at once, and need no receiver of the status.
         let mut retry = None;
         loop {
-            let outcome = tokio::time::timeout_at(deadline, self.begin_proposal(command.clone())).await;
+            let outcome = in_runtime(|| timeout_at(deadline, self.begin_proposal(command.clone()))).await;
             let (error, may_pass) = match outcome.ok() {
                 Some(Ok(response)) => return Ok(response),
                 // The command may be on its way, and cannot be called back.
@@ -286,7 +283,7 @@ impl<M: Machine> Replica<M> {
             self.shared
                 .inbox
                 .submit(DriverInput::Read { reader, consistency });
-            let (returned, failure) = match tokio::time::timeout_at(deadline, receiver).await {
+            let (returned, failure) = match in_runtime(|| timeout_at(deadline, receiver)).await {
                 Err(_elapsed) => return Err(ReadError::TimedOut),
                 Ok(Err(_dropped)) => return Err(self.stopped().await.into()),
                 Ok(Ok(Ok(answer))) => return Ok(answer),
@@ -377,7 +374,7 @@ impl<M: Machine> Replica<M> {
     /// If leadership was not transferred, or the outcome is unknown.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Node(to));
-        let failure = match tokio::time::timeout(self.shared.request_timeout, receiver).await {
+        let failure = match in_runtime(|| timeout(self.shared.request_timeout, receiver)).await {
             Err(_elapsed) => Failure::Unknown,
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(failure))) => failure,
@@ -390,7 +387,8 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Begins to write a snapshot in the background, and returns the last entry that it contains.
+    /// Begins to write a snapshot in the background, and returns the last entry that it contains. A large state first
+    /// waits until no other member pauses.
     ///
     /// Returns `None` if a snapshot is being written already, or nothing was applied since the last one. A machine
     /// with segments gets a new snapshot even then, which frees the files that only the last one needs.
@@ -427,7 +425,7 @@ impl<M: Machine> Replica<M> {
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Best);
         // An election without a transfer would take no longer.
         let patience = self.shared.election_timeout;
-        match tokio::time::timeout(patience, receiver).await {
+        match in_runtime(|| timeout(patience, receiver)).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(failure))) => tracing::info!(%failure, "leadership was not handed over"),
             // The node has ended, so it leads no more.
@@ -445,6 +443,21 @@ impl<M: Machine> Replica<M> {
         self.flush_archive().await;
         self.shared.stop_in_good_order();
         self.closed().await
+    }
+
+    /// Runs until the process gets SIGTERM or SIGINT, and then calls [`Self::shutdown`]. Returns earlier if the node stops
+    /// by itself. From this call on, these signals no longer end the process, so return from `main` afterwards.
+    pub async fn run_until_signal(&self) -> Stopped {
+        let received = async |kind| match in_runtime(|| signal(kind)) {
+            Ok(mut signals) => signals.recv().await,
+            // The signal then ends the process as usual.
+            Err(_) => std::future::pending().await,
+        };
+        tokio::select! {
+            _ = received(SignalKind::terminate()) => self.shutdown().await,
+            _ = received(SignalKind::interrupt()) => self.shutdown().await,
+            reason = self.closed() => reason,
+        }
     }
 
     async fn flush_archive(&self) {
@@ -543,7 +556,7 @@ impl Retry {
         let leader = self.status.borrow_and_update().leader;
         let changed = self.status.wait_for(|status| status.leader != leader);
         // Both ends of the wait are a reason to try again, and so is a node that has stopped.
-        let _ = Box::pin(tokio::time::timeout_at(until, changed)).await;
+        let _ = Box::pin(in_runtime(|| timeout_at(until, changed))).await;
         true
     }
 }

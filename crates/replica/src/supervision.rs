@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::health::{Span, TICK};
-use quorate_node::supervisor::{Notices, Program};
+use quorate_node::supervisor::{Notices, Pause, Program};
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use crate::blocking::in_runtime;
 use crate::clock::ClusterTime;
 use crate::driver::Failure;
 use crate::error::{ProposeError, Stopped};
@@ -51,7 +53,11 @@ impl Supervision {
     }
 
     pub(crate) fn findings(&self, node: NodeId) -> impl Iterator<Item = Finding> {
-        let troubles = self.notices.troubles().into_iter();
+        let troubles = self
+            .notices
+            .troubles()
+            .into_iter()
+            .chain(self.notices.not_compared());
         let troubles =
             troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail));
         troubles.chain(self.time_behind_log().map(|time| {
@@ -101,16 +107,21 @@ impl<M: Machine> Replica<M> {
             return Ok(false);
         };
         // A leader that has not heard of a corrected clock yet would move the time ahead again.
-        tokio::time::sleep(4 * TICK).await;
+        in_runtime(|| sleep(4 * TICK)).await;
         let deadline = Instant::now() + self.shared.request_timeout;
         while let Some(time) = supervision.time_behind_log() {
             if Instant::now() >= deadline {
                 return Err(self.failure().map_or(ProposeError::Unknown, Into::into));
             }
             drop(self.shared.inbox.propose(supervision.notices.rewind(time)?));
-            tokio::time::sleep(TICK).await;
+            in_runtime(|| sleep(TICK)).await;
         }
         Ok(true)
+    }
+
+    /// The long work for which this node applies no commands at present.
+    pub(crate) fn pause(&self) -> Option<Pause> {
+        self.shared.supervision.as_ref()?.notices.pause()
     }
 
     pub(crate) async fn wait_for_progress(

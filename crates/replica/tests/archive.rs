@@ -97,7 +97,7 @@ async fn a_missing_folder_stops_no_command_and_the_backup_catches_up_without_a_g
     let archive = archive.key_file(key);
     let mut config = alone(&files.path().join("old")).archive(archive.clone());
     config.limits.retained_entries = 0;
-    let node = config.start_large::<Texts>().unwrap();
+    let node = config.machine(Texts::default()).start().unwrap();
     node.propose((0, Some("first".into()))).await.unwrap();
     shipped(&node, &archive, 1).await;
 
@@ -128,7 +128,7 @@ async fn a_missing_folder_stops_no_command_and_the_backup_catches_up_without_a_g
     config
         .restore_archive(&archive, Moment::Latest, Large::<Texts>::default)
         .unwrap();
-    let node = config.start_large::<Texts>().unwrap();
+    let node = config.machine(Texts::default()).start().unwrap();
     assert_eq!(node.read(()).await.unwrap(), expected);
     node.shutdown().await;
 }

@@ -1,5 +1,10 @@
 //! Backups, restores, first states, and the kind of a directory's machine.
 
+#![allow(
+    deprecated,
+    reason = "the names of release 0.2.0 call `Setup`, so both are tested"
+)]
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
@@ -151,7 +156,7 @@ async fn a_stopped_directory_gives_its_snapshot_its_log_and_its_sessions() {
 
     alone(&path("new")).restore(path("backup")).unwrap();
     let plain = alone(&path("new")).start::<Journal>().unwrap_err();
-    assert_says(&plain, &["`Config::start_with_sessions`"]);
+    assert_says(&plain, &["`Setup::with_sessions`"]);
     let node = start("new").unwrap();
     assert_eq!(node.open_session().await.unwrap().propose(8).await, Ok(3));
     assert_eq!(node.read(()).await.unwrap(), [5, 777, 8]);
@@ -328,7 +333,7 @@ async fn the_log_of_an_earlier_release_shows_whether_it_has_sessions() {
     let wrong = plain.clone().start_with_sessions::<Journal>(limits).unwrap_err();
     assert!(wrong.to_string().contains("`Config::start`"), "{wrong}");
     let wrong = sessions.clone().start::<Journal>().unwrap_err();
-    assert_says(&wrong, &["`Config::start_with_sessions`"]);
+    assert_says(&wrong, &["`Setup::with_sessions`"]);
     let plain = plain.start::<Journal>().unwrap();
     let sessions = sessions.start_with_sessions::<Journal>(limits).unwrap();
     assert_eq!(plain.read(()).await.unwrap(), [1]);

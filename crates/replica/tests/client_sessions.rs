@@ -18,7 +18,13 @@ fn start(size: u64, limits: SessionLimits) -> Cluster<Sessions<Typed<Journal>>> 
         config.limits.retained_entries = 2;
         config
     };
-    let start = move |config: Config| config.start_with_sessions::<Journal>(limits).unwrap();
+    let start = move |config: Config| {
+        config
+            .machine(Journal::default())
+            .with_sessions(limits)
+            .start()
+            .unwrap()
+    };
     let mut cluster = Cluster::prepare_for(size, size, settings, start);
     (1..=size).for_each(|node| cluster.start_node(node));
     cluster

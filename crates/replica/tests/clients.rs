@@ -257,3 +257,17 @@ async fn a_port_with_tls_serves_only_clients_of_its_authority() {
     }
     refused_with(config, "use TLS").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_without_a_leader_gives_its_overview() {
+    let nodes = start(2);
+    let settings = settings(&[nodes[0].serve_clients(any_port()).await.unwrap()]);
+    nodes[1].shutdown().await;
+    until("it names the member that is down", async || {
+        let overview = settings.overview().await.unwrap();
+        assert_eq!(Vec::from_iter(overview.members.iter().map(|it| it.id)), [1, 2]);
+        overview.leader.is_none() && !overview.serves && overview.to_string().contains("is down")
+    })
+    .await;
+    assert!(settings.cluster_name("another").overview().await.is_err());
+}

@@ -3,15 +3,18 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
+use std::task;
 
+use quorate::backup::Entries;
 use quorate::health::Cause;
+use quorate::managed::Managed;
 use quorate::{
-    ChangesError, Context, ProposeError, Publishes, ReadError, ReplicaOf, SessionLimits, StateMachine,
-    Stopped,
+    ChangesError, Config, Context, LocalNetwork, ProposeError, Publishes, ReadError, ReplicaOf,
+    SessionLimits, StateMachine, Stopped, Typed,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, assert_says, eventually};
+use crate::common::{Cluster, Journal, assert_says, eventually, local_config, until, until_status};
 
 /// A machine that has this state, these commands and this rule.
 macro_rules! machine {
@@ -140,18 +143,78 @@ machine!(Lottery { drawn: Vec<u32> }, (), |lottery, ()| {
     true
 }, lottery.drawn.len());
 
+machine!(FairLottery { drawn: Vec<u32> }, (), |lottery, ()| {
+    lottery.drawn.extend(0..100);
+    true
+}, lottery.drawn);
+
 #[tokio::test(flavor = "multi_thread")]
-async fn members_whose_apply_takes_from_a_hash_set_stop() {
-    let place = place(3);
-    let nodes = [1, 2, 3].map(|node| start::<Lottery>(&place, node));
-    nodes[0].wait_for_version(1).await.unwrap();
-    // They may stop before it is answered.
-    let _ = propose(&nodes[0], || ()).await;
-    let reason = eventually("a member stops", || async {
-        nodes.iter().find_map(|node| node.failure())
+async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_back() {
+    for is_killed in [true, false] {
+        let mut place =
+            Cluster::prepare_for(3, 3, |config| config, |config| config.start::<Lottery>().unwrap());
+        (1..=3).for_each(|node| place.start_node(node));
+        place.node(1).wait_for_version(1).await.unwrap();
+        // They may stop before it is answered.
+        let _ = propose(place.node(1), || ()).await;
+        let stopped = eventually("a member stops", || async {
+            place.nodes.values().find(|node| node.failure().is_some())
+        });
+        let stopped = stopped.await;
+        assert_says(
+            stopped.closed().await,
+            &["in `drawn`", "the order of a hash map", "`Config::reconcile`"],
+        );
+        for node in 1..=3 {
+            if !is_killed {
+                place.node(node).shutdown().await;
+            }
+            place.nodes.remove(&node);
+            until("it has ended", async || {
+                quorate::storage::inspect(&place.data_dir(node)).is_ok()
+            })
+            .await;
+        }
+        let (config, file) = (|node| place.config(node).reconcile(), place.data_dir(9));
+        let save = |config: Config| {
+            config
+                .machine(FairLottery::default())
+                .backup_with(Entries::All, &file)
+        };
+        assert!((1..=3).any(|node| save(place.config(node)).is_err()));
+        assert!((1..=3).all(|node| save(config(node)).is_ok()));
+
+        let nodes = [1, 2, 3].map(|node| config(node).start::<FairLottery>().unwrap());
+        let drawn = async |node: usize| nodes[node].read(()).await.unwrap();
+        until("all are equal", async || {
+            drawn(0).await == drawn(1).await && drawn(1).await == drawn(2).await
+        })
+        .await;
+        assert!(drawn(0).await.contains("99"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_managed_member_that_alone_differs_heals_and_a_wrong_program_keeps_its_data() {
+    let (network, config) = (LocalNetwork::new(), local_config(0, []));
+    let process = |name: &str| Managed::new(name, "a=a:1,b=b:1,c=c:1".parse().unwrap()).on(&network);
+    let start = async |name, first| {
+        let machine = move || Typed::from(Journal::of([first]));
+        process(name).start(&config, machine).await.unwrap()
+    };
+    let (a, _b, c) = tokio::join!(start("a", 1), start("b", 1), start("c", 2));
+    until("it has healed", async || c.read(()).await.unwrap() == [1]).await;
+    c.shutdown().await;
+    let refusal = process("c").start(&config, Typed::<Seats>::default).await;
+    assert_says(refusal.unwrap_err(), &["`values`"]);
+
+    network.wipe("c:1");
+    let new = start("c", 1).await;
+    until_status(&a, "the lost member is replaced", |it| {
+        it.configuration.is_voter(new.node())
     })
     .await;
-    assert!(reason.to_string().contains("the order of a hash map"), "{reason}");
+    assert_ne!(new.node(), c.node());
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -227,6 +290,7 @@ impl StateMachine for Countdown {
     type Answer = ();
 
     fn apply_with(&mut self, number: u8, context: &mut Context<'_, Self>) {
+        assert_ne!(number, 13, "it fails on purpose");
         context.publish(number);
         if number > 0 {
             context.set_timer("next", std::time::Duration::from_millis(20), number - 1);
@@ -246,7 +310,9 @@ async fn a_subscriber_resumes_on_another_member_while_timers_go_on() {
     let start = |node| {
         place
             .config(node)
-            .start_with_sessions::<Countdown>(SessionLimits::default())
+            .machine(Countdown::default())
+            .with_sessions(SessionLimits::default())
+            .start()
     };
     let nodes = [1, 2, 3].map(|node| start(node).unwrap());
     let mut changes = nodes[0].changes(0);
@@ -262,4 +328,26 @@ async fn a_subscriber_resumes_on_another_member_while_timers_go_on() {
         }
     }
     assert_eq!(seen, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
+}
+
+#[test]
+fn a_program_without_tokio_is_told_which_timer_has_panicked() {
+    let setup = local_config(1, [1]).machine(Countdown);
+    let node = setup.start_local(&LocalNetwork::new()).unwrap();
+    // As any other executor would.
+    let mut read = Box::pin(node.read(()));
+    while read
+        .as_mut()
+        .poll(&mut task::Context::from_waker(task::Waker::noop()))
+        .is_pending()
+    {
+        std::thread::yield_now();
+    }
+    let node = node.clone().blocking();
+    node.read(()).unwrap();
+    node.propose(14).unwrap();
+    assert_says(
+        quorate::blocking::wait(node.closed()),
+        &["the timer \"next\" panicked"],
+    );
 }

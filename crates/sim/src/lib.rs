@@ -1,39 +1,38 @@
-//! A deterministic simulator that runs the production code of Quorate.
-//!
-//! **To test your own state machine, see [`Simulation`].** Everything else here tests Quorate itself.
-//!
-//! A run is a cluster of one to five nodes with its clients and faults, in one thread and in virtual time. One
-//! seed decides all of it. The consensus core, the driver around it, the log, the snapshots, the apply side and
-//! the peer protocol's codec are those of production. The clocks, the network, the disks and the clients are
-//! simulated.
-//!
-//! ```text
-//! run ─ world ─┬─ schedule            what happens next
-//!              ├─ server × n          Driver, Storage over a MemDisk, Applier over Sessions of Registers
-//!              ├─ network, faults     what goes wrong
-//!              ├─ clients ─ history   what was asked and answered ─ linearizable
-//!              ├─ safety ─ mirror     what must be true, after every step
-//!              ├─ liveness            whether each member serves, under the true conditions
-//!              ├─ keyspace            the real keyspace on segments beside the registers, and its model
-//!              └─ executions          what was carried out, and what local reads may find
-//! ```
-//!
-//! - One seed is one run: two runs of a seed have the same [`Report::hash`], over every event.
-//! - Each swarm leaves out about half of the faults ([`profile`]), so that rare combinations occur.
-//! - Each fault of a run can be left out by itself ([`Edits`]), to find those that matter for a failure.
-//! - Rare branches are counted ([`Marks`]): many runs together must reach every one.
-//! - After the faults everything heals. The cluster must then come to rest, with a leader, every request answered
-//!   and all nodes equal. If so many disks are lost that the remaining nodes can elect no leader, it must halt
-//!   instead.
-//! - In two [`Scenario`]s nothing dies for good, but time, bandwidth or space are short. There the members must keep
-//!   the promises of [`ServiceRule`].
-//! - In [`Scenario::Healing`] the processes manage their members, and a careless person edits their lists.
-//!
-//! [`model`] needs no seed: it explores every state of a small cluster.
-//!
-//! Reading order: [`run()`], [`profile`], `world`, `safety`, [`linearizable`].
-//!
-//! Left out: damage to the synced part of the log, and the server's services around the keyspace.
+//! Tests your state machine under crashes, partitions and upgrades, with the production code of Quorate. Begin with
+//! [`Simulation`].
+
+// The hidden items test Quorate itself.
+//
+// A run is a cluster of one to five nodes with its clients and faults, in one thread and in virtual time. One
+// seed decides all of it. The consensus core, the driver around it, the log, the snapshots, the apply side and
+// the peer protocol's codec are those of production. The clocks, the network, the disks and the clients are
+// simulated.
+//
+// run ─ world ─┬─ schedule            what happens next
+//              ├─ server × n          Driver, Storage over a MemDisk, Applier over Sessions of Registers
+//              ├─ network, faults     what goes wrong
+//              ├─ clients ─ history   what was asked and answered ─ linearizable
+//              ├─ safety ─ mirror     what must be true, after every step
+//              ├─ liveness            whether each member serves, under the true conditions
+//              ├─ keyspace            the real keyspace on segments beside the registers, and its model
+//              └─ executions          what was carried out, and what local reads may find
+//
+// - One seed is one run: two runs of a seed have the same `Report::hash`, over every event.
+// - Each swarm leaves out about half of the faults (`profile`), so that rare combinations occur.
+// - Each fault of a run can be left out by itself (`Edits`), to find those that matter for a failure.
+// - Rare branches are counted (`Marks`): many runs together must reach every one.
+// - After the faults everything heals. The cluster must then come to rest, with a leader, every request answered
+//   and all nodes equal. If so many disks are lost that the remaining nodes can elect no leader, it must halt
+//   instead.
+// - In two `Scenario`s nothing dies for good, but time, bandwidth or space are short. There the members must keep
+//   the promises of `ServiceRule`.
+// - In `Scenario::Healing` the processes manage their members, and a careless person edits their lists.
+//
+// `model` needs no seed: it explores every state of a small cluster.
+//
+// Reading order: `run()`, `profile`, `world`, `safety`, `linearizable`.
+//
+// Left out: damage to the synced part of the log, and the server's services around the keyspace.
 
 #![forbid(unsafe_code)]
 
@@ -46,17 +45,21 @@ mod draw;
 mod executions;
 mod expected_log;
 mod fault;
+#[doc(hidden)]
 pub mod history;
 mod incident;
 mod invariant;
 mod keyspace;
+#[doc(hidden)]
 pub mod linearizable;
 mod liveness;
 mod marks;
+#[doc(hidden)]
 pub mod model;
 mod name;
 mod network;
 mod ports;
+#[doc(hidden)]
 pub mod profile;
 mod registers;
 mod replicated;
@@ -74,19 +77,22 @@ mod trace;
 mod uplink;
 mod world;
 
-pub use clients::Counts;
-pub use digest::Digest;
-pub use fault::Fault;
-pub use incident::{Edits, Incident, Kept, NoIncident};
-pub use invariant::Invariant;
-pub use liveness::ServiceRule;
-pub use marks::{Mark, Marks, NeverReached};
-pub use name::UnknownName;
-pub use profile::{Kind, Load, Losses, Options, Profile, SessionProfile, Size};
-pub use rng::Chance;
-pub use run::{Failure, Report, run, spec_trace};
-pub use scenario::Scenario;
-pub use schedule::Time;
-pub use shrink::{Smallest, shrink};
-pub use soak::{Verdict, soak, soak_with};
 pub use testkit::{Counterexample, InvariantResult, Random, Simulation, Summary};
+#[doc(hidden)]
+pub use {
+    clients::Counts,
+    digest::Digest,
+    fault::Fault,
+    incident::{Edits, Incident, Kept, NoIncident},
+    invariant::Invariant,
+    liveness::ServiceRule,
+    marks::{Mark, Marks, NeverReached},
+    name::UnknownName,
+    profile::{Kind, Load, Losses, Options, Profile, SessionProfile, Size},
+    rng::Chance,
+    run::{Failure, Report, run, spec_trace},
+    scenario::Scenario,
+    schedule::Time,
+    shrink::{Smallest, shrink},
+    soak::{Verdict, soak, soak_with},
+};

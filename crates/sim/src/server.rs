@@ -275,6 +275,7 @@ impl Server {
             directory: format!("the disk of {}", self.id),
             core: self.config(profile),
             is_managed: self.is_managed,
+            reconciles: false,
             learns_patience: self.learns_patience,
             snapshots: policy,
             allowance: Some(allowance),

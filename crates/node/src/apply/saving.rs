@@ -79,7 +79,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.close_view(View::None);
         let is_saved = self.is_saved()?;
         let mut next = (!is_saved)
-            .then(|| self.begin_snapshot_again())
+            .then(|| self.begin_snapshot_now())
             .flatten()
             .map(SaveStep::Begin);
         while let Some(step) = next.take() {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, MemberKind};
+use quorate_raft::{EntryId, MemberKind, NodeId};
 
 use super::{Applier, Respond};
 use crate::machine::{ApplyError, Machine};
-use crate::supervisor::{Notices, Tick, TooNew, is_own};
+use crate::supervisor::{Effect, Notices, Tick, TooNew, is_own};
 
 /// What has become of a committed command.
 pub(crate) enum Outcome<R> {
@@ -15,9 +15,7 @@ pub(crate) enum Outcome<R> {
     /// Every member has skipped it.
     Refused(TooNew),
     /// It was the supervisor's own.
-    Own {
-        is_upgrade: bool,
-    },
+    Own(Effect),
 }
 
 /// Gives a committed command to the supervisor or to the machine.
@@ -28,8 +26,7 @@ pub(crate) fn dispatch<M: Machine>(
 ) -> Result<Outcome<M::Response>, ApplyError> {
     if let Some(supervisor) = machine.supervisor() {
         if is_own(&command) {
-            let is_upgrade = supervisor.apply_own(id, &command)?;
-            return Ok(Outcome::Own { is_upgrade });
+            return supervisor.apply_own(id, &command).map(Outcome::Own);
         }
         if let Some(Err(refusal)) = M::inner_command(&command).map(|inner| supervisor.admit(inner)) {
             return Ok(Outcome::Refused(refusal));
@@ -47,11 +44,20 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Returns the entries that the supervisor wants proposed. Call it on every member, at each tick. Nobody waits for
     /// these entries: what is lost is returned again later.
     pub fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes> {
-        let mut members: Vec<_> = self.configuration.members().into_iter().collect();
-        members.retain(|member| self.configuration.kind(*member) == MemberKind::Full);
+        let members = self.members_with_state();
         match self.machine.supervisor() {
             Some(supervisor) if members.contains(&tick.node) => supervisor.tick(tick, &members),
             _ => Vec::new(),
         }
+    }
+
+    /// True while a snapshot waits for the other members to end their pauses.
+    pub fn awaits_turn(&mut self) -> bool {
+        self.machine.supervisor().is_some_and(|it| it.awaits_turn())
+    }
+
+    pub(super) fn members_with_state(&self) -> Vec<NodeId> {
+        let members = self.configuration.members().into_iter();
+        Vec::from_iter(members.filter(|member| self.configuration.kind(*member) == MemberKind::Full))
     }
 }

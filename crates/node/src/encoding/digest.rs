@@ -4,6 +4,8 @@
 //! So a digest has two parts. *Content* ignores the order of every sequence. *Order* respects it only where it is
 //! certain to belong to the value: in a `Vec` or `VecDeque` that the value owns. A doubt thus hides a difference of
 //! order, and never invents one.
+//!
+//! The same walk can also fill in the [`Fields`] of the value.
 
 use std::any::type_name;
 use std::collections::BTreeSet;
@@ -13,6 +15,8 @@ use serde::Serialize;
 use serde::ser::{self, Serializer};
 
 use super::Blank;
+use super::fields::{Field, Fields, Spot};
+use super::hash::{hash_bytes, mix};
 
 /// The hash of a value. Compare two of them with [`Self::agrees_with`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -40,49 +44,63 @@ impl Digest {
 /// Hashes a value. All values whose `Serialize` fails have the same digest.
 #[must_use]
 pub fn digest(value: &impl Serialize) -> Digest {
-    walk(value, None).0
+    Summary::whole(value).digest
 }
 
-/// As [`digest`], with the fields that a reader of the value may ignore.
-pub(super) fn digest_with_blank(value: &impl Serialize) -> (Digest, Blank) {
-    let (digest, walk) = walk(value, None);
-    (digest, walk.blank)
+/// All that a walk over a value has found.
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub(crate) digest: Digest,
+    /// A hash of what the digest ignores, because programs may differ in it: empty fields, and the types of numbers.
+    pub(super) form: u64,
+    /// The unknown fields that a reader of the value may ignore.
+    pub(super) blank: Blank,
+    /// True if a text such as "-0.00" was hashed without its sign. Release 0.2.0 hashes it with the sign.
+    pub(crate) has_negative_zero: bool,
+    /// A hash of the set of the names of all fields. It is zero, and `fields` is empty, after [`Self::whole`].
+    pub(crate) names: u64,
+    pub(crate) fields: Vec<Field>,
 }
 
-/// As [`digest`], with a hash of the set of all field names that occur in the value.
-pub(crate) fn digest_with_names(value: &impl Serialize) -> (Digest, u64) {
-    let (digest, names) = digest_without(value, Vec::new());
-    (digest, names.into_iter().fold(0, mix))
-}
-
-/// The digest of a value without the fields whose names have the hashes `left_out`, and the hashes of all names that occur.
-pub(super) fn digest_without(value: &impl Serialize, left_out: Vec<u64>) -> (Digest, BTreeSet<u64>) {
-    let seen = BTreeSet::new();
-    let (digest, walk) = walk(value, Some(Names { left_out, seen }));
-    (digest, walk.names.map(|names| names.seen).unwrap_or_default())
-}
-
-fn walk<T: Serialize>(value: &T, names: Option<Names>) -> (Digest, Walk) {
-    #[inline(never)]
-    fn in_new_frame<T: Serialize>(value: &T, walk: &mut Walk) -> Outcome {
-        Place::root::<T>(walk).hash(value)
+impl Summary {
+    pub(super) fn whole(value: &impl Serialize) -> Self {
+        let mut walk = Walk::new(u64::MAX);
+        let digest = walk.over(value, Spot::UNTRACKED);
+        walk.finish(digest)
     }
-    let marker = 0_u8;
-    let mut walk = Walk {
-        stack: address(std::hint::black_box(&marker)),
-        ordered: 0,
-        work: 0,
-        filled: 0,
-        blank: Blank::Empty,
-        names,
-    };
-    let digest = in_new_frame(value, &mut walk).map(|Hash { content, order }| Digest {
-        content,
-        order,
-        ordered: walk.ordered,
-        work: walk.work,
-    });
-    (digest.unwrap_or_default(), walk)
+
+    pub(crate) fn by_field(value: &impl Serialize) -> Self {
+        Self::of_parts(value, &[], u64::MAX)
+    }
+
+    /// As [`Self::by_field`], for a tuple whose `parts` have these names. The walk is given up once its work exceeds
+    /// `most_work`, and the result then tells only that.
+    pub(crate) fn of_parts(value: &impl Serialize, parts: &'static [&'static str], most_work: u64) -> Self {
+        let mut walk = Walk::new(most_work);
+        (walk.names, walk.parts) = (Some(BTreeSet::new()), parts);
+        let root = walk.fields.root();
+        let digest = walk.over(value, root);
+        walk.finish(digest)
+    }
+}
+
+impl Fields {
+    /// Adds one of a series of values, as an instance of the field `name`.
+    pub(crate) fn add_value(&mut self, name: &str, position: u64, value: &impl Serialize) {
+        let root = self.root();
+        let spot = self.enter(root, name_of(name).content, || name.to_owned());
+        let mut walk = Walk::new(u64::MAX);
+        std::mem::swap(&mut walk.fields, self);
+        walk.over(value, spot.at(position));
+        *self = walk.fields;
+    }
+
+    /// As [`Self::add_value`], for a value of which only a hash is known. Only hashes of the same `origin` are compared.
+    pub(crate) fn add_hash(&mut self, name: &'static str, origin: u64, position: u64, hash: u64) {
+        let root = self.root();
+        let spot = self.enter(root, mix(name_of(name).content, origin), || name.to_owned());
+        self.note(spot.at(position), NUMBER, hash);
+    }
 }
 
 struct Walk {
@@ -90,18 +108,84 @@ struct Walk {
     stack: usize,
     ordered: u64,
     work: u64,
+    most_work: u64,
     /// The number of numbers, texts and variants so far that are not empty.
     filled: u64,
+    form: u64,
     blank: Blank,
-    names: Option<Names>,
-}
-
-struct Names {
-    left_out: Vec<u64>,
-    seen: BTreeSet<u64>,
+    has_negative_zero: bool,
+    names: Option<BTreeSet<u64>>,
+    /// The names of the elements of the outermost tuple, until it is reached.
+    parts: &'static [&'static str],
+    fields: Fields,
 }
 
 impl Walk {
+    #[inline]
+    fn new(most_work: u64) -> Self {
+        Self {
+            stack: 0,
+            ordered: 0,
+            work: 0,
+            most_work,
+            filled: 0,
+            form: 0,
+            blank: Blank::Empty,
+            has_negative_zero: false,
+            names: None,
+            parts: &[],
+            fields: Fields::default(),
+        }
+    }
+
+    fn over<T: Serialize>(&mut self, value: &T, spot: Spot) -> Digest {
+        #[inline(never)]
+        fn in_new_frame<T: Serialize>(value: &T, walk: &mut Walk, spot: Spot) -> Outcome {
+            let owned = Some(type_name::<T>());
+            Place { walk, owned, spot }.hash(value)
+        }
+        let marker = 0_u8;
+        self.stack = address(std::hint::black_box(&marker));
+        let hashed = in_new_frame(value, self, spot);
+        if hashed.is_err() {
+            // What was reached before the failure depends on the order of hash maps.
+            (self.ordered, self.names, self.fields) = Default::default();
+        }
+        let Hash { content, order } = hashed.unwrap_or_default();
+        Digest {
+            content,
+            order,
+            ordered: self.ordered,
+            work: self.work,
+        }
+    }
+
+    #[inline]
+    fn finish(self, digest: Digest) -> Summary {
+        let (names, fields) = match self.names {
+            Some(names) => (names.into_iter().fold(0, mix), self.fields.finish()),
+            None => (0, Vec::new()),
+        };
+        Summary {
+            digest,
+            form: self.form,
+            blank: self.blank,
+            has_negative_zero: self.has_negative_zero,
+            names,
+            fields,
+        }
+    }
+
+    #[inline]
+    fn add_work(&mut self, work: u64) -> Result<(), Failed> {
+        self.work += work;
+        if self.work > self.most_work {
+            Err(Failed)
+        } else {
+            Ok(())
+        }
+    }
+
     /// True if `at` is on the stack of a `serialize` that is under way: the value there is a copy made for serde.
     #[inline(never)]
     fn is_temporary(&self, at: usize) -> bool {
@@ -153,34 +237,30 @@ struct Place<'a> {
     walk: &'a mut Walk,
     /// The name of the value's type. `None` if the value is, or is within, a copy made for serde.
     owned: Option<&'static str>,
+    spot: Spot,
 }
 
 impl<'a> Place<'a> {
-    fn root<T>(walk: &'a mut Walk) -> Self {
-        let owned = Some(type_name::<T>());
-        Self { walk, owned }
-    }
-
     fn hash<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
-        self.walk.work += 1;
+        self.walk.add_work(1)?;
         value.serialize(self)
     }
 
     /// Hashes a part of this value that serde shows where it is.
-    fn field<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome {
+    fn field<T: Serialize + ?Sized>(&mut self, value: &T, spot: Spot) -> Outcome {
         let is_owned = self.owned.is_some() && !self.walk.is_temporary(address(value));
-        self.part(value, is_owned)
+        self.part(value, is_owned, spot)
     }
 
     /// Hashes an element of this collection. Serde shows only a reference to it, which is always on the stack.
-    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome {
-        self.part(value, self.owned.is_some())
+    fn element<T: Serialize + ?Sized>(&mut self, value: &T, spot: Spot) -> Outcome {
+        self.part(value, self.owned.is_some(), spot)
     }
 
-    fn part<T: Serialize + ?Sized>(&mut self, value: &T, is_owned: bool) -> Outcome {
+    fn part<T: Serialize + ?Sized>(&mut self, value: &T, is_owned: bool, spot: Spot) -> Outcome {
         let owned = is_owned.then(type_name::<T>);
         let walk = &mut *self.walk;
-        Place { walk, owned }.hash(value)
+        Place { walk, owned, spot }.hash(value)
     }
 
     fn is_one_of(&self, types: &[&str]) -> bool {
@@ -188,9 +268,37 @@ impl<'a> Place<'a> {
         types.iter().any(|prefix| name.starts_with(prefix))
     }
 
+    /// The spot of the field or variant `name` within this value.
+    #[inline(always)]
+    fn named(&mut self, name: &str) -> Spot {
+        (self.walk.fields).enter(self.spot, name_of(name).content, || name.to_owned())
+    }
+
+    /// Notes that this value is the variant `name`, and moves on to its content.
+    #[inline(always)]
+    fn variant(mut self, name: &str) -> Self {
+        self.walk.fields.note(self.spot, VARIANT, name_of(name).content);
+        self.spot = self.named(name);
+        self
+    }
+
+    /// Ends at a value without parts.
     #[inline]
-    fn bytes(self, kind: u64, bytes: &[u8]) -> Outcome {
-        self.walk.work += bytes.len() as u64 / 32;
+    fn leaf(self, kind: u64, hash: Hash, is_empty: bool) -> Outcome {
+        self.walk.form = self.walk.form.wrapping_add(mix(kind, 0));
+        (self.walk.fields).note(self.spot, kind, if is_empty { 0 } else { hash.content });
+        Ok(hash)
+    }
+
+    #[inline]
+    fn number(self, kind: u64, value: u64) -> Outcome {
+        self.walk.filled += u64::from(value != 0);
+        self.leaf(NUMBER, Hash::of(kind, value), value == 0)
+    }
+
+    #[inline]
+    fn bytes(&mut self, kind: u64, bytes: &[u8]) -> Outcome {
+        self.walk.add_work(bytes.len() as u64 / 32)?;
         self.walk.filled += u64::from(!bytes.is_empty());
         Ok(Hash::of(kind, hash_bytes(bytes)))
     }
@@ -198,11 +306,14 @@ impl<'a> Place<'a> {
     #[inline]
     fn parts(self, head: Hash) -> Result<Parts<'a>, Failed> {
         Ok(Parts {
-            place: self,
             head,
             sum: Hash::default(),
             sequence: None,
             key: Hash::default(),
+            count: 0,
+            labels: std::mem::take(&mut self.walk.parts),
+            next: self.spot,
+            place: self,
         })
     }
 
@@ -228,29 +339,75 @@ struct Parts<'a> {
     /// The elements in their order, if that counts.
     sequence: Option<u64>,
     key: Hash,
+    /// The spot of the value that belongs to `key`.
+    next: Spot,
+    /// The number of parts so far that have no name.
+    count: u64,
+    /// The names of the positions, if this is the outermost tuple.
+    labels: &'static [&'static str],
 }
 
 impl Parts<'_> {
     fn positional<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        self.head = self.head.then(self.place.field(value)?);
+        self.count += 1;
+        let spot = match self.labels.split_off_first() {
+            Some(label) => self.place.named(label),
+            None => self.place.spot.at(self.count),
+        };
+        self.head = self.head.then(self.place.field(value, spot)?);
         Ok(())
     }
 
     /// Inlined, so that the name is hashed when the program is built.
     #[inline(always)]
     fn named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Failed> {
-        let name = hash_bytes(name.as_bytes());
+        let (spot, name) = (self.place.named(name), hash_bytes(name.as_bytes()));
+        self.place.walk.form = self.place.walk.form.wrapping_add(name);
         if let Some(names) = &mut self.place.walk.names {
-            names.seen.insert(name);
-            if names.left_out.contains(&name) {
-                return Ok(());
-            }
+            names.insert(name);
         }
         // An empty field counts as a missing one, because another program may have `skip_serializing_if` there.
-        let value = self.place.field(value)?;
+        let value = self.place.field(value, spot)?;
         if !EMPTY.contains(&value.content) {
             self.sum = self.sum.plus(Hash::of(TEXT, name).then(value));
         }
+        Ok(())
+    }
+
+    /// Counts an element of a collection in the collection's own field, and returns the spot that all elements share.
+    #[inline]
+    fn next_element(&mut self, kind: u64, key: u64) -> Spot {
+        let Place { walk, spot, .. } = &mut self.place;
+        self.count += 1;
+        walk.fields.note(*spot, kind, key);
+        (walk.fields).enter(
+            *spot,
+            kind + u64::from(self.sequence.is_some()) * ORDER,
+            String::new,
+        )
+    }
+
+    fn in_list<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
+        let spot = self.next_element(LIST, 1);
+        let spot = if self.sequence.is_some() {
+            spot.at(self.count)
+        } else {
+            spot
+        };
+        let element = self.place.element(value, spot)?;
+        self.sum = self.sum.plus(element);
+        self.sequence = self.sequence.map(|before| mix(before, element.order));
+        Ok(())
+    }
+
+    fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
+        self.key = self.place.element(key, Spot::UNTRACKED)?;
+        let Place { walk, spot, .. } = &mut self.place;
+        // Serde shows a struct with a flattened field as a map. The keys of real maps are never of this type.
+        self.next = match type_name::<T>() == "str" {
+            true => walk.fields.enter(*spot, self.key.content, || super::text_of(key)),
+            false => self.next_element(MAP, self.key.content).at(self.key.content),
+        };
         Ok(())
     }
 
@@ -277,6 +434,7 @@ macro_rules! widen {
     ($to:ident: $($method:ident $type:ty),*) => {$(
         #[inline]
         fn $method(self, value: $type) -> Outcome {
+            self.walk.form = self.walk.form.wrapping_add(name_of(stringify!($type)).content);
             self.$to(value.into())
         }
     )*};
@@ -303,52 +461,57 @@ impl<'a> Serializer for Place<'a> {
 
     #[inline]
     fn serialize_u64(self, value: u64) -> Outcome {
-        self.walk.filled += u64::from(value != 0);
-        Ok(Hash::of(NUMBER, value))
+        self.number(NUMBER, value)
     }
 
     #[inline]
     fn serialize_i64(self, value: i64) -> Outcome {
-        self.walk.filled += u64::from(value != 0);
-        Ok(Hash::of(
-            if value < 0 { NEGATIVE } else { NUMBER },
-            value.unsigned_abs(),
-        ))
+        self.walk.form = self.walk.form.wrapping_add(name_of("i64").content);
+        self.number(if value < 0 { NEGATIVE } else { NUMBER }, value.unsigned_abs())
     }
 
-    fn serialize_u128(self, value: u128) -> Outcome {
-        self.bytes(NUMBER, &value.to_le_bytes())
+    fn serialize_u128(mut self, value: u128) -> Outcome {
+        let hash = self.bytes(NUMBER, &value.to_le_bytes())?;
+        self.leaf(WIDE, hash, value == 0)
     }
 
-    fn serialize_i128(self, value: i128) -> Outcome {
-        self.bytes(NEGATIVE, &value.to_le_bytes())
+    fn serialize_i128(mut self, value: i128) -> Outcome {
+        let hash = self.bytes(NEGATIVE, &value.to_le_bytes())?;
+        self.leaf(WIDE, hash, value == 0)
     }
 
     fn serialize_f64(self, value: f64) -> Outcome {
         self.walk.filled += u64::from(value != 0.0);
         // Processors differ in the bits of a NaN.
-        Ok(Hash::of(
-            FLOAT,
-            if value.is_nan() { u64::MAX } else { value.to_bits() },
-        ))
+        let bits = if value.is_nan() { u64::MAX } else { value.to_bits() };
+        self.leaf(FLOAT, Hash::of(FLOAT, bits), bits == 0)
     }
 
     #[inline]
-    fn serialize_str(self, value: &str) -> Outcome {
-        self.bytes(TEXT, value.as_bytes())
+    fn serialize_str(mut self, value: &str) -> Outcome {
+        // Decimal types write themselves as text, and read a negative zero as zero.
+        let zero = Some(value.strip_prefix('-').unwrap_or(value)).filter(|it| is_decimal_zero(it));
+        self.walk.has_negative_zero |= zero.is_some_and(|it| it.len() < value.len());
+        let hash = self.bytes(TEXT, zero.unwrap_or(value).as_bytes())?;
+        self.leaf(TEXT, hash, value.is_empty() || zero.is_some())
     }
 
-    fn serialize_bytes(self, value: &[u8]) -> Outcome {
-        self.bytes(TEXT, value)
+    fn serialize_bytes(mut self, value: &[u8]) -> Outcome {
+        let hash = self.bytes(TEXT, value)?;
+        self.leaf(BYTES, hash, value.is_empty())
     }
 
     fn serialize_none(self) -> Outcome {
-        self.serialize_unit()
+        self.leaf(SOME, Hash::of(NOTHING, 0), true)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(mut self, value: &T) -> Outcome {
-        let before = self.walk.filled;
-        let inner = self.field(value)?;
+        let (before, spot) = (
+            self.walk.filled,
+            self.walk.fields.enter(self.spot, SOME, String::new),
+        );
+        self.walk.fields.note(self.spot, SOME, 1);
+        let inner = self.field(value, spot)?;
         if self.walk.filled == before {
             self.walk.blank = Blank::OnlyNone;
         }
@@ -365,21 +528,22 @@ impl<'a> Serializer for Place<'a> {
 
     fn serialize_unit_variant(self, _name: &'static str, _index: u32, variant: &'static str) -> Outcome {
         self.walk.filled += 1;
-        Ok(name_of(variant))
+        self.leaf(VARIANT, name_of(variant), false)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(mut self, _name: &'static str, value: &T) -> Outcome {
-        self.field(value)
+        self.field(value, self.spot)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        mut self,
+        self,
         _name: &'static str,
         _index: u32,
         variant: &'static str,
         value: &T,
     ) -> Outcome {
-        Ok(name_of(variant).then(self.field(value)?))
+        let mut place = self.variant(variant);
+        Ok(name_of(variant).then(place.field(value, place.spot)?))
     }
 
     fn serialize_seq(self, _length: Option<usize>) -> Result<Parts<'a>, Failed> {
@@ -406,7 +570,7 @@ impl<'a> Serializer for Place<'a> {
         variant: &'static str,
         _length: usize,
     ) -> Result<Parts<'a>, Failed> {
-        self.parts(name_of(variant))
+        self.variant(variant).parts(name_of(variant))
     }
 
     #[inline]
@@ -422,18 +586,24 @@ impl<'a> Serializer for Place<'a> {
         variant: &'static str,
         _length: usize,
     ) -> Result<Parts<'a>, Failed> {
-        self.parts(name_of(variant))
+        self.variant(variant).parts(name_of(variant))
     }
 }
 
 /// Implements one of serde's traits for parts, with the given methods beside `end`.
 macro_rules! parts {
-    ($trait:ident: $(fn $method:ident($self:ident, $($name:ident: $type:ty,)? & $value:ident) $body:block)*) => {
+    ($trait:ident: $(fn $method:ident($self:ident, $($name:ident: $type:ty,)? & $value:ident) $body:block)* $(; $skip:ident)?) => {
         impl ser::$trait for Parts<'_> {
             type Ok = Hash;
             type Error = Failed;
 
             $(#[inline] fn $method<T: Serialize + ?Sized>(&mut $self, $($name: $type,)? $value: &T) -> Result<(), Failed> $body)*
+
+            // The program knows the field, so another member's content there is a difference.
+            $(#[inline] fn $skip(&mut self, name: &'static str) -> Result<(), Failed> {
+                self.place.named(name);
+                Ok(())
+            })?
 
             #[inline]
             fn end(self) -> Outcome {
@@ -446,46 +616,30 @@ macro_rules! parts {
 parts!(SerializeTuple: fn serialize_element(self, &value) { self.positional(value) });
 parts!(SerializeTupleStruct: fn serialize_field(self, &value) { self.positional(value) });
 parts!(SerializeTupleVariant: fn serialize_field(self, &value) { self.positional(value) });
-parts!(SerializeStruct: fn serialize_field(self, name: &'static str, &value) { self.named(name, value) });
-parts!(SerializeStructVariant: fn serialize_field(self, name: &'static str, &value) { self.named(name, value) });
-parts!(SerializeSeq: fn serialize_element(self, &value) {
-    let element = self.place.element(value)?;
-    self.sum = self.sum.plus(element);
-    self.sequence = self.sequence.map(|before| mix(before, element.order));
-    Ok(())
-});
+parts!(SerializeStruct: fn serialize_field(self, name: &'static str, &value) { self.named(name, value) }; skip_field);
+parts!(SerializeStructVariant: fn serialize_field(self, name: &'static str, &value) { self.named(name, value) }; skip_field);
+parts!(SerializeSeq: fn serialize_element(self, &value) { self.in_list(value) });
 parts!(SerializeMap:
-    fn serialize_key(self, &key) {
-        self.key = self.place.element(key)?;
-        Ok(())
-    }
+    fn serialize_key(self, &key) { self.key(key) }
     fn serialize_value(self, &value) {
-        self.sum = self.sum.plus(self.key.then(self.place.element(value)?));
+        self.sum = self.sum.plus(self.key.then(self.place.element(value, self.next)?));
         Ok(())
     }
 );
 
+/// True for "0", "0.0", "0.00" and so on.
+#[inline]
+fn is_decimal_zero(text: &str) -> bool {
+    match text.as_bytes() {
+        [b'0'] => true,
+        [b'0', b'.', digits @ ..] => !digits.is_empty() && digits.iter().all(|digit| *digit == b'0'),
+        _ => false,
+    }
+}
+
 #[inline]
 fn name_of(name: &str) -> Hash {
     Hash::of(TEXT, hash_bytes(name.as_bytes()))
-}
-
-/// A hash of bytes. Like [`mix`] it is part of the log's format, and no defense against an attacker.
-#[inline]
-pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let last = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    let words = words.iter().map(|word| u64::from_le_bytes(*word));
-    mix(words.fold(bytes.len() as u64, mix), last)
-}
-
-/// A hash of two numbers, with the constants of SplitMix64.
-#[inline]
-pub(crate) const fn mix(first: u64, second: u64) -> u64 {
-    let mut bits = first.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ second;
-    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ bits >> 31
 }
 
 /// The contents of `None`, zero, and a text, a list and a map without elements.
@@ -510,3 +664,9 @@ const SOME: u64 = 5;
 const LIST: u64 = 6;
 const MAP: u64 = 7;
 const TUPLE: u64 = 8;
+// Only fields tell these apart from the kinds above.
+const VARIANT: u64 = 9;
+const BYTES: u64 = 10;
+const WIDE: u64 = 11;
+/// Added to the kind of a collection whose order counts.
+const ORDER: u64 = 16;

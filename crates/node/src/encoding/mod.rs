@@ -2,7 +2,8 @@
 //!
 //! - What [`encode`] returns was read back, and is the value that was written.
 //! - [`decode_whole`] drops nothing that matters: neither a field with content, nor bytes after the value.
-//! - [`digest()`] tells whether two values are equal, whatever the order of their hash maps and sets.
+//! - [`digest()`] tells whether two values are equal, whatever the order of their hash maps and sets. It also
+//!   hashes each field by itself (`fields`), for values of different programs.
 //! - A [`Shape`] holds the fields and variants that a type knows, so that a member can judge a command by the type of
 //!   another program.
 //!
@@ -12,7 +13,8 @@
 
 mod digest;
 mod dummy;
-mod extension;
+pub(crate) mod fields;
+mod hash;
 mod shape;
 mod trace;
 mod whole;
@@ -20,14 +22,18 @@ mod whole;
 #[cfg(test)]
 mod tests;
 
+use std::any::type_name;
+use std::mem::discriminant;
+
 use rmp_serde::config::BytesMode;
 use rmp_serde::decode::Error;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+use serde_path_to_error::Segment;
 
+pub(crate) use digest::Summary;
 pub use digest::{Digest, digest};
-pub(crate) use digest::{digest_with_names, hash_bytes, mix};
-pub(crate) use extension::Extension;
+pub(crate) use hash::{hash_bytes, hash_unordered, mix};
 pub use shape::Shape;
 pub(crate) use whole::{Blank, decode_except, parse};
 pub use whole::{decode_untrusted, decode_whole};
@@ -46,13 +52,18 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Enc
 pub(crate) fn encode_with_blank<T: Serialize + DeserializeOwned>(
     value: &T,
 ) -> Result<(Vec<u8>, Blank), EncodeError> {
-    let (written, blank) = digest::digest_with_blank(value);
+    let written = Summary::whole(value);
     let attempt = |lists| {
         let bytes = write(value, lists)?;
-        read_back::<T>(&bytes, &written).map(|()| bytes)
+        let read = decode_again::<T>(&bytes)?;
+        // Two variants of an untagged enum can look alike to serde.
+        match discriminant(&read) == discriminant(value) && is_same(&Summary::whole(&read), &written) {
+            true => Ok(bytes),
+            false => Err(another_value(&read, &Summary::by_field(value))),
+        }
     };
     let encoded = attempt(ByteLists::Binary).or_else(|_| attempt(ByteLists::Numbers));
-    Ok((encoded.map_err(EncodeError)?, blank))
+    Ok((encoded.map_err(EncodeError)?, written.blank))
 }
 
 /// A command or another encoded value as text that resembles JSON. Bytes after the value are left out.
@@ -77,7 +88,7 @@ pub(crate) enum ByteLists {
     Numbers,
 }
 
-pub(crate) fn write(value: &impl Serialize, lists: ByteLists) -> Result<Vec<u8>, String> {
+pub(crate) fn write(value: &(impl Serialize + ?Sized), lists: ByteLists) -> Result<Vec<u8>, String> {
     let mode = match lists {
         ByteLists::Binary => BytesMode::ForceIterables,
         ByteLists::Numbers => BytesMode::Normal,
@@ -103,25 +114,61 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     }
 }
 
-/// Checks that `bytes` decode to the value whose digest is `written`.
+/// Checks that `bytes` decode to the value that was `written`.
 pub(crate) fn read_back<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
-    written: &Digest,
+    written: &Summary,
 ) -> Result<(), String> {
-    let name = std::any::type_name::<T>();
-    let read: T = decode(bytes).map_err(|error| {
-        format!(
-            "a `{name}` cannot be read back ({error}). The usual cause is `#[serde(tag)]`, `untagged` or `flatten` \
-             around a type such as an address: remove that attribute"
-        )
-    })?;
-    match digest(&read).agrees_with(written) {
+    let read = decode_again::<T>(bytes)?;
+    match is_same(&Summary::whole(&read), written) {
         true => Ok(()),
-        false => Err(format!(
-            "a `{name}` is read back as another value. The usual cause is `Some(None)` or `Some(())`, which arrive as \
-             `None`: use an enum there"
-        )),
+        false => Err(another_value(&read, written)),
     }
+}
+
+fn is_same(read: &Summary, written: &Summary) -> bool {
+    read.digest.agrees_with(&written.digest) && read.form == written.form
+}
+
+fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode(bytes).map_err(|error| {
+        // Tracking the path is slow, so it is done only now.
+        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+        let failure = serde_path_to_error::deserialize::<_, T>(&mut deserializer).err();
+        let names = failure.iter().flat_map(|it| it.path()).filter_map(|step| match step {
+            Segment::Map { key: name } | Segment::Enum { variant: name } => Some(name.as_str()),
+            Segment::Seq { .. } | Segment::Unknown => None,
+        });
+        format!(
+            "a `{}` cannot be read back{} ({error}). The usual cause is `#[serde(tag)]`, `untagged` or `flatten` around \
+             a type such as an address: remove that attribute",
+            type_name::<T>(),
+            in_field(&Vec::from_iter(names).join("."))
+        )
+    })
+}
+
+fn another_value<T: Serialize>(read: &T, written: &Summary) -> String {
+    let read = Summary::by_field(read);
+    format!(
+        "a `{}` is read back as another value{}. `Some(None)`, `Some(())` and `Some(Null)` arrive as `None`, and an \
+         untagged enum as its first variant that fits: use an enum with tags there",
+        type_name::<T>(),
+        in_field(fields::changed(&written.fields, &read.fields).unwrap_or_default())
+    )
+}
+
+/// The words that name a field in a sentence. The value itself has no name, and gets none.
+pub(crate) fn in_field(name: &str) -> String {
+    match name {
+        "" => String::new(),
+        name => format!(" in `{name}`"),
+    }
+}
+
+/// The text that a value of the type `str` has.
+fn text_of(value: &(impl Serialize + ?Sized)) -> String {
+    (write(value, ByteLists::Numbers).and_then(|bytes| decode(&bytes))).unwrap_or_default()
 }
 
 /// Most commands fit into this, with their stamp.

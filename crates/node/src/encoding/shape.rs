@@ -44,10 +44,6 @@ impl Shape {
         !self.0.contains(&Part::Unknown)
     }
 
-    pub(super) fn part(&self, position: usize) -> Option<&Part> {
-        self.0.get(position)
-    }
-
     pub(crate) fn encode(&self) -> Vec<u8> {
         super::write(self, ByteLists::Numbers).expect("a shape has only names and numbers")
     }

@@ -250,17 +250,50 @@ fn some_zero_is_not_an_empty_field() {
 }
 
 #[test]
-fn a_type_that_has_gained_a_field_is_hashed_as_the_earlier_one() {
-    fn as_old<T: Serialize + DeserializeOwned>(guests: Vec<T>) -> Option<Digest> {
-        Extension::between(&Shape::of::<Vec<OldGuest>>(), &Shape::of::<Vec<T>>())?.digest(&guests)
+fn two_types_are_compared_in_the_fields_that_both_have() {
+    fn beside_old(guest: impl Serialize) -> String {
+        let old = Summary::by_field(&vec![OldGuest { name: "ann".into() }]).fields;
+        let new = Summary::by_field(&vec![guest]).fields;
+        let found = [
+            fields::differing(&new, &old),
+            fields::unmatched(&new, &old),
+            fields::lost(&old, &new),
+        ];
+        found.map(|name| name.unwrap_or("-")).join(" ")
     }
-    let name = || "ann".to_owned();
-    let old = digest(&vec![OldGuest { name: name() }]);
-    assert!(as_old(vec![new_guest("ann", 7)]).unwrap().agrees_with(&old));
-    assert!(!as_old(vec![new_guest("bob", 7)]).unwrap().agrees_with(&old));
-    assert_eq!(as_old(vec![Renamed { called: name() }]), None);
-    assert_eq!(as_old(vec![name()]), None);
-    assert!(Extension::between(&Shape::of::<NewGuest>(), &Shape::of::<OldGuest>()).is_none());
+    assert_eq!(beside_old(new_guest("ann", 0)), "- - -");
+    assert_eq!(beside_old(new_guest("ann", 7)), "- age -");
+    assert_eq!(beside_old(new_guest("bob", 0)), "name - -");
+    assert_eq!(beside_old(Renamed { called: "ann".into() }), "- called -");
+    assert_eq!(beside_old(()), "- - name");
+}
+
+#[test]
+fn a_value_that_would_arrive_as_another_is_refused_with_its_field() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Loose {
+        Get { key: u8 },
+        Set { key: u8, value: u8 },
+        Text(String),
+        Blob(std::ffi::CString),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Call<T> {
+        what: T,
+    }
+    fn refusal(what: impl Serialize + DeserializeOwned) -> String {
+        encode(&Call { what }).unwrap_err().0
+    }
+    assert!(refusal(Loose::Set { key: 1, value: 0 }).contains("in `what.value`"));
+    assert!(refusal(Loose::Blob(c"a".into())).contains("in `what`"));
+    assert!(refusal(Some(())).contains("in `what`"));
+    let address = IpAddr::from([10, 0, 0, 1]);
+    assert!(refusal(Tagged::Ban { address }).contains("in `what`"));
+    assert!(
+        agree(&"-0.00", &"0.00"),
+        "decimal types read the one as the other"
+    );
 }
 
 #[test]

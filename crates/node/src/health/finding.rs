@@ -131,8 +131,8 @@ causes! {
     NoMajority = "no_majority", "Repair the members that are named. Writes then go on by themselves.";
     /// Entries wait too long for a majority.
     Uncommitted = "uncommitted", "Check the disks of the members and the bandwidth between them.";
-    /// A library's state machine cannot be saved, or the members' states differ.
-    StateMachine = "state_machine", "Correct the state machine, and restart the members one after the other.";
+    /// A library's state machine cannot be saved, or the members differ or are not compared.
+    StateMachine = "state_machine", "If the state machine is at fault, correct it, and restart the members one after the other.";
     /// Committed entries do not reach the continuous backup.
     BackupBehind = "backup_behind", "Writes go on, and the member keeps trying. Other settings for the backup need a restart.";
     /// The member's list of members is not that of the cluster.
@@ -147,6 +147,8 @@ causes! {
     BackupGap = "backup_gap", "`quorate backup verify` shows what can be restored. Find out what has deleted objects, or why the backup was out of reach for so long.";
     /// Two clusters write their histories to one continuous backup.
     BackupShared = "backup_shared", "Both are kept, and a restore asks which is meant. Stop the cluster that does not belong there or give it another folder, and delete the folder of its lineage.";
+    /// A library's member hashes, encodes or fetches a large state.
+    Paused = "paused", "It goes on by itself, and another member serves meanwhile. Do not restart it.";
 }
 
 impl Finding {

@@ -12,7 +12,7 @@ use super::own::Timers;
 use super::report::{BackupReport, Hearing, Report};
 use super::verdict::{MemberHealth, State, Verdict};
 use crate::roster::shares_address;
-use crate::supervisor::Program;
+use crate::supervisor::{Pause, Program};
 
 /// The health of a cluster, followed by one member from its start on.
 #[derive(Debug)]
@@ -44,6 +44,8 @@ pub struct Sample<'a> {
     pub disk_error: Option<&'a str>,
     /// The time for which the state machine has had work and finished none.
     pub apply_wait: Duration,
+    /// The work that explains this wait.
+    pub pause: Option<Pause>,
     /// The time since the main loop last took its inputs.
     pub loop_wait: Duration,
     /// The number of proposals that have ended with an unknown outcome since the last one that succeeded.
@@ -70,6 +72,7 @@ impl<'a> Sample<'a> {
             is_disk_full: false,
             disk_error: None,
             apply_wait: Duration::ZERO,
+            pause: None,
             loop_wait: Duration::ZERO,
             lost_proposals: 0,
             findings: &[],

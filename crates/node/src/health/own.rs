@@ -116,7 +116,7 @@ impl Waits {
         let stores = disk
             .as_ref()
             .is_none_or(|(_, effect, _)| *effect == Effect::Warning);
-        let stuck = self.of_threads(patience);
+        let stuck = self.of_threads(sample, patience);
         let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, patience));
         let leader = self.leaderless.filter(|wait| *wait >= patience).map(|wait| {
             let detail = format!("has known no leader for {}", Span(wait));
@@ -163,12 +163,16 @@ impl Waits {
         }
     }
 
-    fn of_threads(&self, patience: Duration) -> Option<Trouble> {
+    fn of_threads(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
         if self.main_loop >= patience {
             let detail = format!("has a main loop that has been stuck for {}", Span(self.main_loop));
             return Some((Cause::LoopStuck, Effect::NotStoring, detail));
         }
         (self.apply_thread >= patience).then(|| {
+            if let Some(pause) = sample.pause.filter(|_| self.apply_thread < LONGEST_PAUSE) {
+                let detail = format!("{}, for {} so far", pause.describe(), Span(self.apply_thread));
+                return (Cause::Paused, Effect::NotServing, detail);
+            }
             let detail = format!(
                 "has a state machine that has been stuck for {}",
                 Span(self.apply_thread)
@@ -217,3 +221,5 @@ type Trouble = (Cause, Effect, String);
 
 /// A sound disk stays far below this, also under load.
 const SLOW_SYNC: Duration = Duration::from_millis(250);
+/// A pause that lasts longer counts as stuck.
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);

@@ -97,7 +97,11 @@ impl<M: Repeatable> Sessions<M> {
             Admission::New => {
                 let response = self.machine.apply(id, command)?;
                 // A response that cannot be encoded is not kept; the request still counts as applied.
-                self.table.keep(session, seq, M::encode_response(&response).ok());
+                let encoded = M::encode_response(&response).ok();
+                if let Some((supervisor, encoded)) = self.machine.supervisor().zip(encoded.as_ref()) {
+                    supervisor.note_response(encoded);
+                }
+                self.table.keep(session, seq, encoded);
                 Ok(Reply::Applied(response))
             }
             Admission::Repeated(kept) => Ok(repeated::<M>(kept)),

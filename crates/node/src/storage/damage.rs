@@ -38,7 +38,7 @@ impl ApplyFailure {
         match self {
             Self::Storage(error) => error.damage(),
             Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
-            Self::Apply(_) | Self::Panicked(_) => None,
+            Self::Apply(_) | Self::Refused(_) | Self::Panicked(_) | Self::PanickedIn { .. } => None,
         }
     }
 }

@@ -179,19 +179,19 @@ const KINDS: [Kind; 4] = [
         name: "a state machine with sessions",
         has_sessions: true,
         is_large: false,
-        start: "`Config::start_with_sessions`",
+        start: "`Setup::with_sessions`",
     },
     Kind {
         name: "a large state machine",
         has_sessions: false,
         is_large: true,
-        start: "`Config::start_large`",
+        start: "a `LargeStateMachine`",
     },
     Kind {
         name: "a large state machine with sessions",
         has_sessions: true,
         is_large: true,
-        start: "`Replica::start` and `Sessions::new(Large::default(), limits)`",
+        start: "a `LargeStateMachine` and `Setup::with_sessions`",
     },
 ];
 const TITLE: &str = "quorate kind of machine";

@@ -16,6 +16,10 @@ pub(super) struct ChangeLog {
     pub(super) forgotten: u64,
     pub(super) kept: VecDeque<Change>,
     bytes: usize,
+    /// The number and the weight of the kept changes of each entry. Those of a snapshot count one by one.
+    entries: VecDeque<(usize, usize)>,
+    /// The entry that has published the last change.
+    last_entry: Option<Index>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -35,6 +39,8 @@ impl ChangeLog {
         Self {
             forgotten,
             bytes: kept.iter().map(Change::weight).sum(),
+            entries: kept.iter().map(|change| (1, change.weight())).collect(),
+            last_entry: None,
             kept: kept.into(),
         }
     }
@@ -43,18 +49,29 @@ impl ChangeLog {
         self.kept.back().map_or(self.forgotten, |change| change.number)
     }
 
-    /// Adds a change of the entry `index`, and forgets the oldest ones that exceed `max_bytes`.
+    /// Adds a change of the entry `index`. The changes of an entry stay until later ones weigh `max_bytes`, so that a
+    /// subscriber that is up to date gets them however many they are.
     pub(super) fn push(&mut self, value: Bytes, index: Index, max_bytes: usize) {
         let number = self.last().max(index.0 - index.0 % RESTORE_GAP).saturating_add(1);
         let change = Change { number, value };
         self.bytes += change.weight();
-        while self.bytes > max_bytes
-            && let Some(oldest) = self.kept.pop_front()
-        {
-            self.bytes -= oldest.weight();
-            self.forgotten = oldest.number;
+        let is_same_entry = self.last_entry.replace(index) == Some(index);
+        match self.entries.back_mut().filter(|_| is_same_entry) {
+            Some((count, bytes)) => (*count, *bytes) = (*count + 1, *bytes + change.weight()),
+            None => self.entries.push_back((1, change.weight())),
         }
         self.kept.push_back(change);
+        while let Some((count, bytes)) = self
+            .entries
+            .pop_front_if(|(_, bytes)| self.bytes - *bytes >= max_bytes.max(1))
+        {
+            self.bytes -= bytes;
+            self.forgotten = self
+                .kept
+                .drain(..count)
+                .next_back()
+                .map_or(self.forgotten, |last| last.number);
+        }
     }
 
     /// The change that follows the one numbered `number`, with its own number, if there is one yet.

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! - Without a majority the verdict waits for all members, and is then the first of the most frequent digests. So
-//!   one member is always left, from which a backup can be made.
-//! - Digests of different layouts are not compared. An upgrade is followed by a check.
+//!   one member is always left.
+//! - A check spares one member, in turn. That one hashes only a small state, so it goes on serving beside a large one.
+//!   Nobody is spared if the members differ, or if there are fewer than three.
 //! - Checks come only after the state has changed, and the larger it is, the less often.
 //! - The verdict is in the log and the member's digest in its snapshot, so a restart does not hide a difference.
 
@@ -16,41 +17,13 @@ use std::time::Duration;
 
 use quorate_raft::{Index, NodeId};
 
+use super::doubts::Doubts;
 use super::entries::{Check, Found, Own};
-use super::{Tick, list};
-use crate::encoding::Digest;
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(super) struct StateDigest {
-    /// A hash of the names and types in the state.
-    #[prost(fixed64, tag = "1")]
-    pub(super) layout: u64,
-    #[prost(message, required, tag = "2")]
-    pub(super) digest: Digest,
-    /// True if the member runs a later version than the one in effect, and the digest may cover its new fields.
-    #[prost(bool, tag = "3")]
-    pub(super) awaits_migration: bool,
-}
-
-impl StateDigest {
-    fn equals(&self, other: &Self) -> bool {
-        self.layout == other.layout && self.digest.agrees_with(&other.digest)
-    }
-
-    /// True if the two cannot be compared, although no upgrade explains that.
-    fn is_apart_from(&self, other: &Self) -> bool {
-        self.layout != other.layout && !self.awaits_migration && !other.awaits_migration
-    }
-
-    fn contradicts(&self, other: &Self) -> bool {
-        // What each has put into a new field since its own upgrade is for the migration to set right.
-        let is_too_early = self.awaits_migration && other.awaits_migration;
-        !is_too_early && self.layout == other.layout && !self.digest.agrees_with(&other.digest)
-    }
-}
+use super::state_digest::StateDigest;
+use super::{Difference, Effect, LONGEST_PAUSE, QUICK_WORK, Tick, list};
 
 /// What a snapshot keeps of the comparison.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Memory {
     /// The index of the last check.
     #[prost(uint64, tag = "1")]
@@ -63,28 +36,39 @@ pub(super) struct Memory {
     agreed: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Comparison {
     pub(super) memory: Memory,
     /// The digests of the last check, while it has no verdict.
     round: Option<Round>,
+    /// This member's digest at the last check, also after the verdict, and the index of the check before.
+    last: Option<(StateDigest, u64)>,
+    /// The member that the last check has spared.
+    spared: Option<NodeId>,
     /// True if the state has changed since the last check, or that check has settled nothing.
-    pub(super) is_changed: bool,
-    /// True if this member has left out a check or could not be compared, and so asks for the next one itself.
+    is_changed: bool,
+    /// True if the state has changed since this member has last hashed it.
+    is_unhashed: bool,
+    /// True if this member has left out a check that it needs, and so asks for the next one itself.
     wants_check: bool,
-    /// The work that hashing may take from now on. It bounds the cost of replaying a log with many checks.
-    credit: u64,
+    /// True if the last attempt of any member to hash the state has taken more than [`QUICK_WORK`].
+    pub(super) is_large: bool,
+    /// The work that hashing has taken lately. It bounds the cost of replaying a log with many checks.
+    debt: u64,
     /// The time until the next check may be proposed.
     pause: Duration,
     /// The time until this member proposes again what may have been lost.
     patience: Duration,
     /// Set while members differ, and no majority says who is right.
     pub(super) dispute: Option<String>,
+    pub(super) doubts: Doubts,
 }
 
 #[derive(Debug, Default)]
 struct Round {
     found: Vec<(NodeId, StateDigest)>,
+    spared: Vec<u64>,
+    /// The time since the check, or since the last digest of a large state.
     age: Duration,
 }
 
@@ -92,76 +76,121 @@ impl Comparison {
     pub(super) fn new(memory: Memory) -> Self {
         Self {
             memory,
-            round: None,
             is_changed: true,
-            wants_check: false,
-            credit: FULL_CREDIT,
-            pause: Duration::ZERO,
-            patience: Duration::ZERO,
-            dispute: None,
+            ..Self::default()
         }
     }
 
-    pub(super) fn on_check(&mut self, index: Index, hash: impl FnOnce() -> StateDigest) {
-        let own = (self.credit > 0).then(hash);
-        let work = own.map_or(0, |own| own.digest.work);
-        (self.memory.check, self.memory.own) = (index.0, own);
-        self.credit = self.credit.saturating_sub(work);
-        self.pause = LEAST_PAUSE.max(Duration::from_micros(work.saturating_mul(PAUSE_MICROS)));
-        self.patience = Duration::ZERO;
-        (self.is_changed, self.wants_check) = (false, own.is_none());
-        self.round = Some(Round::default());
+    #[inline]
+    pub(super) fn note_change(&mut self) {
+        (self.is_changed, self.is_unhashed) = (true, true);
     }
 
-    pub(super) fn on_found(&mut self, found: &Found) {
-        let Some(round) = self.round.as_mut().filter(|_| found.check == self.memory.check) else {
+    /// True while other members may be hashing their states.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.round.is_some()
+    }
+
+    /// False if this member has hashed so much lately that it leaves the next check out.
+    pub(super) fn may_hash(&self) -> bool {
+        self.debt < MOST_DEBT
+    }
+
+    /// Applies a check, at which this member has found the digest `own`, or has hashed nothing.
+    pub(super) fn on_check(&mut self, index: Index, check: Check, own: Option<StateDigest>) {
+        let work = own.as_ref().map_or(0, |own| own.digest.work);
+        self.debt = self.debt.saturating_add(work);
+        (self.pause, self.patience) = (pause_after(work), Duration::ZERO);
+        self.is_unhashed &= own.is_none();
+        (self.is_changed, self.wants_check) = (false, self.is_unhashed);
+        self.last = own.clone().map(|own| (own, self.memory.check));
+        (self.memory.check, self.memory.own) = (index.0, own);
+        self.spared = check.spared.first().copied().map(NodeId);
+        self.round = Some(Round {
+            spared: check.spared,
+            ..Round::default()
+        });
+    }
+
+    /// Ends the check at once, because no member hashes a state of this size now.
+    pub(super) fn call_off(&mut self) {
+        self.round = None;
+    }
+
+    pub(super) fn on_found(&mut self, found: Found) {
+        let member = found.members.first().copied().map(NodeId);
+        let Some(member) = member.filter(|_| found.check == self.memory.check) else {
             return;
         };
-        if let Some(member) = found.members.first().map(|id| NodeId(*id))
-            && !round.has(member)
-        {
-            round.found.push((member, found.digest));
-            self.patience = self.patience.min(SOON);
+        if let Some((own, before)) = &self.last {
+            self.doubts
+                .compare(own, (member, &found.digest), [*before, found.check]);
         }
+        let Some(round) = self.round.as_mut().filter(|round| !round.has(member)) else {
+            return;
+        };
+        let work = found.digest.digest.work;
+        self.is_large = work > QUICK_WORK;
+        if self.is_large {
+            (round.age, self.pause) = (Duration::ZERO, pause_after(work));
+        }
+        round.found.push((member, found.digest));
+        self.patience = self.patience.min(SOON);
     }
 
-    /// Fails if this member's state is not the one of the verdict, and says since when.
-    pub(super) fn on_verdict(&mut self, verdict: &Found) -> Result<(), String> {
-        let Memory { check, own, agreed } = self.memory;
+    pub(super) fn on_verdict(&mut self, verdict: &Found) -> Effect {
+        let Memory { check, agreed, .. } = self.memory;
         if verdict.check != check {
-            return Ok(());
+            return Effect::None;
         }
-        if own.is_some_and(|own| own.contradicts(&verdict.digest)) {
+        (self.round, self.dispute) = (None, None);
+        let Some(own) = self.memory.own.take() else {
+            return Effect::None;
+        };
+        self.doubts.overdue = Duration::ZERO;
+        if let Some(place) = own.difference(&verdict.digest) {
             let since = match agreed {
                 0 => "and was never found equal".to_owned(),
                 _ => format!("and was equal at entry {agreed}"),
             };
-            let others = list(verdict.members.iter().map(|id| NodeId(*id)));
-            return Err(format!(
-                "this member's state at entry {check} differs from the one that {others} had there, {since}. \
-                 {CAUSES}"
-            ));
+            let members = Vec::from_iter(verdict.members.iter().copied().map(NodeId));
+            let others = list(members.iter().copied());
+            let text = format!(
+                "this member's state at entry {check} differs{place} from the one that {others} had there, {since}"
+            );
+            // This counts only if the member is told to go on.
+            self.wants_check = true;
+            return Effect::Differs(Difference {
+                text,
+                members,
+                has_program_in_effect: false,
+            });
         }
-        if own.is_some_and(|own| own.equals(&verdict.digest)) {
-            self.memory.agreed = check;
+        if !own.supports(&verdict.digest) {
+            return Effect::None;
         }
-        // A type that hides its fields has another layout when its value differs, and not only in another program.
-        let is_apart = own.is_some_and(|own| own.is_apart_from(&verdict.digest));
-        self.wants_check |= is_apart;
-        self.dispute = is_apart.then(|| {
-            "has other fields in its state than the other members. If it runs the same program, its state differs"
-                .to_owned()
-        });
-        (self.memory.own, self.round) = (None, None);
-        Ok(())
+        self.memory.agreed = check;
+        Effect::Agrees(Index(check))
     }
 
-    pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
-        let earned = super::micros(tick.passed) / CREDIT_MICROS;
-        self.credit = FULL_CREDIT.min(self.credit.saturating_add(earned));
+    /// Lets the time pass. Call it at each tick, also before the comparisons have begun.
+    pub(super) fn pass(&mut self, tick: &Tick<'_>, members: &[NodeId]) {
+        self.debt = self.debt.saturating_sub(super::micros(tick.passed) / DEBT_MICROS);
         self.pause = self.pause.saturating_sub(tick.passed);
         self.patience = self.patience.saturating_sub(tick.passed);
-        self.age_round(tick.passed, members);
+        self.is_changed |= self.doubts.tick(tick, members);
+        // The tick after a pause of this member has the length of that pause.
+        let passed = tick.passed.min(LEAST_PAUSE);
+        let is_due = self.is_unhashed && self.pause.is_zero() && self.round.is_none();
+        if is_due || !self.is_large && self.memory.own.is_some() && self.dispute.is_none() && self.is_unhashed
+        {
+            self.doubts.overdue += passed;
+        }
+        self.age_round(passed, tick, members);
+    }
+
+    /// Returns the entry to propose.
+    pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         if !self.patience.is_zero() {
             return None;
         }
@@ -171,22 +200,27 @@ impl Comparison {
     }
 
     /// Gives up a round that has no verdict in time.
-    fn age_round(&mut self, passed: Duration, members: &[NodeId]) {
+    fn age_round(&mut self, passed: Duration, tick: &Tick<'_>, members: &[NodeId]) {
         let Some(round) = &mut self.round else { return };
         round.age += passed;
-        if round.age < ROUND_LIMIT {
+        let is_hashing =
+            |node: &NodeId| tick.hears(*node) && !round.has(*node) && !round.spared.contains(&node.0);
+        let is_slow = self.is_large && members.iter().any(is_hashing);
+        if round.age < if is_slow { LONGEST_PAUSE } else { ROUND_LIMIT } {
             return;
         }
         let mut pairs = round
             .found
             .iter()
             .flat_map(|one| round.found.iter().map(move |other| (one, other)));
-        self.dispute = pairs.find(|(one, other)| one.1.contradicts(&other.1)).map(|(one, other)| {
-            format!(
-                "sees that the states of {} and {} differ at entry {}; the members that are missing must decide",
-                one.0, other.0, self.memory.check
-            )
-        });
+        self.dispute = pairs
+            .find(|(one, other)| one.1.difference(&other.1).is_some())
+            .map(|(one, other)| {
+                format!(
+                    "sees that the states of {} and {} differ at entry {}; the other members must decide",
+                    one.0, other.0, self.memory.check
+                )
+            });
         // An idle cluster that lacks a member is compared again only if there is something to decide.
         self.is_changed |= self.dispute.is_some() || round.found.len() * 2 <= members.len();
         self.round = None;
@@ -194,24 +228,40 @@ impl Comparison {
 
     fn next_entry(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let Some(round) = &self.round else {
-            let is_wanted = self.wants_check || tick.is_leader && self.is_changed;
-            return (is_wanted && self.pause.is_zero()).then_some(Own::Check(Check {}));
+            let is_due = (self.wants_check || tick.is_leader && self.is_changed) && self.pause.is_zero();
+            let spared = is_due.then(|| self.to_spare(&tick.heard(members), members.len()))?;
+            return (!self.is_large || spared.len() <= 1).then_some(Own::Check(Check { spared }));
         };
         let check = self.memory.check;
-        if let Some(digest) = self.memory.own.filter(|_| !round.has(tick.node)) {
-            let members = vec![tick.node.0];
+        if let Some(own) = self.memory.own.as_ref().filter(|_| !round.has(tick.node)) {
             return Some(Own::Found(Found {
                 check,
-                members,
-                digest,
+                members: vec![tick.node.0],
+                digest: own.clone().without_names(),
             }));
         }
-        let (digest, members) = round.verdict(members).filter(|_| tick.is_leader)?;
+        let (mut digest, members) = tick.is_leader.then(|| round.verdict(members))??;
+        digest.outputs.clear();
         Some(Own::Verdict(Found {
             check,
             members,
             digest,
         }))
+    }
+
+    /// The members that the next check is to spare: none, one, or all if the others would be no majority.
+    fn to_spare(&self, heard: &[NodeId], members: usize) -> Vec<u64> {
+        if members < 3 || self.dispute.is_some() && heard.len() == members {
+            return Vec::new();
+        }
+        let next = heard
+            .iter()
+            .find(|node| Some(**node) > self.spared)
+            .or(heard.first());
+        match heard.len().saturating_sub(1) * 2 > members {
+            true => Vec::from_iter(next.map(|node| node.0)),
+            false => Vec::from_iter(heard.iter().map(|node| node.0)),
+        }
     }
 }
 
@@ -222,9 +272,14 @@ impl Round {
 
     /// The digest that is right and the members that have it, if that can be decided yet.
     fn verdict(&self, members: &[NodeId]) -> Option<(StateDigest, Vec<u64>)> {
+        let mut digests = self.found.iter().map(|(_, digest)| digest);
+        let in_effect = digests.find(|it| !it.awaits_migration && !it.fields.is_empty());
         let supported = self.found.iter().map(|(_, digest)| {
-            let equal = self.found.iter().filter(|(_, other)| other.equals(digest));
-            (*digest, equal.map(|(node, _)| node.0).collect::<Vec<_>>())
+            let in_effect = in_effect.filter(|_| digest.awaits_migration && !digest.fields.is_empty());
+            let digest = in_effect.map_or_else(|| digest.clone(), |fields| digest.within(fields));
+            let equal = self.found.iter().filter(|(_, other)| other.supports(&digest));
+            let supporters = Vec::from_iter(equal.map(|(node, _)| node.0));
+            (digest, supporters)
         });
         // `max_by_key` takes the last of equals.
         let (digest, supporters) = supported.rev().max_by_key(|(_, supporters)| supporters.len())?;
@@ -233,18 +288,17 @@ impl Round {
     }
 }
 
-const CAUSES: &str = "If the program is new, a rule has changed without a new `VERSION` and a test of \
-    `context.version()`: start the earlier program again. Otherwise `apply` depends on a clock, on chance or on the \
-    order of a hash map, or the first states differ: correct that, and replace this member with a new one. If no \
-    majority is left, shut the remaining member down, back up its directory, and restore the cluster from that";
+fn pause_after(work: u64) -> Duration {
+    LEAST_PAUSE.max(Duration::from_micros(work.saturating_mul(PAUSE_MICROS)))
+}
 
 const LEAST_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a check for each value in the state. Hashing one takes about a thousandth of this.
 const PAUSE_MICROS: u64 = 10;
-/// The time in which the credit for one value is earned. It is shorter than the pause, so a running member skips nothing.
-const CREDIT_MICROS: u64 = 2;
+/// The time in which the debt for one value is paid. It is shorter than the pause, so a running member skips nothing.
+const DEBT_MICROS: u64 = 2;
 /// The values that a member hashes at once, in about a second.
-const FULL_CREDIT: u64 = 50_000_000;
+const MOST_DEBT: u64 = 50_000_000;
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_millis(50);
 const ROUND_LIMIT: Duration = Duration::from_secs(5);

@@ -1,5 +1,6 @@
 //! What `apply` may know and do beside changing the state.
 
+use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,7 +12,8 @@ use serde::de::DeserializeOwned;
 use super::micros;
 use super::notices::{Notices, Trouble};
 use super::timers::Timers;
-use crate::encoding::{self, mix};
+use crate::encoding::fields::Fields;
+use crate::encoding::{self, hash_bytes, mix};
 use crate::machine::StateMachine;
 
 /// The entry that is being applied: its index, version, time and seed, which are the same on all members. It also sets
@@ -28,7 +30,7 @@ pub trait Publishes {
     type Change: Serialize + DeserializeOwned + Send + 'static;
 
     /// The bytes of the latest changes that are kept for subscribers, in memory and in each snapshot. A change counts
-    /// 64 bytes more than its encoding.
+    /// 64 bytes more than its encoding. All changes of a command stay until later commands have published this much.
     const KEPT_BYTES: usize = 4 << 20;
 }
 
@@ -53,9 +55,22 @@ pub(crate) struct Effects {
     pub(super) calls: u64,
     pub(super) timers: Timers,
     pub(super) notices: Arc<Notices>,
+    /// What `apply` has handed out since the last check. `None` if that is not known or not compared.
+    pub(super) outputs: Option<Fields>,
 }
 
 impl Effects {
+    /// Adds an output of which only the hash of its bytes is known. Other programs may encode it differently.
+    pub(crate) fn note_output(&mut self, name: &'static str, hash: u64) {
+        if let Some(outputs) = &mut self.outputs {
+            let program = self.notices.program();
+            let origin = [program.commands, program.state]
+                .into_iter()
+                .fold(program.version.into(), mix);
+            outputs.add_hash(name, origin, self.id.index.0, hash);
+        }
+    }
+
     pub(crate) fn context<S>(&mut self) -> Context<'_, S> {
         self.calls += 1;
         Context {
@@ -106,7 +121,11 @@ impl<S> Context<'_, S> {
     }
 
     /// Encodes a value. No command may stop the members, so a failure is only reported.
-    fn encode<T: Serialize + DeserializeOwned>(&self, what: &str, value: &T) -> Option<bytes::Bytes> {
+    fn encode<T: Serialize + DeserializeOwned>(
+        &self,
+        what: fmt::Arguments<'_>,
+        value: &T,
+    ) -> Option<bytes::Bytes> {
         let report = |error| {
             let detail = format!("has dropped {what} at entry {}: {error}", self.effects.id.index);
             self.effects
@@ -125,9 +144,17 @@ impl<S: HasCommands> Context<'_, S> {
     /// A timer fires before any later command whose time has reached it. If `command` cannot be read back as it was
     /// written, no timer is set, and the node's health says so.
     pub fn set_timer(&mut self, name: impl Into<String>, after: Duration, command: S::Timed) {
-        if let Some(command) = self.encode("a timer", &command) {
+        let name = name.into();
+        if let Some(bytes) = self.encode(format_args!("the timer {name:?}"), &command) {
+            if let Some(outputs) = &mut self.effects.outputs {
+                outputs.add_value(
+                    "timer",
+                    mix(self.effects.id.index.0, hash_bytes(name.as_bytes())),
+                    &command,
+                );
+            }
             let due = self.effects.time.saturating_add(micros(after));
-            self.effects.timers.set(name.into(), due, command);
+            self.effects.timers.set(name, due, bytes);
         }
     }
 }
@@ -137,11 +164,14 @@ impl<S: Publishes> Context<'_, S> {
     ///
     /// If it cannot be read back as it was written, it is dropped, and the node's health says so.
     pub fn publish(&mut self, change: S::Change) {
-        if let Some(change) = self.encode("a change", &change) {
-            self.effects
-                .notices
-                .changes()
-                .push(change, self.index(), S::KEPT_BYTES);
+        if let Some(bytes) = self.encode(format_args!("a change"), &change) {
+            let Effects {
+                id, notices, outputs, ..
+            } = &mut *self.effects;
+            notices.changes().push(bytes, id.index, S::KEPT_BYTES);
+            if let Some(outputs) = outputs {
+                outputs.add_value("change", notices.last_change(), &change);
+            }
         }
     }
 }

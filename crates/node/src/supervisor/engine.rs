@@ -1,7 +1,9 @@
 //! The effect of each entry on a user's state and on the supervisor's record.
 
+mod hashing;
 mod snapshots;
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +12,16 @@ use quorate_raft::{EntryId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::comparison::{Comparison, Memory, StateDigest};
+use super::comparison::{Comparison, Memory};
 use super::context::Effects;
 use super::entries::{Own, Shift, Upgrade};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::timers::Timers;
-use super::{Program, ReadBack, Supervise, Tick, TooNew, micros};
-use crate::encoding::{self, Digest, Extension, Shape, hash_bytes, mix};
+use super::turns::Turns;
+use super::{Culprit, Effect, Program, REPEAT_AFTER, ReadBack, Supervise, Tick, TooNew, micros};
+use crate::encoding::fields::Fields;
+use crate::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
 use crate::machine::{ApplyError, EncodeError};
 
 /// A user's machine, whichever of the traits it implements.
@@ -45,6 +49,10 @@ pub(crate) struct Supervisor<A> {
     /// The commands in effect, once the log has recorded them.
     recorded: Option<Recorded>,
     comparison: Comparison,
+    compares: bool,
+    turns: Turns,
+    /// This member, from its first tick on.
+    node: Option<NodeId>,
     commands: Shape,
     state: Shape,
     /// True if a command of the same shape can have no unknown field.
@@ -56,7 +64,7 @@ pub(crate) struct Supervisor<A> {
     /// The time until the leader proposes an upgrade or the time again.
     patience: Duration,
     /// The state of the snapshot that was begun last, encoded and hashed.
-    unchecked: Option<(Bytes, Digest)>,
+    unchecked: Option<(Bytes, Summary)>,
 }
 
 #[derive(Debug)]
@@ -65,8 +73,6 @@ struct Recorded {
     shape: Shape,
     encoded: Vec<u8>,
     encoded_state: Vec<u8>,
-    /// What this program's state has beyond the recorded one, if that is the only difference.
-    extension: Option<Extension>,
 }
 
 /// Encodes a command, with a stamp that [`Notices::stamp`] completes.
@@ -102,9 +108,13 @@ impl<A: Application> Supervisor<A> {
                 calls: 0,
                 timers: Timers::default(),
                 notices: Arc::new(Notices::new(program)),
+                outputs: A::COMPARES_STATES.then(Fields::default),
             },
             recorded: None,
             comparison: Comparison::new(Memory::default()),
+            compares: A::COMPARES_STATES,
+            turns: Turns::default(),
+            node: None,
             knows_its_commands: commands.is_complete(),
             commands,
             state,
@@ -134,7 +144,7 @@ impl<A: Application> Supervisor<A> {
             self.set_version(stamp.version.max(1))?;
         }
         self.advance(stamp.time)?;
-        self.comparison.is_changed = true;
+        self.comparison.note_change();
         self.application.apply(command, &mut self.effects)
     }
 
@@ -170,13 +180,14 @@ impl<A: Application> Supervisor<A> {
         if self.effects.timers.next_due().is_none_or(|due| due > now) {
             return Ok(());
         }
-        self.comparison.is_changed = true;
+        self.comparison.note_change();
         for name in self.effects.timers.due(now) {
             if let Some(command) = self.effects.timers.take_if_due(&name, now) {
                 let command = encoding::decode_whole(&command).map_err(|error| {
-                    format!("the command of a timer cannot be read: {error}. Keep it in the program until it has fired")
+                    format!("the command of the timer {name:?} cannot be read: {error}. Keep it in the program until it has fired")
                 })?;
-                self.application.apply(command, &mut self.effects)?;
+                let culprit = || format!("the command of the timer {name:?}");
+                blaming(culprit, || self.application.apply(command, &mut self.effects))?;
             }
         }
         Ok(())
@@ -207,10 +218,10 @@ impl<A: Application> Supervisor<A> {
         Ok(())
     }
 
-    fn upgrade(&mut self, upgrade: Upgrade) -> Result<bool, String> {
+    fn upgrade(&mut self, upgrade: Upgrade) -> Result<Effect, String> {
         let before = self.effects.version;
         if upgrade.version < before.max(1) {
-            return Ok(false);
+            return Ok(Effect::None);
         }
         Self::check_version(upgrade.version)?;
         if before == 0 {
@@ -218,17 +229,23 @@ impl<A: Application> Supervisor<A> {
         }
         self.advance(upgrade.time)?;
         while self.effects.version < upgrade.version {
-            self.set_version(self.effects.version + 1)?;
-            self.application.migrate(&mut self.effects)?;
+            let version = self.effects.version + 1;
+            self.set_version(version)?;
+            let culprit = || format!("`migrate` to version {version}");
+            blaming(culprit, || self.application.migrate(&mut self.effects))?;
         }
         self.record(upgrade.commands, upgrade.state)?;
-        self.comparison.is_changed = true;
-        Ok(before != 0 && before < upgrade.version)
+        self.comparison.note_change();
+        self.comparison.doubts.on_upgrade();
+        Ok(if before != 0 && before < upgrade.version {
+            Effect::Upgraded
+        } else {
+            Effect::None
+        })
     }
 
     fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), String> {
         let shape = encoding::decode(&encoded).map_err(|_| NEWER_RELEASE)?;
-        let state: Shape = encoding::decode(&encoded_state).map_err(|_| NEWER_RELEASE)?;
         let program = Program {
             state: hash_bytes(&encoded_state),
             version: self.effects.version,
@@ -240,15 +257,12 @@ impl<A: Application> Supervisor<A> {
             shape,
             encoded,
             encoded_state,
-            extension: (state != self.state)
-                .then(|| Extension::between(&state, &self.state))
-                .flatten(),
         });
         self.effects.notices.upgrade().is_recorded = true;
         Ok(())
     }
 
-    fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<bool, String> {
+    fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<Effect, String> {
         self.begin(id);
         match own {
             Own::Upgrade(upgrade) => return self.upgrade(upgrade),
@@ -264,25 +278,31 @@ impl<A: Application> Supervisor<A> {
                 self.patience = Duration::ZERO;
                 self.advance(time)?;
             }
-            Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !A::COMPARES_STATES => {}
-            Own::Check(_) => {
-                let hash = || {
-                    hash_state(
-                        self.application.state(),
-                        &self.state,
-                        &self.effects,
-                        self.recorded.as_ref(),
-                    )
-                };
-                self.comparison.on_check(id.index, hash);
+            Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !self.compares => {}
+            Own::Check(check) => self.check(id.index, check),
+            Own::Found(found) => self.comparison.on_found(found),
+            Own::Verdict(verdict) => {
+                let mut effect = self.comparison.on_verdict(&verdict);
+                if let Effect::Differs(difference) = &mut effect {
+                    difference.has_program_in_effect = self.has_program_in_effect();
+                }
+                return Ok(effect);
             }
-            Own::Found(found) => self.comparison.on_found(&found),
-            Own::Verdict(verdict) => self.comparison.on_verdict(&verdict)?,
+            Own::Turn(turn) => self
+                .turns
+                .on_turn(turn, self.node, !self.comparison.is_under_way()),
         }
-        Ok(false)
+        Ok(Effect::None)
     }
 
-    /// Notes which members run another program. Returns the entry that records this one, if they all run it.
+    fn has_program_in_effect(&self) -> bool {
+        self.recorded
+            .as_ref()
+            .is_some_and(|it| it.program == self.program())
+    }
+
+    /// Notes which members run another program. Returns the entry that records this one, if they all run it or a later
+    /// version.
     fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let (program, mut upgrade) = (self.program(), self.effects.notices.upgrade());
         let peers = || members.iter().copied().filter(|member| *member != tick.node);
@@ -299,11 +319,11 @@ impl<A: Application> Supervisor<A> {
         upgrade.unheard = peers()
             .filter(|member| !tick.programs.contains_key(member))
             .collect();
-        let is_recorded = self
-            .recorded
-            .as_ref()
-            .is_some_and(|recorded| recorded.program == program);
-        (!is_recorded && upgrade.others.is_empty() && upgrade.unheard.is_empty()).then(|| {
+        let is_later = |member: &NodeId| tick.programs[member].version > program.version;
+        // A leader with a later version does not know the shapes of this one.
+        let may_propose = tick.is_leader || !upgrade.others.is_empty() && !tick.time_of_day.is_zero();
+        let is_oldest = upgrade.unheard.is_empty() && upgrade.others.iter().all(is_later);
+        (may_propose && is_oldest && !self.has_program_in_effect()).then(|| {
             Own::Upgrade(Upgrade {
                 version: program.version,
                 commands: self.commands.encode(),
@@ -330,39 +350,10 @@ impl<A: Application> Supervisor<A> {
     }
 }
 
-fn hash_state(
-    state: &impl Serialize,
-    shape: &Shape,
-    effects: &Effects,
-    recorded: Option<&Recorded>,
-) -> StateDigest {
-    // Not the time, which a snapshot of an earlier release has forgotten.
-    let all = (state, effects.timers.schedule(), effects.notices.last_change());
-    // A new program is compared in the fields of the one in effect, so a changed rule is found while a rollback is safe.
-    if let Some(recorded) = recorded
-        && let Some(digest) = recorded.extension.as_ref().and_then(|added| added.digest(&all))
-    {
-        return StateDigest {
-            layout: mix(recorded.program.state, 0),
-            digest,
-            awaits_migration: false,
-        };
-    }
-    // Where the type hides its fields, those in the value must tell two programs apart.
-    let (digest, names) = match shape.is_complete() {
-        true => (encoding::digest(&all), 0),
-        false => encoding::digest_with_names(&all),
-    };
-    let layout = mix(effects.notices.program().state, names);
-    let own = effects.notices.program();
-    let may_have_new_fields =
-        !shape.is_complete() || recorded.is_none_or(|recorded| recorded.program.state != own.state);
-    let awaits_migration = effects.version < own.version && may_have_new_fields;
-    StateDigest {
-        layout,
-        digest,
-        awaits_migration,
-    }
+/// Runs code of the user's. If it panics, the panic goes on with the words of `culprit`.
+fn blaming<T>(culprit: impl FnOnce() -> String, code: impl FnOnce() -> T) -> T {
+    // Unwind safe: nothing is used before the panic goes on.
+    catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|_told| resume_unwind(Box::new(Culprit(culprit()))))
 }
 
 impl<A: Application> Supervise for Supervisor<A> {
@@ -393,7 +384,7 @@ impl<A: Application> Supervise for Supervisor<A> {
         }
     }
 
-    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<bool, ApplyError> {
+    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<Effect, ApplyError> {
         let own = Own::of_entry(entry).ok_or_else(|| NEWER_RELEASE.to_owned());
         own.and_then(|own| self.apply_entry(id, own))
             .map_err(|error| ApplyError(format!("entry {id}: {error}")))
@@ -401,10 +392,13 @@ impl<A: Application> Supervise for Supervisor<A> {
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
         let mut entries: Vec<Own> = Vec::new();
-        let due = [self.due_upgrade(tick, members), self.due_time(tick)];
+        let due = [
+            self.due_upgrade(tick, members),
+            self.due_time(tick).filter(|_| tick.is_leader),
+        ];
         self.effects.notices.set_log_time(self.effects.time);
         self.patience = self.patience.saturating_sub(tick.passed);
-        if tick.is_leader && self.patience.is_zero() {
+        if self.patience.is_zero() {
             entries.extend(due.into_iter().flatten());
             self.patience = if entries.is_empty() {
                 Duration::ZERO
@@ -412,12 +406,40 @@ impl<A: Application> Supervise for Supervisor<A> {
                 REPEAT_AFTER
             };
         }
-        if A::COMPARES_STATES && self.recorded.is_some() {
-            entries.extend(self.comparison.tick(tick, members));
-            let dispute = self.comparison.dispute.clone();
-            self.effects.notices.set_trouble(Trouble::Comparison, dispute);
+        self.node = Some(tick.node);
+        let notices = &self.effects.notices;
+        notices.tick_pause();
+        // The others take an entry of this member as the sign that it serves again.
+        let serves = notices.pause().is_none();
+        if self.compares {
+            self.comparison.pass(tick, members);
+            if serves && self.recorded.is_some() && (self.comparison.is_under_way() || !self.turns.is_taken())
+            {
+                entries.extend(self.comparison.tick(tick, members));
+            }
+            notices.set_trouble(Trouble::Comparison, self.comparison.dispute.clone());
+            notices.set_trouble(Trouble::Outputs, self.comparison.doubts.of_outputs());
+            notices.set_trouble(Trouble::NotCompared, self.comparison.doubts.of_coverage());
         }
+        let is_free = serves && !self.comparison.is_under_way();
+        entries.extend(self.turns.tick(tick, members, is_free).map(Own::Turn));
         entries.into_iter().map(Own::into_entry).collect()
+    }
+
+    fn ignore_verdicts(&mut self) {
+        self.compares = false;
+    }
+
+    fn note_response(&mut self, response: &[u8]) {
+        self.effects.note_output("response", hash_unordered(response));
+    }
+
+    fn may_snapshot(&mut self) -> bool {
+        self.take_turn()
+    }
+
+    fn awaits_turn(&self) -> bool {
+        self.turns.is_wanted()
     }
 
     fn take_read_back(&mut self) -> Option<ReadBack> {
@@ -426,7 +448,6 @@ impl<A: Application> Supervise for Supervisor<A> {
 }
 
 const NEWER_RELEASE: &str = "a newer release of Quorate has written it: upgrade this member";
-const REPEAT_AFTER: Duration = Duration::from_millis(250);
 /// Far longer than an entry is under way.
 const SETTLING: Duration = Duration::from_secs(60);
 /// More than clocks differ that are in order.

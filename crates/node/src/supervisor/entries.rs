@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::comparison::StateDigest;
+use super::state_digest::StateDigest;
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(super) enum Own {
@@ -27,6 +27,17 @@ pub(super) enum Own {
     /// A rewind, or a step of the time soon after one. It is skipped if the time has gone back since it was proposed.
     #[prost(message, tag = "6")]
     Shift(Shift),
+    /// A member asks for the turn to pause, or gives it back.
+    #[prost(message, tag = "7")]
+    Turn(Turn),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Turn {
+    #[prost(uint64, tag = "1")]
+    pub(super) member: u64,
+    #[prost(bool, tag = "2")]
+    pub(super) begins: bool,
 }
 
 /// Both times are in microseconds since 1970.
@@ -54,8 +65,12 @@ pub(super) struct Upgrade {
     pub(super) state: Vec<u8>,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(super) struct Check {}
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Check {
+    /// The members that hash their state only if it is small. More than one means all.
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) spared: Vec<u64>,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Found {
@@ -71,14 +86,17 @@ pub(super) struct Found {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Wire {
-    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7")]
     own: Option<Own>,
 }
 
 impl Own {
     pub(super) fn into_entry(self) -> Bytes {
-        let body = Wire { own: Some(self) }.encode_to_vec();
-        [&[MARK, FORMAT][..], &body].concat().into()
+        // Release 0.2.0 stops at an entry of which it knows nothing, and skips the digest of no check. Of two fields of
+        // one `oneof`, a reader takes the last that it knows.
+        let filler = matches!(self, Self::Turn(_)).then(|| Self::Found(Found::default()));
+        let [filler, body] = [filler, Some(self)].map(|own| Wire { own }.encode_to_vec());
+        [&[MARK, FORMAT][..], &filler, &body].concat().into()
     }
 
     pub(super) fn of_entry(entry: &[u8]) -> Option<Self> {
@@ -100,6 +118,8 @@ pub(crate) fn describe(entry: &[u8]) -> Option<String> {
         Own::Check(_) => "the members compare their states".to_owned(),
         Own::Found(found) => format!("a member has hashed its state at entry {}", found.check),
         Own::Verdict(found) => format!("the states at entry {} were compared", found.check),
+        Own::Turn(turn) if turn.begins => "a member asks to pause for a snapshot".to_owned(),
+        Own::Turn(_) => "a member has ended its pause".to_owned(),
     })
 }
 

@@ -7,25 +7,30 @@
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A command that a member cannot read whole stops that member.
 //! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it back.
-//! - A member whose state differs from that of the others stops.
+//! - A member whose state differs from that of the others stops or heals. What is not compared is a finding.
+//! - Members with a large state pause for comparisons and snapshots in turns.
 //! - Members of releases without a supervisor ignore stamps and the end of a snapshot. They announce no program, so the
 //!   first version is recorded, and comparisons begin, only when the last of them is gone. None can join after that.
 //!
 //! Reading order: `stamp` and `entries` (the log), `engine` (their effect), `context`, `timers` and `changes` (the
-//! user's side), `comparison`, `record` (snapshots), `notices` (for other threads), `time` (for stamps and ticks).
+//! user's side), `comparison`, `state_digest` and `doubts`, `turns`, `record` (snapshots), `notices` (for other
+//! threads), `time` (for stamps and ticks).
 //!
 //! Left out: clocks and the way of a [`Program`] to the other members. Both arrive in a [`Tick`].
 
 mod changes;
 mod comparison;
 mod context;
+mod doubts;
 mod engine;
 mod entries;
 mod notices;
 mod record;
 mod stamp;
+mod state_digest;
 mod time;
 mod timers;
+mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -36,14 +41,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 
 pub use changes::Forgotten;
 pub(crate) use context::Effects;
 pub use context::{Context, HasCommands, Publishes};
 pub(crate) use engine::{Application, Supervisor, encode_command};
 pub(crate) use entries::{describe, is_own};
-pub use notices::Notices;
+pub use notices::{Notices, Pause};
 pub use record::EncodedState;
 pub use stamp::without_stamp;
 pub use time::ClusterClock;
@@ -62,18 +67,57 @@ pub trait Supervise {
     /// If it does not. The entry must be skipped.
     fn admit(&self, command: &[u8]) -> Result<(), TooNew>;
 
-    /// Applies an entry of the supervisor's own. Returns true if it has put a new version into effect.
+    /// Applies an entry of the supervisor's own.
     ///
     /// # Errors
     /// If this member must stop.
-    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<bool, ApplyError>;
+    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<Effect, ApplyError>;
 
     /// Returns the entries that this member is to propose now. `members` are those that keep the state.
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes>;
 
+    /// Lets a machine outside of any node keep its state, whatever the members have found.
+    fn ignore_verdicts(&mut self);
+
+    /// Adds the encoded response to the last command to what the members compare.
+    fn note_response(&mut self, response: &[u8]);
+
+    /// True if a snapshot may be begun now. Otherwise the member asks for its turn, and this must be called again.
+    fn may_snapshot(&mut self) -> bool;
+
+    /// True between such a refusal and the snapshot.
+    fn awaits_turn(&self) -> bool;
+
     /// The check of the snapshot that was begun last, once.
     fn take_read_back(&mut self) -> Option<ReadBack>;
 }
+
+/// What an entry of the supervisor's own means for its member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Nothing that concerns anybody else.
+    None,
+    /// A new version is in effect.
+    Upgraded,
+    /// The state was right at the check with this index.
+    Agrees(Index),
+    /// The state is not the one of the verdict.
+    Differs(Difference),
+}
+
+/// A verdict against this member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// A sentence without its period that says where the state differs, and since when.
+    pub text: String,
+    /// The members that have the state of the verdict.
+    pub members: Vec<NodeId>,
+    /// False during an upgrade of this member, whose new rules are then the likely cause.
+    pub has_program_in_effect: bool,
+}
+
+/// The payload of a panic in the user's code that is not the fault of the entry's own command. It names the code.
+pub(crate) struct Culprit(pub(crate) String);
 
 /// What a member knows of the world, at each of its ticks.
 #[derive(Clone, Copy, Debug)]
@@ -88,6 +132,17 @@ pub struct Tick<'a> {
     pub passed: Duration,
     /// The programs of the other members that were heard lately.
     pub programs: &'a BTreeMap<NodeId, Program>,
+}
+
+impl Tick<'_> {
+    fn hears(&self, member: NodeId) -> bool {
+        member == self.node || self.programs.contains_key(&member)
+    }
+
+    /// Those of `members` that run, this one included.
+    fn heard(&self, members: &[NodeId]) -> Vec<NodeId> {
+        Vec::from_iter(members.iter().copied().filter(|member| self.hears(*member)))
+    }
 }
 
 /// What a member tells the others about the machine that it runs.
@@ -141,3 +196,9 @@ fn list(members: impl IntoIterator<Item = NodeId>) -> String {
     let names: Vec<_> = members.into_iter().map(|node| node.to_string()).collect();
     names.join(", ")
 }
+
+/// The values that are hashed in about 10 ms. A state with more is large.
+const QUICK_WORK: u64 = if cfg!(test) { 500 } else { 500_000 };
+/// The time for which the others wait for a member that hashes or encodes a large state.
+const LONGEST_PAUSE: Duration = Duration::from_secs(120);
+const REPEAT_AFTER: Duration = Duration::from_millis(250);

@@ -22,6 +22,32 @@ pub struct Notices {
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
     troubles: Mutex<BTreeMap<Trouble, String>>,
+    /// The pause, and the ticks until it counts as over.
+    pause: Mutex<Option<(Pause, u8)>>,
+    news: Mutex<Vec<String>>,
+}
+
+/// Long work for which a member applies no commands, while another one does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pause {
+    /// It hashes a large state.
+    Comparison,
+    /// It encodes a large state.
+    Snapshot,
+    /// It waits for the state of another member.
+    Healing,
+}
+
+impl Pause {
+    /// The words that follow the member's name.
+    #[must_use]
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Comparison => "pauses to hash its state",
+            Self::Snapshot => "pauses to encode a snapshot",
+            Self::Healing => "pauses until another member has sent its state",
+        }
+    }
 }
 
 /// How far the upgrade to this member's program has come.
@@ -44,6 +70,9 @@ pub(super) enum Trouble {
     Snapshot,
     Comparison,
     Unwritable,
+    Outputs,
+    /// The only one that a correct machine can have.
+    NotCompared,
 }
 
 impl Notices {
@@ -54,6 +83,8 @@ impl Notices {
             upgrade: Mutex::default(),
             changes: Mutex::default(),
             troubles: Mutex::default(),
+            pause: Mutex::default(),
+            news: Mutex::default(),
         }
     }
 
@@ -138,7 +169,49 @@ impl Notices {
     /// member's name.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
-        locked(&self.troubles).values().cloned().collect()
+        let troubles = locked(&self.troubles);
+        Vec::from_iter(
+            troubles
+                .range(..Trouble::NotCompared)
+                .map(|(_, text)| text.clone()),
+        )
+    }
+
+    /// The part of the state that is not compared at present, in the same form.
+    #[must_use]
+    pub fn not_compared(&self) -> Option<String> {
+        locked(&self.troubles).get(&Trouble::NotCompared).cloned()
+    }
+
+    /// The pause of this member. It lasts until the entries that have waited meanwhile are applied.
+    #[must_use]
+    pub fn pause(&self) -> Option<Pause> {
+        locked(&self.pause).map(|(pause, _)| pause)
+    }
+
+    pub(crate) fn begin_pause(&self, pause: Pause) {
+        // The first tick comes right after the pause, and the second after the batch that has waited.
+        *locked(&self.pause) = Some((pause, 2));
+    }
+
+    pub(super) fn tick_pause(&self) {
+        locked(&self.pause).take_if(|(_, ticks)| {
+            *ticks -= 1;
+            *ticks == 0
+        });
+    }
+
+    /// The warnings for the log since the last call.
+    #[must_use]
+    pub fn take_news(&self) -> Vec<String> {
+        std::mem::take(&mut locked(&self.news))
+    }
+
+    pub(crate) fn tell(&self, warning: String) {
+        let mut news = locked(&self.news);
+        if news.len() < MOST_NEWS {
+            news.push(warning);
+        }
     }
 
     pub(super) fn set_trouble(&self, trouble: Trouble, detail: Option<String>) {
@@ -192,3 +265,6 @@ impl Upgrade {
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// A long replay may meet a difference at every verdict.
+const MOST_NEWS: usize = 8;

@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use super::changes::Change;
 use super::comparison::Memory;
+use crate::encoding::fields::Field;
 use crate::machine::SnapshotError;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,6 +39,9 @@ pub(super) struct Record {
     /// The time up to which only shifts move the time. Zero if there was no rewind.
     #[prost(uint64, tag = "9")]
     pub(super) settles_at: u64,
+    /// The fields of the state, if the program in effect has written it. A reader of the same version must keep them.
+    #[prost(message, repeated, tag = "10")]
+    pub(super) fields: Vec<Field>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

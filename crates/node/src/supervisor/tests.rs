@@ -1,5 +1,7 @@
 //! Supervisors that share one log, without Raft: the first member that runs leads, and every entry is committed at once.
 
+mod guards;
+
 use proptest::prelude::*;
 use quorate_raft::{Index, Term};
 use serde::{Deserialize, Serialize};
@@ -64,7 +66,7 @@ impl<const VERSION: u32> StateMachine for Sum<VERSION> {
 impl<const VERSION: u32> Publishes for Sum<VERSION> {
     type Change = u64;
 
-    const KEPT_BYTES: usize = 3 * 70;
+    const KEPT_BYTES: usize = 3 * 65;
 }
 
 /// What the tests need of a machine of any version.
@@ -81,7 +83,11 @@ impl<S: StateMachine<Response = u64, Query = (), Answer = u64>> Member for Typed
     }
 
     fn take(&mut self, id: EntryId, entry: Bytes) -> Result<Outcome<u64>, ApplyError> {
-        dispatch(self, id, entry)
+        let outcome = dispatch(self, id, entry)?;
+        if let Outcome::Own(Effect::Differs(difference)) = outcome {
+            return Err(ApplyError(difference.text));
+        }
+        Ok(outcome)
     }
 
     fn total(&mut self) -> u64 {
@@ -100,7 +106,13 @@ fn new<const VERSION: u32>(total: u64) -> Box<dyn Member> {
 }
 
 fn restored<const VERSION: u32>(snapshot: Bytes) -> Result<Box<dyn Member>, String> {
-    let mut machine = Typed::<Sum<VERSION>>::default();
+    restored_as::<Sum<VERSION>>(snapshot)
+}
+
+fn restored_as<S: StateMachine<Response = u64, Query = (), Answer = u64>>(
+    snapshot: Bytes,
+) -> Result<Box<dyn Member>, String> {
+    let mut machine = Typed::<S>::default();
     let outcome = machine.restore(&mut [Ok(snapshot)].into_iter());
     outcome.map_err(|error| error.to_string())?;
     Ok(Box::new(machine))
@@ -194,8 +206,12 @@ impl Cluster {
     }
 
     fn restart<const VERSION: u32>(&mut self, node: u64) {
+        self.restart_as::<Sum<VERSION>>(node);
+    }
+
+    fn restart_as<S: StateMachine<Response = u64, Query = (), Answer = u64>>(&mut self, node: u64) {
         let snapshot = self.member(node).snapshot();
-        *self.member(node) = restored::<VERSION>(snapshot).unwrap();
+        *self.member(node) = restored_as::<S>(snapshot).unwrap();
     }
 
     fn totals(&mut self) -> Vec<u64> {
@@ -281,7 +297,7 @@ fn the_member_that_differs_stops_even_if_it_leads_and_again_after_a_restart() {
     let mut cluster = Cluster::of([1, 0, 0].map(new::<1>));
     cluster.pass(1);
     assert_eq!(cluster.totals(), [0, 0]);
-    let expected = "state at entry 2 differs from the one that n2, n3 had there, and was never found equal";
+    let expected = "entry 2 differs in `total` from the one that n2, n3 had there, and was never found equal";
     assert!(cluster.stopped[&1].contains(expected), "{:?}", cluster.stopped);
 
     // Its snapshot is from between the check and the verdict.
@@ -454,19 +470,12 @@ fn a_check_that_too_few_have_answered_is_repeated() {
 #[test]
 fn new_fields_may_differ_only_while_both_members_await_the_migration() {
     let stops = |own_awaits, other_awaits| {
-        let of = |total: u64, awaits_migration| comparison::StateDigest {
-            layout: 0,
+        let of = |total: u64, awaits_migration| state_digest::StateDigest {
             digest: crate::encoding::digest(&total),
             awaits_migration,
+            ..Default::default()
         };
-        let mut comparison = comparison::Comparison::new(comparison::Memory::default());
-        comparison.on_check(Index(1), || of(1, own_awaits));
-        let verdict = entries::Found {
-            check: 1,
-            members: vec![2],
-            digest: of(2, other_awaits),
-        };
-        comparison.on_verdict(&verdict).is_err()
+        of(1, own_awaits).difference(&of(2, other_awaits)).is_some()
     };
     assert!(!stops(true, true));
     assert!(stops(true, false) && stops(false, true) && stops(false, false));
@@ -516,7 +525,7 @@ fn a_new_field_hides_no_changed_rule_from_a_replay() {
         Ok(10)
     );
     let stop = cluster.replay(Box::new(Typed::<Counted<true>>::default()));
-    assert_refused(stop, "context.version()");
+    assert_refused(stop, "differs in `total`");
 }
 
 #[test]
@@ -558,10 +567,26 @@ fn eventful() -> Cluster {
 fn entries_and_snapshots_are_as_in_the_golden_file() {
     let mut cluster = eventful();
     let snapshot = cluster.member(1).snapshot();
-    check_golden("supervisor-v1.txt", cluster.log.iter().chain([&snapshot]));
+    let turn = entries::Own::Turn(entries::Turn {
+        member: 2,
+        begins: true,
+    })
+    .into_entry();
+    check_golden(
+        "supervisor-fields-v1.txt",
+        cluster.log.iter().chain([&turn, &snapshot]),
+    );
     let total = cluster.member(1).total();
     assert_eq!(cluster.replay(new::<2>(0)), Ok(total));
     assert_eq!(restored::<1>(snapshot.clone()).unwrap().snapshot(), snapshot);
+
+    // The same events, as release 0.2.0 has written them.
+    let byte = |hex| u8::from_str_radix(str::from_utf8(hex).unwrap(), 16).unwrap();
+    let lines = include_str!("../../tests/golden/supervisor-v1.txt").lines();
+    cluster.log = Vec::from_iter(lines.map(|line| line.as_bytes().chunks(2).map(byte).collect()));
+    assert_eq!(restored::<1>(cluster.log.pop().unwrap()).unwrap().total(), total);
+    assert_eq!(cluster.replay(new::<2>(0)), Ok(total));
+    assert_refused(cluster.replay(new::<2>(1)), "differs");
 }
 
 proptest! {

@@ -9,7 +9,9 @@ use quorate_bucket::Store;
 use quorate_raft::Status;
 use quorate_wal::Disk;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use crate::blocking::in_runtime;
 use crate::clock::read_clocks;
 use crate::config::Config;
 use crate::error::StartError;
@@ -84,7 +86,7 @@ impl Archiving {
     pub(crate) async fn flush(&self) {
         let (hurry, deadline) = (self.hurry(), Instant::now() + FLUSH_TIMEOUT);
         while hurry.is_pending() && Instant::now() < deadline {
-            tokio::time::sleep(FLUSH_TIMEOUT / 100).await;
+            in_runtime(|| sleep(FLUSH_TIMEOUT / 100)).await;
         }
     }
 

@@ -45,6 +45,7 @@ impl Config {
         let (archive, staging, mut bytes) = (archive.open()?, self.stage()?, 0);
         let scratch =
             Scratch::within(&staging.path()).map_err(|error| BackupError::file(&self.data_dir, error))?;
+        let machine = || self.for_replay(machine());
         let state = scratch.replay(&archive, goal, machine, &mut |progress| {
             bytes = progress.done;
             watch(progress)

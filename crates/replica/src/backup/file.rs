@@ -34,7 +34,7 @@ pub(super) enum Block {
 pub(super) enum ReadError {
     #[error(transparent)]
     Io(io::Error),
-    #[error("it is not a backup that `Replica::backup` or `Config::backup` wrote")]
+    #[error("it is not a backup that `Replica::backup` or `Setup::backup` wrote")]
     Foreign,
     #[error("its format is {0}, this program's is {VERSION}; use the version of the program that wrote it")]
     Newer(u32),

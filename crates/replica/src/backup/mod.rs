@@ -1,7 +1,7 @@
 //! Backups: the whole state in one file, from which a new cluster can begin.
 //!
 //! - [`Replica::backup`](crate::Replica::backup) saves the state of a running node.
-//! - [`Config::backup`](crate::Config::backup) saves that of a stopped node, from its data directory.
+//! - [`Setup::backup`](crate::Setup::backup) saves that of a stopped node, from its data directory.
 //! - [`Config::restore`](crate::Config::restore) prepares the data directory of one member of a new cluster.
 //!
 //! ```no_run
@@ -30,8 +30,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_raft::EntryId;
 
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::compat::save_directory;
 pub(crate) use offline::read_stopped;
-pub use offline::{Entries, describe_entry, save_directory};
+pub use offline::{Entries, describe_entry};
 pub(crate) use restore::Succession;
 pub use restore::verify;
 #[doc(hidden)]
@@ -91,7 +94,7 @@ pub enum BackupError {
     },
     /// The running node cannot make sure that it has all acknowledged commands.
     #[error(
-        "the node cannot confirm that its state is current ({0}); ask another member, or stop this one and call `Config::backup`"
+        "the node cannot confirm that its state is current ({0}); ask another member, or stop this one and call `Setup::backup`"
     )]
     NotCurrent(#[source] ReadError),
     /// The running node cannot save or read a snapshot of its state. Contains the cause.

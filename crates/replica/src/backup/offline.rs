@@ -5,17 +5,15 @@
 use std::path::Path;
 
 use quorate_raft::{Index, Payload};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::file::Header;
 use super::restore::chunks_of;
 use super::{Backup, BackupError, Replay, Stopped, Unreadable, save};
-use crate::config::{ClusterId, Config};
-use crate::machine::{Machine, StateMachine, Typed};
-use crate::sessions::{Command, SessionLimits, Sessions};
+use crate::config::ClusterId;
+use crate::machine::Machine;
+use crate::sessions::Command;
 use crate::storage::{self, OfflineDirectory, OfflineError};
-use crate::{Large, LargeStateMachine, cluster_id};
+use crate::{Setup, cluster_id};
 
 /// The entries of a stopped node's log that go into a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,62 +26,37 @@ pub enum Entries {
     All,
 }
 
-impl Config {
-    /// Saves the state in this node's data directory to `file`, while the node is stopped. Blocks meanwhile.
+impl<M: Machine> Setup<M> {
+    /// Saves the state in the data directory to `file`, while the node is stopped. Blocks meanwhile.
     ///
-    /// The committed commands after the newest snapshot are applied to `S` in memory, so use the version of your
+    /// The committed commands after the newest snapshot are applied to the machine, so use the version of your
     /// program that ran last. The directory is not changed. [`Replica::backup`](crate::Replica::backup) saves the
     /// state of a running node.
     ///
     /// # Errors
     /// If the directory is in use, damaged or of another kind of machine, or the file cannot be written.
-    pub fn backup<S: StateMachine>(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        save_directory(&self.data_dir, Typed::<S>::default(), Entries::Committed, file)
+    pub fn backup(self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        self.backup_with(Entries::Committed, file)
     }
 
-    /// As [`Config::backup`], for a node that was started with [`Config::start_with_sessions`].
+    /// As [`Self::backup`], with a choice of the entries.
     ///
     /// # Errors
-    /// As [`Config::backup`].
-    pub fn backup_with_sessions<S>(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError>
-    where
-        S: StateMachine<Response: Serialize + DeserializeOwned>,
-    {
-        let machine = Sessions::new(Typed::<S>::default(), SessionLimits::default());
-        save_directory(&self.data_dir, machine, Entries::Committed, file)
+    /// As [`Self::backup`].
+    pub fn backup_with(self, entries: Entries, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        let (path, machine) = (&self.config.data_dir, self.config.for_replay(self.machine));
+        let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
+        let directory = open(path)?;
+        let (mut replay, header) = replay(path, &directory, machine, entries)?;
+        let (segments, last) = (replay.segments(), header.last);
+        let chunks = chunks_of(replay.machine_mut()).map_err(|error| failed(&error))?;
+        Ok(Backup {
+            left_out: directory
+                .last_after(last)
+                .map_or(0, |end| end.index.0 - last.index.0),
+            ..save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?
+        })
     }
-
-    /// As [`Config::backup`], for a node that was started with [`Config::start_large`].
-    ///
-    /// # Errors
-    /// As [`Config::backup`].
-    pub fn backup_large<S: LargeStateMachine>(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        save_directory(&self.data_dir, Large::<S>::default(), Entries::Committed, file)
-    }
-}
-
-/// As [`Config::backup`], for any `machine` in its initial state, and with a choice of the entries.
-///
-/// # Errors
-/// As [`Config::backup`].
-pub fn save_directory<M: Machine>(
-    data_dir: impl AsRef<Path>,
-    machine: M,
-    entries: Entries,
-    file: impl AsRef<Path>,
-) -> Result<Backup, BackupError> {
-    let path = data_dir.as_ref();
-    let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
-    let directory = open(path)?;
-    let (mut replay, header) = replay(path, &directory, machine, entries)?;
-    let (segments, last) = (replay.segments(), header.last);
-    let chunks = chunks_of(replay.machine_mut()).map_err(|error| failed(&error))?;
-    Ok(Backup {
-        left_out: directory
-            .last_after(last)
-            .map_or(0, |end| end.index.0 - last.index.0),
-        ..save::write(file.as_ref(), header, segments.as_ref(), chunks, &failed)?
-    })
 }
 
 /// The state after all entries of a stopped node, for a recovery.

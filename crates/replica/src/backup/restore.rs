@@ -8,18 +8,15 @@ use bytes::Bytes;
 use quorate_node::tuning::CHUNK_BYTES;
 use quorate_raft::{EntryId, Index, Term};
 use quorate_segments::{Position, Segments};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::file::{Block, Header, ReadError, Reader};
 use super::{Backup, BackupError, Replay, Staging};
 use crate::config::{ClusterId, Config, Start};
 use crate::error::StartError;
-use crate::machine::{Machine, StateMachine, Typed};
-use crate::sessions::{SessionLimits, Sessions};
+use crate::machine::Machine;
 use crate::storage::predecessor::{self, Predecessor};
 use crate::storage::{self, Beginning, RESTORED, StateChunks, kind};
-use crate::{Large, LargeStateMachine, Values, cluster_id, threads};
+use crate::{Setup, cluster_id, threads};
 
 /// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
 #[derive(Clone, Copy, Debug, Default)]
@@ -127,70 +124,6 @@ impl Config {
         config.prepare(header.kind.clone(), succession.predecessor, beginning, fill)
     }
 
-    /// Prepares this node's data directory for a new cluster that begins with `state` in place of `S::default()`.
-    ///
-    /// Call it for each member in [`Config::peers`] with the same state, and then call [`Config::start`].
-    ///
-    /// # Errors
-    /// If a setting is wrong, the directory is not empty, or the state cannot be encoded or written.
-    pub fn bootstrap<S: StateMachine>(&self, state: S) -> Result<(), StartError> {
-        self.bootstrap_machine(Typed::from(state), |_| Ok(()))
-    }
-
-    /// As [`Config::bootstrap`], for a node that is started with [`Config::start_with_sessions`].
-    ///
-    /// # Errors
-    /// As [`Config::bootstrap`].
-    pub fn bootstrap_with_sessions<S>(&self, state: S) -> Result<(), StartError>
-    where
-        S: StateMachine<Response: Serialize + DeserializeOwned>,
-    {
-        let machine = Sessions::new(Typed::from(state), SessionLimits::default());
-        self.bootstrap_machine(machine, |_| Ok(()))
-    }
-
-    /// As [`Config::bootstrap`], for a node that is started with [`Config::start_large`]. `state` inserts the values,
-    /// in the same order on each member, and returns the state with their handles.
-    ///
-    /// # Errors
-    /// As [`Config::bootstrap`], and the error of `state`.
-    pub fn bootstrap_large<S: LargeStateMachine>(
-        &self,
-        state: impl FnOnce(&mut Values) -> io::Result<S>,
-    ) -> Result<(), StartError> {
-        self.bootstrap_machine(Large::default(), |machine| machine.begin_with(state))
-    }
-
-    /// As [`Config::bootstrap`], for any machine. `fill` can change the machine after it has got its segments.
-    ///
-    /// # Errors
-    /// As [`Config::bootstrap`], and the error of `fill`.
-    pub fn bootstrap_machine<M: Machine>(
-        &self,
-        mut machine: M,
-        fill: impl FnOnce(&mut M) -> io::Result<()>,
-    ) -> Result<(), StartError> {
-        let beginning = Beginning {
-            id: RESTORED,
-            segments: machine.segment_options(),
-        };
-        if beginning.segments.is_none() {
-            // First, so that a state that cannot be encoded leaves the directory as it is.
-            let kind = machine.kind();
-            let chunks = fill(&mut machine).and_then(|()| chunks_of(&mut machine));
-            let chunks = chunks.map_err(|error| StartError::Config {
-                setting: "state",
-                problem: error.to_string(),
-            })?;
-            return self.prepare(kind, None, beginning, |_| Ok(Box::new(chunks)));
-        }
-        self.prepare(machine.kind(), None, beginning, |segments| {
-            machine.attach(segments);
-            fill(&mut machine)?;
-            Ok(Box::new(chunks_of(&mut machine)?))
-        })
-    }
-
     fn prepare<'a>(
         &self,
         kind: Option<String>,
@@ -214,6 +147,46 @@ impl Config {
         );
         threads::bootstrap_at(self, &files, beginning.id, |disk, options| {
             storage::bootstrap_at(disk, options, &files, beginning, fill)
+        })
+    }
+}
+
+impl<M: Machine> Setup<M> {
+    /// Prepares the data directory for a new cluster that begins with this machine's state.
+    ///
+    /// Call it for each member in [`Config::peers`] with the same state, and then start them as usual.
+    ///
+    /// # Errors
+    /// If a setting is wrong, the directory is not empty, or the state cannot be encoded or written.
+    pub fn bootstrap(self) -> Result<(), StartError> {
+        self.bootstrap_with(|_| Ok(()))
+    }
+
+    /// As [`Self::bootstrap`]. `fill` can change the machine after it has got its segments, as
+    /// [`Large::begin_with`](crate::Large::begin_with) does.
+    ///
+    /// # Errors
+    /// As [`Self::bootstrap`], and the error of `fill`.
+    pub fn bootstrap_with(self, fill: impl FnOnce(&mut M) -> io::Result<()>) -> Result<(), StartError> {
+        let Self { config, mut machine } = self;
+        let beginning = Beginning {
+            id: RESTORED,
+            segments: machine.segment_options(),
+        };
+        if beginning.segments.is_none() {
+            // First, so that a state that cannot be encoded leaves the directory as it is.
+            let kind = machine.kind();
+            let chunks = fill(&mut machine).and_then(|()| chunks_of(&mut machine));
+            let chunks = chunks.map_err(|error| StartError::Config {
+                setting: "state",
+                problem: error.to_string(),
+            })?;
+            return config.prepare(kind, None, beginning, |_| Ok(Box::new(chunks)));
+        }
+        config.prepare(machine.kind(), None, beginning, |segments| {
+            machine.attach(segments);
+            fill(&mut machine)?;
+            Ok(Box::new(chunks_of(&mut machine)?))
         })
     }
 }

@@ -31,14 +31,31 @@ where
     let patience = Duration::from_millis(request.patience_millis.into()) * 9 / 10;
     let deadline = Instant::now() + patience.min(node.shared.request_timeout);
     match request.call {
+        Call::Overview => encoded(&node.overview()),
+        _ if let Some(pause) = node.pause() => Answer::Later(format!("it {}", pause.describe())),
         Call::Propose(command) => match typed::<M>(command) {
-            Ok(command) => propose(node, command, deadline).await,
+            Ok(command) => unless_paused(node, propose(node, command, deadline)).await,
             Err(why) => Answer::Never(why),
         },
         Call::Query(consistency, query) => match decode("query", &query) {
-            Ok(query) => ask(node, query, consistency, deadline).await,
+            Ok(query) => unless_paused(node, ask(node, query, consistency, deadline)).await,
             Err(why) => Answer::Never(why),
         },
+    }
+}
+
+/// Gives a request up when the member begins a pause, so that the client repeats it on another member.
+async fn unless_paused<M: Repeatable>(
+    node: &Replica<Sessions<M>>,
+    answer: impl Future<Output = Answer>,
+) -> Answer {
+    let mut answer = std::pin::pin!(answer);
+    loop {
+        match tokio::time::timeout(LOOK_EVERY, &mut answer).await {
+            Ok(answer) => return answer,
+            Err(_elapsed) if node.pause().is_some() => return Answer::Unknown,
+            Err(_elapsed) => {}
+        }
     }
 }
 
@@ -125,13 +142,17 @@ async fn ask<M: Repeatable<Answer: Serialize>>(
 ) -> Answer {
     // A local query has no deadline. It keeps its place among the connection's requests for as long as it is queued.
     match node.query_until(query, consistency, deadline).await {
-        Ok(answer) => match super::encode(&answer) {
-            Ok(answer) => Answer::Reply(Reply::Applied(answer)),
-            Err(error) => Answer::Never(format!("the answer cannot be encoded: {error}")),
-        },
+        Ok(answer) => encoded(&answer),
         Err(ReadError::Rejected(rejection)) => rejected(rejection),
         Err(error @ (ReadError::TimedOut | ReadError::Stopped(_))) => Answer::Later(error.to_string()),
         Err(error) => Answer::Never(error.to_string()),
+    }
+}
+
+fn encoded(answer: &impl Serialize) -> Answer {
+    match super::encode(answer) {
+        Ok(answer) => Answer::Reply(Reply::Applied(answer)),
+        Err(error) => Answer::Never(format!("the answer cannot be encoded: {error}")),
     }
 }
 
@@ -141,3 +162,5 @@ fn rejected(rejection: Rejection) -> Answer {
         false => Answer::Never(rejection.to_string()),
     }
 }
+
+const LOOK_EVERY: Duration = Duration::from_millis(10);

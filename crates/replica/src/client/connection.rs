@@ -13,6 +13,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
 use super::wire::{self, Answer, Call, Frame, Request, Welcome};
+use crate::Overview;
+use crate::sessions::Reply;
 use crate::tls::{ClientSecurity, Stream};
 use crate::transport::roster::host_of;
 
@@ -31,23 +33,7 @@ type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>;
 impl Connection {
     /// Connects to a member that is ready to serve. It has no time limit of its own.
     pub(super) async fn open(address: &str, security: Option<&ClientSecurity>) -> io::Result<Self> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        let mut stream = match security {
-            None => Stream::from(socket),
-            Some(security) => {
-                let connected = security.connect(host_of(address), socket, STALL).await;
-                connected.map_err(io::Error::other)?.0
-            }
-        };
-        let greeted = async {
-            stream.write_all(wire::GREETING).await?;
-            stream.flush().await?;
-            wire::read_greeting(&mut stream).await
-        };
-        greeted
-            .await
-            .map_err(|error| io::Error::other(format!("{NOT_GREETED} ({error})")))?;
+        let mut stream = greet(address, security).await?;
         let welcome = match read_answer(&mut stream).await?.message {
             Answer::Welcome(welcome) => welcome,
             Answer::Later(why) | Answer::Never(why) => return Err(io::Error::other(why)),
@@ -99,6 +85,42 @@ impl Connection {
             call,
         };
         (id, Frame { id, message }.encode())
+    }
+}
+
+async fn greet(address: &str, security: Option<&ClientSecurity>) -> io::Result<Stream> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    let mut stream = match security {
+        None => Stream::from(socket),
+        Some(security) => {
+            let connected = security.connect(host_of(address), socket, STALL).await;
+            connected.map_err(io::Error::other)?.0
+        }
+    };
+    let greeted = async {
+        stream.write_all(wire::GREETING).await?;
+        stream.flush().await?;
+        wire::read_greeting(&mut stream).await
+    };
+    greeted
+        .await
+        .map_err(|error| io::Error::other(format!("{NOT_GREETED} ({error})")))?;
+    Ok(stream)
+}
+
+/// Asks a member for its overview, whether or not it is ready to serve. It has no time limit of its own.
+pub(super) async fn overview(address: &str, security: Option<&ClientSecurity>) -> io::Result<Overview> {
+    let mut stream = greet(address, security).await?;
+    read_answer(&mut stream).await?;
+    let message = Request {
+        patience_millis: 0,
+        call: Call::Overview,
+    };
+    wire::write_all(&mut stream, [Frame { id: 1, message }.encode()].iter()).await?;
+    match read_answer(&mut stream).await.map(|frame| frame.message) {
+        Ok(Answer::Reply(Reply::Applied(body))) => rmp_serde::from_slice(&body).map_err(io::Error::other),
+        _ => Err(io::Error::other("it has stopped, or runs Quorate 0.2.0")),
     }
 }
 

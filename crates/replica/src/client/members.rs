@@ -162,7 +162,7 @@ impl Members {
 fn size_of_call(call: &Call) -> u64 {
     match call {
         Call::Query(_, bytes) | Call::Propose(Command::Apply { command: bytes, .. }) => bytes.len() as u64,
-        Call::Propose(_) => 0,
+        Call::Propose(_) | Call::Overview => 0,
     }
 }
 

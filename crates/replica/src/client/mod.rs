@@ -23,7 +23,7 @@
 //! # }
 //! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! // On each member:
-//! let node = config.start_with_sessions::<Counter>(SessionLimits::default())?;
+//! let node = config.machine(Counter::default()).with_sessions(SessionLimits::default()).start()?;
 //! node.serve_clients(ClientPort::new("0.0.0.0:7200")).await?;
 //!
 //! // In any other program:
@@ -49,7 +49,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 pub use port::ClientPort;
 
@@ -61,7 +62,7 @@ use crate::sessions::client::DEFAULT_TTL;
 use crate::sessions::retrying::{Attempts, GaveUp, Retrying};
 use crate::sessions::{Reply, TimeToLive};
 use crate::tls::{ClientSecurity, ClientTls};
-use crate::{Large, LargeStateMachine, cluster_id};
+use crate::{Overview, cluster_id};
 use members::Members;
 use wire::Call;
 
@@ -119,15 +120,37 @@ impl ClientConfig {
         Client::connect(self).await
     }
 
-    /// As [`Self::connect`], for a state with its values on disk.
+    /// The status, members and health of the cluster, from the first member that answers. It needs neither a leader nor
+    /// your types.
     ///
     /// # Errors
-    /// As [`Self::connect`].
-    pub async fn connect_large<S>(self) -> Result<Client<Large<S>>, ClientError>
-    where
-        S: LargeStateMachine<Response: Serialize + DeserializeOwned>,
-    {
-        Client::connect(self).await
+    /// If a setting is wrong, or no member answers in time.
+    pub async fn overview(&self) -> Result<Overview, ClientError> {
+        let (security, mut asking) = (self.security()?.map(Arc::new), JoinSet::new());
+        for address in checked(self.members.clone())? {
+            let (security, limit) = (security.clone(), self.request_timeout);
+            asking.spawn(async move {
+                let answer = timeout(limit, connection::overview(&address, security.as_deref())).await;
+                (address, answer.unwrap_or_else(|elapsed| Err(elapsed.into())))
+            });
+        }
+        let mut failures = Vec::new();
+        while let Some(Ok((address, answer))) = asking.join_next().await {
+            failures.push(match answer {
+                Ok(it) if cluster_id::belongs_to(ClusterId(it.cluster), self.cluster) => return Ok(it),
+                Ok(_) => format!("{address}: it is a member of another cluster; check `cluster_name`"),
+                Err(error) => format!("{address}: {error}"),
+            });
+        }
+        Err(ClientError::Unavailable(failures.join("; ")))
+    }
+
+    fn security(&self) -> Result<Option<ClientSecurity>, ClientError> {
+        let security = self.tls.as_ref().map(ClientSecurity::of_client).transpose();
+        security.map_err(|error| ClientError::Config {
+            setting: "tls",
+            problem: error.to_string(),
+        })
     }
 }
 
@@ -182,11 +205,7 @@ impl<M: Repeatable> Client<M> {
     /// # Errors
     /// As [`ClientConfig::connect`].
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
-        let security = config.tls.as_ref().map(ClientSecurity::of_client).transpose();
-        let security = security.map_err(|error| ClientError::Config {
-            setting: "tls",
-            problem: error.to_string(),
-        })?;
+        let security = config.security()?;
         let members = Arc::new(Members::new(checked(config.members)?, config.cluster, security));
         let request_timeout = config.request_timeout.min(LONGEST_TIMEOUT);
         let ttl = TimeToLive::new(config.session_ttl.min(LONGEST_TIMEOUT));

@@ -249,15 +249,11 @@ where
         let (input, output) = tokio::io::split(stream);
         let mut output = BufWriter::new(output);
         let message = self.welcome();
-        let is_welcome = matches!(message, Answer::Welcome(_));
         let first = [
             Bytes::from_static(wire::GREETING),
             Frame { id: 0, message }.encode(),
         ];
         within(STALL, NOT_READING, wire::write_all(&mut output, first.iter())).await?;
-        if !is_welcome {
-            return Ok(());
-        }
         let distrusted = async {
             match certificate {
                 Some(mut certificate) => io::Error::other(certificate.lost().await),
@@ -273,7 +269,7 @@ where
         }
     }
 
-    /// The first message. A member that cannot serve says so, and the client turns to another.
+    /// The first message. A member that cannot serve says so, and the client turns to another or asks for the overview.
     fn welcome(&self) -> Answer {
         let Some(node) = self
             .node
@@ -282,6 +278,9 @@ where
         else {
             return Answer::Later("it has stopped".to_owned());
         };
+        if let Some(pause) = node.supervision.as_ref().and_then(|own| own.notices.pause()) {
+            return Answer::Later(format!("it {}", pause.describe()));
+        }
         if node.status.borrow().leader.is_none() {
             return Answer::Later("it knows no leader".to_owned());
         }

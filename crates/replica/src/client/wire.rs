@@ -42,6 +42,7 @@ pub(super) struct Request {
 pub(super) enum Call {
     Propose(Command<Bytes>),
     Query(Consistency, Bytes),
+    Overview,
 }
 
 /// A message of a member.
@@ -73,6 +74,7 @@ impl Frame<Request> {
             Call::Query(Consistency::Linearizable, query) => frame(self.id, READ, &patience, query),
             Call::Query(Consistency::Lease, query) => frame(self.id, READ_BY_LEASE, &patience, query),
             Call::Query(Consistency::Local, query) => frame(self.id, READ_LOCAL, &patience, query),
+            Call::Overview => frame(self.id, OVERVIEW, &patience, &[]),
         }
     }
 
@@ -85,6 +87,7 @@ impl Frame<Request> {
             READ => Call::Query(Consistency::Linearizable, bytes),
             READ_BY_LEASE => Call::Query(Consistency::Lease, bytes),
             READ_LOCAL => Call::Query(Consistency::Local, bytes),
+            OVERVIEW => Call::Overview,
             _ => return Err(invalid("there is no such kind of request")),
         };
         let message = Request {
@@ -199,6 +202,7 @@ const PROPOSE: u8 = 1;
 const READ: u8 = 2;
 const READ_BY_LEASE: u8 = 3;
 const READ_LOCAL: u8 = 4;
+const OVERVIEW: u8 = 5;
 const WELCOME: u8 = 1;
 const LATER: u8 = 2;
 const NEVER: u8 = 3;

@@ -109,6 +109,9 @@ impl<W> Watcher<W> {
             if let Some(supervision) = &self.sources.supervision {
                 *supervision.programs.lock() = self.monitor.programs(self.origin.elapsed());
                 supervision.time.set(time);
+                for warning in supervision.notices.take_news() {
+                    tracing::warn!(node = %status.id, "{warning}");
+                }
                 // The first commands wait for the time.
                 if time.is_none() && clocks.monotonic < 4 * TICK {
                     next = Instant::now() + TICK / 25;
@@ -181,6 +184,11 @@ impl<W> Watcher<W> {
             is_disk_full: !self.sources.has_log_reserve.load(Ordering::Relaxed),
             disk_error: disk_error.as_deref(),
             apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
+            pause: self
+                .sources
+                .supervision
+                .as_ref()
+                .and_then(|own| own.notices.pause()),
             loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
             lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
             findings: &self.findings(status, clocks.real),

@@ -14,6 +14,7 @@ use crate::codec::MemberContext;
 use crate::driver::DriverInput;
 use crate::error::Stopped;
 use crate::health::Board;
+use crate::local::Answering;
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::Snapshots;
@@ -29,7 +30,7 @@ struct Keeping<M: Machine> {
     inbox: Arc<Inbox<M>>,
     stop_signal: Arc<StopSignal<M>>,
     health: Arc<Board>,
-    requests: Arc<Requests>,
+    requests: Option<Arc<Requests>>,
     /// As of the last round, because the loop's thread must not wait for the segments.
     is_whole: Arc<AtomicBool>,
     said: LogThrottle<String>,
@@ -40,10 +41,10 @@ impl Managed {
     #[doc(hidden)]
     pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, tls: Option<PeerTls>) {
         let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
-        let (Some((lifecycle, examined)), Some(requests)) = (slot.as_mut(), &node.requests) else {
+        let Some((lifecycle, examined)) = slot.as_mut() else {
             return;
         };
-        if node.directory.as_ref().map(|it| it.id()) != Some(*examined) {
+        if node.directory.as_ref().map(|it| it.id()) != *examined {
             let why = "its volume was mounted during its start";
             return node.stop_signal.seal(Stopped::DirectoryReplaced(why.into()));
         }
@@ -63,27 +64,38 @@ impl Managed {
             inbox: Arc::clone(&node.inbox),
             stop_signal: Arc::clone(&node.stop_signal),
             health: Arc::clone(&node.health),
-            requests: Arc::clone(requests),
+            requests: node.requests.clone(),
             is_whole: Arc::default(),
             said: LogThrottle::once_in(Duration::from_secs(60)),
         };
         let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
         let (status, is_whole) = (node.status.clone(), Arc::clone(&keeping.is_whole));
-        let standing = Box::new(move || {
-            let is_whole = is_whole.load(Ordering::Relaxed);
-            Standing::of_member(
-                &shared.name,
-                cluster,
-                &status.borrow(),
-                &shared.list.get(),
-                is_whole,
-            )
-            .encode()
-        });
-        let addresses =
-            Box::new(move || Vec::from_iter(same.list.get().members().iter().map(|it| it.address.clone())));
-        requests.set_listed(Listed { standing, addresses });
-        tokio::spawn(Arc::new(keeping).run(Questioner::new(tls)));
+        let standing = move || {
+            let (wanted, is_whole) = (shared.list.get(), is_whole.load(Ordering::Relaxed));
+            Standing::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
+        };
+        if let Some(requests) = &node.requests {
+            let standing = standing.clone();
+            requests.set_listed(Listed {
+                standing: Box::new(move || standing().encode()),
+                addresses: Box::new(move || {
+                    same.list
+                        .get()
+                        .members()
+                        .iter()
+                        .map(|it| it.address.clone())
+                        .collect()
+                }),
+            });
+        }
+        let answering: Arc<Answering> = Arc::new(move || Some(standing()));
+        let local = self
+            .shared
+            .local
+            .get()
+            .inspect(|it| it.answer(Some(node.node), &answering));
+        let rounds = Arc::new(keeping).run(Questioner::new(tls, local.cloned()));
+        tokio::spawn(async move { (rounds.await, drop(answering)) });
     }
 }
 
@@ -105,7 +117,7 @@ impl<M: Machine> Keeping<M> {
             let found = kept.await??;
             if found != moved {
                 moved = found;
-                self.requests.set_moved(&moved);
+                self.requests.iter().for_each(|it| it.set_moved(&moved));
             }
             tokio::time::sleep(ROUND).await;
         }

@@ -19,7 +19,7 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{self, Remedy};
-use crate::threads::random;
+use crate::threads::{Backend, random};
 use crate::transport::Questioner;
 
 /// A program's part in a managed start. This is for `quorate-server`, and may change in any release.
@@ -106,7 +106,8 @@ impl Managed {
             return launcher.launch(None).await;
         }
         let config = launcher.prepare().await?;
-        let (questioner, archive) = (Questioner::new(config.tls.clone()), config.archive.clone());
+        let questioner = Questioner::new(config.tls.clone(), self.shared.local.get().cloned());
+        let archive = config.archive.clone();
         // The node needs the peer port next, so `config` ends here.
         let next = self.wait(next, config, &questioner).await?;
         let is_wanted = Arc::new(());
@@ -211,21 +212,31 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     async fn launch(&mut self, place: Option<(Place, Start)>) -> Result<Option<Replica<M>>, StartError> {
         let (mut config, machine) = (self.config()?, self.machine.clone());
+        let local = self.managed.shared.local.get().cloned();
         if let Some((place, start)) = place {
             describe(&mut config, &place, start);
         } else {
-            storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
-            let Some(owner) = storage::owner(&config.data_dir)? else {
+            let owner = if let Some(process) = &local {
+                storage::identity::owner(&process.disk)
+            } else {
+                storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
+                storage::owner(&config.data_dir)?
+            };
+            let Some(owner) = owner else {
                 return Ok(None);
             };
             (config.cluster, config.node, config.start) = (owner.cluster, owner.node, Start::Join);
         }
-        let replica = blocking(move || Replica::start(config, machine())).await?;
+        let backend = local.map_or(Backend::Directory, Backend::Process);
+        let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed.start_keeper(&replica, self.config.tls.clone());
         Ok(Some(replica))
     }
 
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
+        if self.managed.shared.local.get().is_some() {
+            return Err(Self::recovery_failed("a `LocalNetwork` has no files".to_owned()));
+        }
         let (node, machine) = (NodeId(random()?.max(1)), self.machine.clone());
         let peers = self.address().map(|address| (node.0, address));
         let mut alone = self.config()?.peers(peers).data_dir(into).cluster(random()?);
@@ -234,7 +245,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData { from, predecessor } => {
-                let (old, staging) = (read_stopped(&from, machine())?, alone.stage()?);
+                let (old, staging) = (read_stopped(&from, alone.for_replay(machine()))?, alone.stage()?);
                 let succession = Succession {
                     predecessor,
                     ..Succession::default()

@@ -26,7 +26,7 @@ mod restoring;
 mod waiting;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,6 +41,7 @@ pub use quorate_node::managed::{Recovery, Wanted, WantedError, WantedMember};
 
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
+use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, StorageError};
@@ -56,7 +57,9 @@ struct Shared {
     name: String,
     list: List,
     /// The decisions, and the directory that they are about. `None` before the first start.
-    lifecycle: Mutex<Option<(Lifecycle, DirId)>>,
+    lifecycle: Mutex<Option<(Lifecycle, Option<DirId>)>>,
+    /// Set if the process runs in memory.
+    local: OnceLock<LocalProcess>,
     /// The sentence that says why the process waits, while it does.
     waiting: Mutex<Option<Arc<str>>>,
     /// The last restore that has failed.
@@ -85,10 +88,21 @@ impl Managed {
             name,
             list,
             lifecycle: Mutex::new(None),
+            local: OnceLock::new(),
             waiting: Mutex::new(None),
             failed_restore: Mutex::new(None),
         });
         Self { shared }
+    }
+
+    /// Lets this process run in memory, for a test. The network keeps its data under its listed address, which needs
+    /// to lead nowhere. Call it before the first start. A survivor cannot be recovered there.
+    #[must_use]
+    pub fn on(self, network: &LocalNetwork) -> Self {
+        let (wanted, name) = (self.wanted(), &self.shared.name);
+        let address = wanted.named(name).map_or(name, |own| &own.address);
+        self.shared.local.get_or_init(|| network.process(address.clone()));
+        self
     }
 
     /// The present list.
@@ -120,7 +134,10 @@ impl Managed {
         config: &Config,
         machine: impl Fn() -> M + Clone + Send + 'static,
     ) -> Result<Replica<M>, StartError> {
-        config.check()?;
+        match self.shared.local.get() {
+            Some(_) => config.check_local()?,
+            None => config.check()?,
+        }
         let mut library = launch::Library {
             managed: self,
             config,
@@ -160,15 +177,15 @@ impl Managed {
         let decided = blocking(move || {
             let mut slot = shared.lifecycle.lock();
             let (lifecycle, _) = match &mut *slot {
-                Some(known) if DirId::at(&path) == Some(known.1) => known,
+                Some(known) if known.1.is_none() || DirId::at(&path) == known.1 => known,
                 Some(known) => {
-                    let (directory, id) = open(&path)?;
+                    let (directory, id) = open(&shared, &path)?;
                     known.0.mount(directory);
                     known.1 = id;
                     known
                 }
                 None => {
-                    let (directory, id) = open(&path)?;
+                    let (directory, id) = open(&shared, &path)?;
                     slot.insert((Lifecycle::new(&shared.name, directory), id))
                 }
             };
@@ -178,7 +195,11 @@ impl Managed {
     }
 }
 
-fn open(path: &Path) -> Result<(Directory, DirId), StorageError> {
+fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), StorageError> {
+    if let Some(process) = shared.local.get() {
+        let (disk, lock) = (Arc::new(process.disk.clone()), Box::new(|| Ok(Box::new(()) as _)));
+        return Ok((Directory::new(disk, shared.name.clone(), lock), None));
+    }
     let name = path.display().to_string();
     let cause = |error| {
         storage::examine(path)
@@ -188,7 +209,7 @@ fn open(path: &Path) -> Result<(Directory, DirId), StorageError> {
     let disk = Arc::new(OsDisk::open(path).map_err(cause)?);
     let (id, same) = (disk.id(), Arc::clone(&disk));
     let lock = Box::new(move || Ok(Box::new(same.lock()?) as _));
-    Ok((Directory::new(disk, name, lock), id))
+    Ok((Directory::new(disk, name, lock), Some(id)))
 }
 
 /// Runs work that waits for a disk.

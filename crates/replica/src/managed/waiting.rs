@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Inputs, Next, ROUND};
 use quorate_raft::NodeId;
+use tokio::task::JoinSet;
 
 use super::Managed;
 use super::restoring::follow_backup;
 use crate::config::{Config, Start};
 use crate::error::StartError;
+use crate::local::Answering;
 use crate::threads::random;
 use crate::transport::{self, Questioner, Waiting};
 
@@ -32,8 +34,15 @@ impl Managed {
             standing: None.into(),
             caller: None.into(),
         });
-        let mut answering =
-            transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?;
+        let (same, mut answering) = (Arc::clone(&port), JoinSet::new());
+        let standing: Arc<Answering> = Arc::new(move || same.standing.lock().clone());
+        match shared.local.get() {
+            Some(process) => process.answer(None, &standing),
+            None => {
+                answering =
+                    transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
+            }
+        }
         let said = LogThrottle::once_in(Duration::from_secs(60));
         let next = loop {
             let inputs = Inputs {

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::Rejection;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Sessions;
 use super::command::{Command, SessionId};
 use super::retrying::{Attempt, GaveUp, Link, Miss, Retrying};
 use super::table::TimeToLive;
+use crate::blocking::in_runtime;
 use crate::driver::Failure;
 use crate::error::{OpenError, SessionError, Stopped};
 use crate::machine::{Repeatable, TooNew};
@@ -120,7 +121,7 @@ impl<M: Repeatable> Link for Member<M> {
         // Weak, so that a renewal does not keep the node running.
         let node = Arc::downgrade(&self.0.shared);
         async move {
-            let outcome = tokio::time::timeout(patience, proposed).await;
+            let outcome = in_runtime(|| timeout(patience, proposed)).await;
             let failure = match outcome.map_err(|_elapsed| Miss::TimedOut)? {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
@@ -148,7 +149,7 @@ impl<M: Repeatable> Link for Member<M> {
         let mut status = self.0.watch_status();
         let leader = status.borrow_and_update().leader;
         // Both ends of the wait are a reason to try again, and so is a node that has stopped.
-        let _ = tokio::time::timeout(longest, status.wait_for(|status| status.leader != leader)).await;
+        let _ = in_runtime(|| timeout(longest, status.wait_for(|status| status.leader != leader))).await;
     }
 }
 

@@ -21,7 +21,7 @@
 //! #     }
 //! # }
 //! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
-//! let node = config.start_with_sessions::<Counter>(SessionLimits::default())?;
+//! let node = config.machine(Counter::default()).with_sessions(SessionLimits::default()).start()?;
 //! let session = node.open_session().await?;
 //! let value = session.propose(1).await?; // Applied once, however often it was sent.
 //! # Ok(())

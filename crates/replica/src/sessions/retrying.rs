@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::command::{Command, Reply, Seq, SessionId};
 use super::outstanding::Outstanding;
 use super::table::{Refusal, TimeToLive};
+use crate::blocking::in_runtime;
 
 /// The way by which the commands of a session reach the log.
 pub(crate) trait Link: Send + Sync + 'static {
@@ -118,10 +119,12 @@ impl<L: Link> Retrying<L> {
             opening: tokio::sync::Mutex::new(()),
         });
         // Weak, because this task must not keep the session open by itself.
-        tokio::spawn(keep_alive(
-            Arc::downgrade(&session),
-            ttl.duration() / SIGNS_OF_LIFE,
-        ));
+        in_runtime(|| {
+            tokio::spawn(keep_alive(
+                Arc::downgrade(&session),
+                ttl.duration() / SIGNS_OF_LIFE,
+            ))
+        });
         Ok(session)
     }
 
@@ -151,7 +154,7 @@ impl<L: Link> Retrying<L> {
         if let Some(open) = present() {
             return Ok(open);
         }
-        let opening = timeout_at(deadline, self.opening.lock()).await;
+        let opening = in_runtime(|| timeout_at(deadline, self.opening.lock())).await;
         let _opening = opening.map_err(|_elapsed| GaveUp::NotOpened)?;
         if let Some(open) = present() {
             return Ok(open);
@@ -241,7 +244,7 @@ impl Open {
             if let Some(seq) = self.outstanding.lock().begin() {
                 return Some(ActiveRequest { open: self, seq });
             }
-            timeout_at(deadline, ended).await.ok()?;
+            in_runtime(|| timeout_at(deadline, ended)).await.ok()?;
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use quorate_node::saver::{SaveReply, SaveStep, Saver, SaverOutput};
 use quorate_node::tuning::{CHUNK_BYTES, KEEP_HOUSE_EVERY};
-use quorate_raft::{Index, ReadLog};
+use quorate_raft::{EntryId, Index, ReadLog};
+use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
@@ -33,6 +34,8 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) supervising: Option<Supervising>,
     /// `None` without a continuous backup.
     pub(super) archiving: Option<Arc<Archiving>>,
+    /// The callers whose snapshot waits for its turn.
+    pub(super) askers: Vec<oneshot::Sender<Option<EntryId>>>,
     /// Bytes applied since the main loop was last woken.
     pub(super) unreported: u64,
     /// The index of the last entry applied, for the [`SnapshotLoop`].
@@ -57,7 +60,7 @@ impl<M: Machine> ApplyLoop<M> {
                 supervising.after_batch(&mut self.applier, &self.inbox);
             }
             // Asked first, so that most batches need no look at the clock.
-            if self.applier.snapshot_due() {
+            if self.applier.snapshot_due() || !self.askers.is_empty() {
                 let step = self.applier.poll_snapshot(self.epoch.elapsed());
                 self.save(step);
             }
@@ -99,9 +102,9 @@ impl<M: Machine> ApplyLoop<M> {
             }
             ApplyWork::Local(reading) => self.applier.read_local(reading),
             ApplyWork::BeginSnapshot(asker) => {
+                self.askers.retain(|asker| !asker.is_closed());
+                self.askers.push(asker);
                 let step = self.applier.trigger_snapshot();
-                // The caller may have given up.
-                let _ = asker.send(step.is_some().then(|| self.applier.applied()));
                 self.save(step);
             }
             ApplyWork::SnapshotDamaged(damaged) => {
@@ -150,7 +153,12 @@ impl<M: Machine> ApplyLoop<M> {
             .archived_revision(self.applier.applied().index)
     }
 
-    fn save(&self, step: Option<SaveStep>) {
+    fn save(&mut self, step: Option<SaveStep>) {
+        if !self.askers.is_empty() && !self.applier.awaits_turn() {
+            let begun = matches!(step, Some(SaveStep::Begin(_))).then(|| self.applier.applied());
+            // A caller may have given up.
+            self.askers.drain(..).for_each(|asker| _ = asker.send(begun));
+        }
         let Some(step) = step else { return };
         if let SaveStep::GiveUp(SnapshotError(why)) = &step {
             tracing::warn!(%why, "a snapshot was given up");

@@ -67,7 +67,7 @@ use crate::config::{Config, FIRST_GROUP};
 use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
 use crate::health::{Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
-use crate::local::LocalNetwork;
+use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
@@ -205,6 +205,8 @@ pub(crate) enum Backend {
     Disk(Arc<dyn Disk>),
     /// Memory, and the given network.
     Memory(LocalNetwork),
+    /// The disk and the network of a managed process in memory.
+    Process(LocalProcess),
 }
 
 /// Storage and network that are open and belong to a node.
@@ -226,7 +228,7 @@ impl Backend {
     fn cluster(&self, config: &Config) -> ClusterId {
         match self {
             Self::Directory => cluster_id::at_start(config),
-            Self::Disk(_) | Self::Memory(_) => config.cluster,
+            Self::Disk(_) | Self::Memory(_) | Self::Process(_) => config.cluster,
         }
     }
 
@@ -240,6 +242,11 @@ impl Backend {
                 (disk.clone(), Some((disk, lock)), PeerNetwork::Sockets(door))
             }
             Self::Disk(disk) => (disk, None, PeerNetwork::Sockets(transport::listen(config)?)),
+            Self::Process(process) => {
+                // This waits for the end of the last node with this id.
+                process.network.disk_of(config.node)?;
+                (Arc::new(process.disk), None, PeerNetwork::Local(process.network))
+            }
             Self::Memory(network) => {
                 let disk = network.disk_of(config.node)?;
                 (disk, None, PeerNetwork::Local(network))
@@ -365,6 +372,7 @@ fn start_member<M: Machine>(
         directory: config.data_dir.display().to_string(),
         core: core_config(config)?,
         is_managed: config.is_managed,
+        reconciles: config.reconciles,
         learns_patience: config.learns_patience(),
         snapshots: config.snapshots,
         // The log of a local node is in memory.

@@ -153,6 +153,7 @@ impl<M: Machine> Workers<M> {
             writer: Arc::clone(&self.queues.snapshots),
             snapshots,
             stop_signal: Arc::clone(stop_signal),
+            askers: Vec::new(),
             unreported: 0,
             applied: Arc::clone(&applied),
             epoch,

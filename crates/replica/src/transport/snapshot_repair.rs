@@ -169,6 +169,11 @@ pub(super) fn serve(shared: Arc<TransportContext>) -> impl Future<Output = ()> {
 /// Searches for a snapshot once. Returns false if none can ever come.
 async fn rescue(shared: &TransportContext, least: Index) -> bool {
     let (began, mut search) = (Instant::now(), Search::new(Goal::Rescue));
+    // A member whose state differs has logged that itself.
+    let is_damaged = shared
+        .snapshots
+        .records()
+        .is_some_and(|it| it.store().misses() > 0);
     let is_due = |peer, what: String| shared.complaints.is_due((peer, what), Instant::now());
     loop {
         let peer = match search.next(began.elapsed(), shared.roster().kinds()) {
@@ -179,13 +184,16 @@ async fn rescue(shared: &TransportContext, least: Index) -> bool {
             }
             Next::End(outcome) => return outcome != Outcome::Alone,
         };
-        if is_due(None, format!("rescue {least}")) {
+        if is_damaged && is_due(None, format!("rescue {least}")) {
             tracing::warn!(
                 "entry {least} needs a record that is damaged here, and no other member has sent it: this member asks them \
                  for a snapshot, and applies nothing until it has one"
             );
         }
         match ask(shared, &mut search, peer, least).await {
+            Ok(()) if !is_damaged => {
+                tracing::info!(peer = %shared.describe(peer), "a member has sent its state")
+            }
             Ok(()) => {
                 tracing::warn!(peer = %shared.describe(peer), "a snapshot has replaced the damaged record; check the disk");
             }

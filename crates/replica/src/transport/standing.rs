@@ -20,6 +20,7 @@ use super::reach::Hosts;
 use super::roster::host_of;
 use crate::codec::frame::{self, ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
+use crate::local::LocalProcess;
 use crate::tls::{CertificateWatch, PeerTls, Security, Stream};
 use quorate_connections::LogThrottle;
 
@@ -27,17 +28,25 @@ use quorate_connections::LogThrottle;
 #[derive(Clone)]
 pub(crate) struct Questioner {
     tls: Option<PeerTls>,
+    local: Option<LocalProcess>,
     complaints: Arc<LogThrottle<String>>,
 }
 
 impl Questioner {
-    pub(crate) fn new(tls: Option<PeerTls>) -> Self {
+    pub(crate) fn new(tls: Option<PeerTls>, local: Option<LocalProcess>) -> Self {
         let complaints = Arc::new(LogThrottle::once_in(Duration::from_secs(60)));
-        Self { tls, complaints }
+        Self {
+            tls,
+            local,
+            complaints,
+        }
     }
 
     /// Asks all addresses at the same time, and waits for at most [`PATIENCE`].
     pub(crate) async fn ask(&self, addresses: Vec<String>) -> Answers {
+        if let Some(process) = &self.local {
+            return process.ask(addresses);
+        }
         let mut answers = Answers::default();
         if addresses.is_empty() {
             return answers;

@@ -108,7 +108,8 @@ impl<'a> Reference<'a> {
             .as_mut()
             .filter(|_| old_goes_on)
             .map(|old| old.apply(entry));
-        if let Some(Err(error @ ApplyFailure::Panicked(_))) = &old_result {
+        if let Some(Err(error @ (ApplyFailure::Panicked(_) | ApplyFailure::PanickedIn { .. }))) = &old_result
+        {
             return cannot_apply("The previous release", &what, error);
         }
         self.new
@@ -351,7 +352,13 @@ fn task_of(entry: &Entry) -> Task {
 }
 
 fn cannot_apply<T>(who: &str, what: &str, error: &ApplyFailure) -> Result<T, Problem> {
-    match panics::take().filter(|_| matches!(error, ApplyFailure::Panicked(_))) {
+    let what = if let ApplyFailure::PanickedIn { culprit, .. } = error {
+        culprit
+    } else {
+        what
+    };
+    let is_panic = matches!(error, ApplyFailure::Panicked(_) | ApplyFailure::PanickedIn { .. });
+    match panics::take().filter(|_| is_panic) {
         Some(panic) => Kind::Panic.found(format!(
             "{who} panics at {what}: {panic}\nThat would stop every member, and again at each start. Report what cannot \
              be done in the response."

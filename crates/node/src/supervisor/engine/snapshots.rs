@@ -10,14 +10,15 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 
 use super::{Application, Supervisor};
-use crate::encoding::{self, ByteLists};
+use crate::encoding::fields::{self, Field};
+use crate::encoding::{self, ByteLists, Summary};
 use crate::machine::{RestoreError, SnapshotError};
-use crate::supervisor::ReadBack;
 use crate::supervisor::changes::ChangeLog;
 use crate::supervisor::comparison::Comparison;
 use crate::supervisor::notices::Trouble;
 use crate::supervisor::record::{EncodedState, Record, Timer};
 use crate::supervisor::timers::Timers;
+use crate::supervisor::{QUICK_WORK, ReadBack};
 
 impl<A: Application> Supervisor<A> {
     pub(crate) fn begin_snapshot(&mut self) -> EncodedState {
@@ -26,14 +27,24 @@ impl<A: Application> Supervisor<A> {
             true => encoding::write(state, ByteLists::Binary),
             false => encoding::write(state, ByteLists::Numbers),
         };
+        let summary = Summary::by_field(state);
+        self.comparison.is_large = summary.digest.work > QUICK_WORK;
+        // What another program has put into its own fields may be dropped, or no rollback would be possible.
+        let is_binding =
+            self.has_program_in_effect() || self.recorded.is_none() && self.effects.version == A::VERSION;
+        let fields = if is_binding {
+            summary.fields.clone()
+        } else {
+            Vec::new()
+        };
         // This method cannot fail, so an error is kept for the first call of `snapshot_chunk`.
         let encoded = encoded.map_err(SnapshotError).map(|mut bytes| {
             let length = bytes.len();
-            self.to_record().append_to(&mut bytes);
+            self.to_record(fields).append_to(&mut bytes);
             (Bytes::from(bytes), length)
         });
         self.unchecked = match &encoded {
-            Ok((bytes, length)) => Some((bytes.slice(..*length), encoding::digest(state))),
+            Ok((bytes, length)) => Some((bytes.slice(..*length), summary)),
             Err(SnapshotError(why)) => {
                 self.effects
                     .notices
@@ -49,11 +60,11 @@ impl<A: Application> Supervisor<A> {
     }
 
     pub(super) fn read_back(&mut self) -> Option<ReadBack> {
-        let (bytes, digest) = self.unchecked.take()?;
+        let (bytes, summary) = self.unchecked.take()?;
         let notices = Arc::clone(&self.effects.notices);
         let read_back: fn(&[u8], &_) -> _ = encoding::read_back::<A::State>;
         Some(ReadBack(Box::new(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &digest)));
+            let outcome = catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &summary)));
             let outcome =
                 outcome.unwrap_or_else(|_| Err("the state's `Deserialize` has panicked".to_owned()));
             notices.set_trouble(
@@ -99,10 +110,21 @@ impl<A: Application> Supervisor<A> {
                 "it has fields such as `{name}`, and none that this machine has"
             ));
         }
-        Ok((encoding::decode(state)?, record))
+        let state = encoding::decode(state)?;
+        // Only a later version may drop a field.
+        if record.version == A::VERSION
+            && !record.fields.is_empty()
+            && let Some(name) = fields::lost(&record.fields, &Summary::by_field(&state).fields)
+        {
+            return Err(format!(
+                "it has the field `{name}`, which this program does not know. Start the program that has written it. \
+                 To remove a field, raise `VERSION`"
+            ));
+        }
+        Ok((state, record))
     }
 
-    fn to_record(&self) -> Record {
+    fn to_record(&self, fields: Vec<Field>) -> Record {
         let changes = self.effects.notices.changes();
         let timers = self.effects.timers.all().map(|(name, (due, command))| Timer {
             name: name.clone(),
@@ -126,7 +148,8 @@ impl<A: Application> Supervisor<A> {
             timers: timers.collect(),
             forgotten_changes: changes.forgotten,
             changes: changes.kept.iter().cloned().collect(),
-            comparison: self.comparison.memory,
+            comparison: self.comparison.memory.clone(),
+            fields,
         }
     }
 
@@ -142,7 +165,7 @@ impl<A: Application> Supervisor<A> {
             self.effects.timers.set(timer.name, timer.due, timer.command);
         }
         *self.effects.notices.changes() = ChangeLog::new(record.forgotten_changes, record.changes);
-        self.comparison = Comparison::new(record.comparison);
+        (self.comparison, self.effects.outputs) = (Comparison::new(record.comparison), None);
         Ok(())
     }
 }

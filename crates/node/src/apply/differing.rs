@@ -1,0 +1,82 @@
+//! The way on for a member whose state differs from that of the others.
+//!
+//! Unless it is told otherwise, it stops. If it may heal, it takes a snapshot of another member that has passed the
+//! verdict, as after a [damaged record](super::rescue). A member that differs too has none.
+
+use quorate_raft::{EntryId, Index, NodeId};
+
+use super::{Applier, ApplyFailure, Respond};
+use crate::machine::{ApplyError, Machine};
+use crate::supervisor::{Difference, Pause};
+
+/// What a member may do instead of stopping, if its state differs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Remedies {
+    /// It heals if a majority agrees and it runs the program in effect. It does that once, so that a machine that is not
+    /// deterministic still stops.
+    pub heals_alone: bool,
+    /// It gets past any difference, until it is found equal.
+    pub reconciliation: Option<Reconciliation>,
+}
+
+/// A person's order to get past the differences that have stopped members.
+#[derive(Clone, Copy, Debug)]
+pub struct Reconciliation {
+    /// This member.
+    pub node: NodeId,
+    /// The last entry of its log at its start. Verdicts up to there may be about another program.
+    pub last: Index,
+}
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// Sets what this member may do if its state differs.
+    pub fn set_remedies(&mut self, remedies: Remedies) {
+        self.remedies = remedies;
+    }
+
+    pub(super) fn on_agreement(&mut self, check: Index) {
+        self.remedies.reconciliation.take_if(|it| it.last < check);
+    }
+
+    /// Takes the verdict `id`. Returns true if a snapshot has replaced the state, and false if that is kept.
+    pub(super) fn on_difference(
+        &mut self,
+        id: EntryId,
+        difference: &Difference,
+    ) -> Result<bool, ApplyFailure> {
+        let Difference { text, members, .. } = difference;
+        let notices = self.notices().expect("only a supervisor finds a difference");
+        let is_majority = members.len() * 2 > self.members_with_state().len();
+        let keeps_state = match self.remedies.reconciliation {
+            // The members of an old verdict may never have its state again. The next one decides then.
+            Some(Reconciliation { node, last }) => {
+                members.contains(&node) || id.index <= last && !is_majority
+            }
+            None if is_majority && difference.has_program_in_effect && self.remedies.heals_alone => {
+                self.remedies.heals_alone = false;
+                false
+            }
+            None => return Err(ApplyError(format!("entry {id}: {text}. {ADVICE}")).into()),
+        };
+        if keeps_state {
+            notices.tell(format!("{text}. It goes on with its own"));
+            // No later start may meet this verdict again.
+            self.is_owed = true;
+            return Ok(false);
+        }
+        notices.tell(format!("{text}. It asks the other members for their state"));
+        notices.begin_pause(Pause::Healing);
+        match self.rescue(id)? {
+            true => Ok(true),
+            false => Err(ApplyError(format!(
+                "entry {id}: {text}, and no other member has sent its state"
+            ))
+            .into()),
+        }
+    }
+}
+
+const ADVICE: &str = "If the program is new, a rule has changed without a new `VERSION` and a test of \
+    `context.version()`: start the earlier program again. Otherwise `apply` depends on a clock, on chance or on the \
+    order of a hash map, or the first states differ: correct that. If this error comes again, start the members \
+    once with `Config::reconcile`, which gives all of them one state";

@@ -1,0 +1,96 @@
+//! The findings of the comparison that stop no member: what was not compared, and outputs that differ.
+//!
+//! Every member sees the digests of the others in the log, and compares them with its own. A difference in outputs is
+//! only reported, because the states are equal and a stop would cure nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+
+use super::state_digest::StateDigest;
+use super::{Program, Tick};
+use crate::encoding::fields;
+use crate::health::Span;
+
+#[derive(Debug, Default)]
+pub(super) struct Doubts {
+    /// The program that each other member has run when it was last heard.
+    programs: BTreeMap<NodeId, Program>,
+    /// For each other member, the part of this state that its last digest did not cover.
+    gaps: BTreeMap<NodeId, String>,
+    /// The last difference in outputs, and its age.
+    outputs: Option<(String, Duration)>,
+    /// The time for which a comparison has been due.
+    pub(super) overdue: Duration,
+}
+
+impl Doubts {
+    /// Compares this member's digest with that of `member`. The outputs are those of the entries between two checks.
+    pub(super) fn compare(
+        &mut self,
+        own: &StateDigest,
+        (member, other): (NodeId, &StateDigest),
+        checks: [u64; 2],
+    ) {
+        self.gaps.remove(&member);
+        self.gaps.extend(own.gap(other).map(|gap| (member, gap)));
+        if let Some(name) = fields::differing(&own.outputs, &other.outputs) {
+            let [from, to] = checks;
+            let text = format!(
+                "has another `{name}` than {member} between the entries {from} and {to}: look for a clock, chance or the \
+                 order of a hash map in `apply`"
+            );
+            self.outputs = Some((text, Duration::ZERO));
+        }
+    }
+
+    /// Forgets the gaps, because all members run the same program now.
+    pub(super) fn on_upgrade(&mut self) {
+        self.gaps.clear();
+    }
+
+    /// Returns true if another member has come back with a new program.
+    pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> bool {
+        let is_peer = |node: &NodeId| *node != tick.node && members.contains(node);
+        self.programs.retain(|node, _| is_peer(node));
+        self.gaps.retain(|node, _| is_peer(node));
+        let mut is_new = false;
+        for (node, program) in tick.programs {
+            if self
+                .programs
+                .insert(*node, *program)
+                .is_some_and(|last| last != *program)
+            {
+                self.gaps.remove(node);
+                is_new = true;
+            }
+        }
+        self.outputs.take_if(|(_, age)| {
+            *age += tick.passed;
+            *age >= OUTPUTS_REPORTED_FOR
+        });
+        is_new
+    }
+
+    pub(super) fn of_outputs(&self) -> Option<String> {
+        self.outputs.as_ref().map(|(text, _)| text.clone())
+    }
+
+    pub(super) fn of_coverage(&self) -> Option<String> {
+        if self.overdue >= LONGEST_OVERDUE {
+            return Some(format!(
+                "has waited {} for a comparison of its state: start the members that are missing, or else raise \
+                 `limits.max_command_bytes`",
+                Span(self.overdue)
+            ));
+        }
+        let (member, gap) = self.gaps.first_key_value()?;
+        Some(format!(
+            "is not compared with {member} {gap}. That ends when both run the same program"
+        ))
+    }
+}
+
+const OUTPUTS_REPORTED_FOR: Duration = Duration::from_secs(600);
+const LONGEST_OVERDUE: Duration = Duration::from_secs(30);

@@ -1,0 +1,90 @@
+//! One member's hashes at a check, and what those of two members say about each other.
+//!
+//! - States of the same layout are compared as a whole, and also field by field, which names the difference.
+//! - Otherwise only the fields that both have are compared. Release 0.2.0 hashes no fields.
+//! - Two members that both await a migration are not compared: each has filled its new fields from another entry on.
+
+use crate::encoding::fields::{self, Field};
+use crate::encoding::{Digest, in_field};
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct StateDigest {
+    /// A hash of the names and types in the state.
+    #[prost(fixed64, tag = "1")]
+    pub(super) layout: u64,
+    #[prost(message, required, tag = "2")]
+    pub(super) digest: Digest,
+    /// True if the member runs a later version than the one in effect, and the digest may cover its new fields.
+    #[prost(bool, tag = "3")]
+    pub(super) awaits_migration: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub(super) fields: Vec<Field>,
+    /// The fields of what `apply` has handed out since the check before. Empty if a snapshot came in between.
+    #[prost(message, repeated, tag = "5")]
+    pub(super) outputs: Vec<Field>,
+}
+
+impl StateDigest {
+    /// True if the two can be compared, and do not differ.
+    pub(super) fn supports(&self, other: &Self) -> bool {
+        self.equals(other) || self.has_fields_like(other) && self.difference(other).is_none()
+    }
+
+    /// The words that name the field in which the two differ, if they do. They are empty if no field is known.
+    pub(super) fn difference(&self, other: &Self) -> Option<String> {
+        if self.equals(other) {
+            return None;
+        }
+        let field = fields::differing(&self.fields, &other.fields).filter(|_| self.has_fields_like(other));
+        field.or(self.is_whole_like(other).then_some("")).map(in_field)
+    }
+
+    /// The words that name a part of this state for which `other` has nothing to compare, if there is one.
+    pub(super) fn gap(&self, other: &Self) -> Option<String> {
+        if self.equals(other) || self.is_whole_like(other) || self.awaits_migration && other.awaits_migration
+        {
+            return None;
+        }
+        match other.fields.is_empty() {
+            true => Some("at all, because that member has other fields and runs Quorate 0.2.0".to_owned()),
+            false => fields::unmatched(&self.fields, &other.fields)
+                .map(|name| format!("in `{name}`, which that member lacks or has with another type")),
+        }
+    }
+
+    /// This digest with only the fields that `in_effect` has too. Members that await a migration can compare those.
+    pub(super) fn within(&self, in_effect: &Self) -> Self {
+        let is_known = |field: &&Field| in_effect.fields.iter().any(|known| known.id == field.id);
+        Self {
+            digest: self.digest,
+            fields: self.fields.iter().filter(is_known).cloned().collect(),
+            ..Self::default()
+        }
+    }
+
+    /// This digest as the log keeps it.
+    pub(super) fn without_names(mut self) -> Self {
+        (self.fields.iter_mut().chain(&mut self.outputs)).for_each(|field| field.name.clear());
+        self
+    }
+
+    fn equals(&self, other: &Self) -> bool {
+        self.layout == other.layout && self.digest.agrees_with(&other.digest)
+    }
+
+    fn is_whole_like(&self, other: &Self) -> bool {
+        // The layout does not show a new field of a flattened type, so a member that awaits a migration prefers fields.
+        self.layout == other.layout
+            && match (self.awaits_migration, other.awaits_migration) {
+                (false, false) => true,
+                (true, true) => false,
+                _ => !self.has_fields_like(other),
+            }
+    }
+
+    fn has_fields_like(&self, other: &Self) -> bool {
+        !(self.fields.is_empty()
+            || other.fields.is_empty()
+            || self.awaits_migration && other.awaits_migration)
+    }
+}
