@@ -38,7 +38,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup benches/stores)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -84,6 +84,7 @@ step_long_tests() {
     QUORATE_LONG_TESTS=1 PROPTEST_CASES=500 \
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
+    QUORATE_SEEDS=250 check "stores lose their unsynced writes" cargo test --test replica stores::a_store_that_loses -- --nocapture
     check "tests of the tools" cargo test --no-fail-fast -p quorate-diff -p quorate-mutants -p quorate-rig
 }
 
@@ -129,11 +130,12 @@ step_specification() {
 # script NAME [ARGUMENT...]: runs tests/e2e/NAME.sh against the program.
 script() { check "$1" timeout 900 "tests/e2e/$1.sh" "$quorate" "${@:2}"; }
 
-# The library's first example runs, and so does its upgrade under load.
+# The library's first example runs, and so do its upgrade under load and its state in SQLite.
 step_example() {
-    cargo build --quiet --example counter --example upgrade && cd "$scratch" || return
+    cargo build --quiet --example counter --example upgrade --example notes && cd "$scratch" || return
     check "counter" timeout 300 "$target/debug/examples/counter"
     check "upgrade" timeout 300 "$target/debug/examples/upgrade"
+    check "notes" timeout 300 "$target/debug/examples/notes"
 }
 
 # `quorate dev` serves `quorate ctl`, curl, and clients in Python.

@@ -231,7 +231,7 @@ impl Archiver {
         {
             let time = self.time_at(at).ok_or(ArchiveError::Stopped)?;
             let files = match self.snapshots.send(last) {
-                Err(StorageError::NoSnapshot { .. }) => continue,
+                Err(StorageError::NoSnapshot { .. } | StorageError::NoCopy { .. }) => continue,
                 opened => opened.map_err(ArchiveError::local)?,
             };
             return Ok(Some(Snapshot {

@@ -60,6 +60,14 @@ pub trait Workspace<M> {
     /// # Errors
     /// If there is none.
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>>;
+
+    /// Opens an empty store for a machine that has one. It is called after [`Self::disk`].
+    ///
+    /// # Errors
+    /// If that fails.
+    fn open_store(&mut self, _machine: &mut M) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A restored state.
@@ -230,7 +238,7 @@ impl Archive {
         workspace: &mut dyn Workspace<M>,
         meter: &mut Meter<'_, '_>,
     ) -> Result<Replayed<M>, ArchiveError> {
-        let (end, machine) = (self.base_end(base)?, workspace.machine());
+        let (end, mut machine) = (self.base_end(base)?, workspace.machine());
         if end.kind != machine.kind() {
             let kind = end
                 .kind
@@ -242,6 +250,7 @@ impl Archive {
         let disk = workspace.disk().map_err(ArchiveError::local)?;
         disk.create_dir(Path::new(SNAPSHOTS_DIR))
             .map_err(ArchiveError::local)?;
+        workspace.open_store(&mut machine).map_err(ArchiveError::local)?;
         let snapshots = Snapshots::of(disk);
         let mut nothing = end.meta.clone();
         nothing.id = EntryId::ZERO;

@@ -15,6 +15,7 @@ mod differing;
 mod layered;
 mod rescue;
 mod saving;
+mod storing;
 mod supervision;
 
 use std::collections::BTreeMap;
@@ -28,8 +29,10 @@ use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payl
 use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError, TooNew};
 use crate::saver::Retry;
 use crate::storage::{RecordStore, Snapshots, StorageError};
-use crate::supervisor::{Culprit, Effect};
+use crate::store::Copying;
+use crate::supervisor::{Culprit, Effect, Pause, is_own};
 pub use differing::{Reconciliation, Remedies};
+use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};
 
 /// Work for the apply side, to be done in the order of the fields.
@@ -45,6 +48,8 @@ pub struct ApplyTask<P, R> {
     pub proposers: Vec<(EntryId, P)>,
     /// Queries, each with the index that must be applied first.
     pub reads: Vec<(Index, R)>,
+    /// The last entry that is known to be on this member's disk.
+    pub durable: Index,
 }
 
 impl<P, R> ApplyTask<P, R> {
@@ -67,6 +72,7 @@ impl<P, R> Default for ApplyTask<P, R> {
             entries: Vec::new(),
             proposers: Vec::new(),
             reads: Vec::new(),
+            durable: Index::ZERO,
         }
     }
 }
@@ -160,6 +166,9 @@ pub enum ApplyFailure {
     /// The data is sound, and this program must not use it. Unlike damage, that is no reason to replace the member.
     #[error("{0}")]
     Refused(String),
+    /// The machine's own store has failed.
+    #[error("the store has failed: {0}. Correct that and start again, or replace the member")]
+    Store(String),
     /// The file of a snapshot cannot be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -183,7 +192,8 @@ pub struct Applier<M: Machine, A> {
     records: Option<Arc<RecordStore>>,
     policy: SnapshotPolicy,
     applied: EntryId,
-    /// The last entry that the core has given, or that was in its snapshot. Before `applied` only after a rescue.
+    /// The last entry that the core has given, or that was in its snapshot. Before `applied` only after a rescue,
+    /// or a start from a store.
     given: Index,
     configuration: Arc<Configuration>,
     /// The index that must be applied before any query is answered.
@@ -202,6 +212,8 @@ pub struct Applier<M: Machine, A> {
     /// Set while the snapshot that is owed waits for disk space.
     retry: Option<Retry>,
     remedies: Remedies,
+    /// Set if the machine has a store.
+    storing: Option<Storing>,
 }
 
 /// The state of the snapshot being made.
@@ -211,6 +223,8 @@ enum View<M: Machine> {
     Empty,
     /// The chunks are being read.
     Open(M::Snapshot),
+    /// The same for a machine with a store.
+    Copying(Copying),
     /// All chunks were read, and are being written or discarded.
     Read,
 }
@@ -257,7 +271,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     fn of_kind(
         kind: MemberKind,
-        machine: M,
+        mut machine: M,
         snapshots: Snapshots,
         start: &SnapshotMeta,
         policy: SnapshotPolicy,
@@ -266,7 +280,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let records = options
             .map(|options| snapshots.open_records(options, M::export, machine.change_mark()))
             .transpose()?;
+        let has_store = kind == MemberKind::Full && machine.embedded_store().is_some();
+        if has_store {
+            snapshots.set_copy_wanted(false);
+        }
         let mut applier = Self {
+            storing: has_store.then(Storing::default),
             records,
             machine,
             kind,
@@ -286,7 +305,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             remedies: Remedies::default(),
         };
         // The snapshot at index 0 only names the first members. It has no state to restore.
-        if start.id.index > Index::ZERO {
+        if start.id.index > Index::ZERO || has_store {
             applier.restore(start)?;
         } else if let Some(records) = &applier.records {
             applier.machine.attach(records.segments());
@@ -302,6 +321,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         &mut self,
         task: ApplyTask<P, Reading<M::Query, A>>,
     ) -> Result<Progress, ApplyFailure> {
+        if let Some(storing) = &mut self.storing {
+            storing.logged = task.durable;
+            self.check_store()?;
+        }
         for event in &task.events {
             self.machine.observe(event);
         }
@@ -316,9 +339,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 answers.extend(self.apply(entry, &mut proposers)?);
             }
             if self.given >= self.applied.index || meta.id.index > self.applied.index {
+                self.notices().inspect(|it| it.begin_pause(Pause::Healing));
                 self.restore(meta)?;
             }
-            self.given = meta.id.index;
+            (self.given, self.configuration) = (meta.id.index, Arc::clone(&meta.configuration));
         }
         for entry in entries {
             answers.extend(self.apply(entry, &mut proposers)?);
@@ -347,7 +371,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Answers a query from the present state, however old that is.
     pub fn read_local(&mut self, reading: Reading<M::Query, A>) {
-        match self.applied.index < self.least_read {
+        match self.applied.index < self.least_read || self.awaits_tables() {
             true => self.waiting.entry(self.least_read).or_default().push(reading),
             false => self.answer(reading),
         }
@@ -423,7 +447,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     fn can_snapshot(&self) -> bool {
         let is_idle = matches!(self.view, View::None) && self.applied.index > Index::ZERO;
         // The core takes no snapshot that is ahead of what it has given.
-        is_idle && !self.configuration.is_unknown() && self.given >= self.applied.index
+        is_idle
+            && !self.configuration.is_unknown()
+            && self.given >= self.applied.index
+            && !self.has_unclaimed_copy()
     }
 
     fn begin_snapshot_now(&mut self) -> Option<SnapshotMeta> {
@@ -431,6 +458,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             return None;
         }
         self.view = match self.kind {
+            MemberKind::Full if self.storing.is_some() => View::Copying(self.begin_copying()?),
             MemberKind::Full => View::Open(self.begin_view()),
             MemberKind::Witness => View::Empty,
         };
@@ -460,14 +488,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// If the machine cannot encode its state, or was restored from a received snapshot since the view was fixed.
     /// This snapshot has no further chunks.
     pub fn snapshot_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
-        if matches!(self.view, View::Empty) {
-            self.view = View::Read;
-            return Ok(None);
-        }
-        let View::Open(view) = &mut self.view else {
-            return Err(SnapshotError("a received snapshot took its place".to_owned()));
+        let chunk = match &mut self.view {
+            View::Empty => Ok(None),
+            View::Open(view) => self.machine.snapshot_chunk(view, max_bytes),
+            View::Copying(chunks) => {
+                (chunks.next().transpose()).map_err(|error| SnapshotError(error.to_string()))
+            }
+            View::None | View::Read => {
+                return Err(SnapshotError("a received snapshot took its place".to_owned()));
+            }
         };
-        let chunk = self.machine.snapshot_chunk(view, max_bytes);
         if let Ok(Some(chunk)) = &chunk {
             self.snapshot_bytes += chunk.len() as u64;
         }
@@ -506,7 +536,15 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let id = entry.id;
         let is_covered = id.index == self.given.next() && id.index <= self.applied.index;
         self.given = id.index;
+        // A store may be ahead of the newest snapshot.
+        if !is_covered || self.storing.is_some() {
+            self.since.entries += 1;
+            self.since.bytes += entry.weight();
+        }
         if is_covered {
+            if let Payload::Configuration(configuration) = entry.payload {
+                self.configuration = configuration;
+            }
             proposers.next_for(id).into_iter().for_each(P::lose);
             return Ok(None);
         }
@@ -515,13 +553,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             "entry {id} came to be applied after {}: the core must hand over each entry once and in order",
             self.applied
         );
-        self.since.entries += 1;
-        self.since.bytes += entry.weight();
-        let mut answer = None;
+        let (mut answer, mut is_check) = (None, false);
         match entry.payload {
             // A witness keeps no state: it only notes that there was a command.
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
             Payload::Command(command) => {
+                if let Some(storing) = &mut self.storing
+                    && (is_own(&command) || M::inner_command(&command).is_some())
+                {
+                    storing.uncommitted += command.len() as u64;
+                }
                 let (misses, machine) = (self.misses(), &mut self.machine);
                 // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
                 let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
@@ -542,6 +583,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                         match effect {
                             // After this snapshot no restart needs the rules of the earlier version.
                             Effect::Upgraded => self.is_owed = true,
+                            Effect::HashRows => is_check = true,
                             Effect::Agrees(check) => self.on_agreement(check),
                             Effect::Differs(difference) if self.on_difference(id, &difference)? => {
                                 return Ok(None);
@@ -556,6 +598,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             Payload::Noop | Payload::Stripped => {}
         }
         self.applied = id;
+        if self.storing.is_some() {
+            self.store_entry(is_check)?;
+        }
         Ok(answer)
     }
 
@@ -571,10 +616,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.close_view(View::Read);
         }
         (self.is_owed, self.retry) = (false, None);
-        if self.kind == MemberKind::Full {
-            self.restore_machine(meta)?;
-        }
-        self.applied = id;
+        self.applied = match self.kind {
+            MemberKind::Full if self.storing.is_some() => self.resume_store(meta)?,
+            MemberKind::Full => self.restore_machine(meta).map(|()| id)?,
+            MemberKind::Witness => id,
+        };
         self.configuration = Arc::clone(&meta.configuration);
         self.since = Since::default();
         self.before = None;
@@ -592,13 +638,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let count = |chunk: &io::Result<Bytes>| bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         let restored = self.machine.restore(&mut snapshot.chunks.inspect(count));
         self.snapshot_bytes = bytes;
-        restored.map_err(|error| match error {
+        restored.map_err(|error| self.not_restored(id, error))
+    }
+
+    fn not_restored(&mut self, id: EntryId, error: RestoreError) -> ApplyFailure {
+        match error {
             // The checksums of the file were right, so the user's types are at fault.
             RestoreError::Invalid(_) if self.machine.supervisor().is_some() => {
                 ApplyFailure::Refused(format!("snapshot {id}: {error}"))
             }
             RestoreError::Invalid(_) | RestoreError::Read(_) => ApplyFailure::Restore { id, error },
-        })
+        }
     }
 
     fn close_view(&mut self, next: View<M>) {
@@ -611,6 +661,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     }
 
     fn answer_queries(&mut self) {
+        if self.awaits_tables() {
+            return;
+        }
         while let Some(first) = self.waiting.first_entry() {
             if *first.key() > self.applied.index {
                 return;
@@ -655,7 +708,7 @@ impl<M: Machine> std::fmt::Debug for View<M> {
         f.write_str(match self {
             Self::None => "None",
             Self::Empty => "Empty",
-            Self::Open(_) => "Open",
+            Self::Open(_) | Self::Copying(_) => "Open",
             Self::Read => "Read",
         })
     }

@@ -331,6 +331,7 @@ impl<P: Ports> Driver<P> {
             entries: std::mem::take(&mut ready.apply),
             proposers: Vec::with_capacity(ready.resolved.len()),
             reads: Vec::with_capacity(ready.reads.len()),
+            durable: self.node.durable_index(),
         };
         for read in ready.reads.drain(..) {
             let reader = self.take_reader(read.ticket);

@@ -38,7 +38,8 @@
 //!
 //! # Reading order
 //!
-//! - [`machine`]: the traits that a state machine implements. [`large`] has the one for values on disk.
+//! - [`machine`]: the traits that a state machine implements. [`large`] has the one for values on disk, and [`store`]
+//!   the one for a user's own store.
 //! - [`member`]: puts the parts below together, for every owner.
 //! - [`driver`]: the loop around the core, and the [`Ports`]; `pending_requests` holds the callers that wait.
 //! - [`apply`]: the state machine's side. [`sessions`] is a machine around another one, which applies a repeated
@@ -80,6 +81,7 @@ pub mod roster;
 pub mod saver;
 pub mod sessions;
 pub mod storage;
+pub mod store;
 pub mod supervisor;
 pub mod transfer;
 pub mod tuning;

@@ -16,6 +16,7 @@ use quorate_segments::Segments;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::store::Store;
 use crate::supervisor::Supervise;
 pub use crate::supervisor::{Context, EncodedState, HasCommands, Publishes, TooNew};
 pub use crate::typed::Typed;
@@ -36,8 +37,8 @@ pub use crate::typed::Typed;
 /// state: a later version of the type may add fields that have a `#[serde(default)]`.
 ///
 /// The whole state is encoded at once, on the thread that applies commands. Commands wait meanwhile, and the bytes
-/// stay in memory until they are written. If that is too much for your state, implement [`Machine`], which makes
-/// its own chunks.
+/// stay in memory until they are written. If that is too much for your state, keep it in a
+/// [store](Self::embedded_store).
 ///
 /// # Versions
 ///
@@ -97,6 +98,14 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     /// tagged or flattened type. Implement it for those, and for a new meaning of an old field.
     fn introduced_in(_command: &Self::Command) -> u32 {
         1
+    }
+
+    /// The [`Store`] that holds the state on disk, if there is one: always the same field, with `#[serde(skip)]`. The other
+    /// fields should be small, because each of its commits includes them.
+    ///
+    /// An empty store gets its tables from [`Self::migrate`], which a new cluster then runs for every version from 1 on.
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        None
     }
 }
 
@@ -238,6 +247,13 @@ pub trait Machine: Send + 'static {
         out: &mut dyn FnMut(Bytes) -> io::Result<()>,
     ) -> io::Result<()> {
         no_export(segments, chunks, out)
+    }
+
+    /// The store of a supervised machine, whose own snapshots then hold only what is in memory. A machine around one
+    /// passes this call on.
+    #[doc(hidden)]
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        None
     }
 
     /// The kind of this machine, such as "a state machine". A data directory keeps it, and refuses a machine of another

@@ -14,6 +14,7 @@ use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, Sna
 use crate::machine::Machine;
 use crate::saver::Saver;
 use crate::storage::{Allowance, Damage, Housekeeper, LogHold, Opened, Storage, StorageError};
+use crate::store::mark::claim;
 use crate::transfer::Receiver;
 
 /// The parts of a node that has started. `A` takes the answers to queries.
@@ -97,14 +98,14 @@ impl StartFailure {
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
-    /// Starts from the storage that was opened on `disk`. `machine` is in its initial state.
+    /// Starts from the storage that was opened on `disk`. `machine` is in its initial state, and its store is open.
     ///
     /// # Errors
     /// See [`StartFailure`].
     pub fn start(
         disk: &Arc<dyn Disk>,
         (storage, opened): (Storage, Opened),
-        machine: M,
+        mut machine: M,
         mut settings: Settings,
     ) -> Result<Self, StartFailure> {
         let (id, stored) = (settings.core.id, opened.stored);
@@ -119,6 +120,12 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
                 return Err(StorageError::Outdated { directory, reason }.into());
             }
             None => {}
+        }
+        if let Some(store) = machine.embedded_store() {
+            let claimed = claim(store, opened.identity.incarnation.0, stored.last.index);
+            if let Some(refusal) = claimed.map_err(|error| ApplyFailure::Store(error.to_string()))? {
+                return Err(ApplyFailure::Refused(refusal).into());
+            }
         }
         let restore = match settings.core.kind {
             MemberKind::Full => Applier::new,

@@ -87,6 +87,15 @@ impl<M: Machine> Replay<M> {
         self.applier.machine()
     }
 
+    /// The machine, after a commit of its store if it has one.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn committed(&mut self) -> Result<&mut M, ApplyFailure> {
+        self.applier.commit_store(crate::store::Durability::Unsynced);
+        self.applier.check_store().map(|()| self.machine_mut())
+    }
+
     /// The machine, for saving its state.
     pub fn machine_mut(&mut self) -> &mut M {
         self.applier.machine_mut()

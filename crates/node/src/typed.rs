@@ -11,6 +11,7 @@ use crate::machine::{
     ApplyError, DecodeResponseError, EncodeError, Machine, Publishes, Repeatable, RestoreError,
     SnapshotError, StateMachine,
 };
+use crate::store::Store;
 use crate::supervisor::{Application, Effects, EncodedState, Supervise, Supervisor, encode_command};
 
 /// Turns a [`StateMachine`] into a [`Machine`]. Commands, responses and the state are encoded as MessagePack with
@@ -83,8 +84,13 @@ impl<S: StateMachine> Machine for Typed<S> {
         self.0.restore(chunks)
     }
 
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        self.0.application.embedded_store()
+    }
+
     fn kind(&self) -> Option<String> {
-        Some("a state machine".to_owned())
+        let place = if self.0.has_store { " in a store" } else { "" };
+        Some(format!("a state machine{place}"))
     }
 
     fn supervisor(&mut self) -> Option<&mut dyn Supervise> {
@@ -134,7 +140,14 @@ impl<S: StateMachine> Application for InMemory<S> {
         &self.0
     }
 
-    fn set_state(&mut self, state: S) {
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        self.0.embedded_store()
+    }
+
+    fn set_state(&mut self, mut state: S) {
+        if let Some((open, new)) = self.0.embedded_store().zip(state.embedded_store()) {
+            open.swap_with(new);
+        }
         self.0 = state;
     }
 

@@ -184,6 +184,13 @@ impl Node {
         }
     }
 
+    /// The last index that is known to be on the node's disk.
+    #[must_use]
+    #[inline]
+    pub fn durable_index(&self) -> Index {
+        self.core.log.durable_index()
+    }
+
     /// The part of the state that [`crate::invariants`] compares between two steps.
     #[must_use]
     pub fn view(&self) -> View {

@@ -32,6 +32,7 @@
 //!     let node = Config::new(1).peers(peers).data_dir("counter-data").start::<Counter>()?;
 //!     let value = node.propose(1).await?;
 //!     assert!(node.read(()).await? >= value);
+//!     eprintln!("{}", node.run_until_signal().await);
 //!     Ok(())
 //! }
 //! ```
@@ -56,6 +57,7 @@
 //! - `archive`, with the feature of that name: a continuous backup to a folder or a bucket.
 //! - [`health`]: whether writes go on, and which member has which trouble.
 //! - [`LocalNetwork`]: a cluster in one process without sockets or files, for tests.
+//! - [`store`]: a state in SQLite, redb or another embedded store.
 //! - [`LargeStateMachine`]: a state whose values stay on disk.
 //! - [`machine`]: the raw trait, for states that are too large to be encoded at once.
 //!
@@ -102,6 +104,7 @@ pub mod replica;
 pub mod sessions;
 #[doc(hidden)]
 pub mod storage;
+pub mod store;
 
 #[cfg(not(feature = "archive"))]
 #[path = "no_archive.rs"]
@@ -139,7 +142,7 @@ pub use overview::{MemberOverview, Overview};
 pub use quorate_node::large::{LargeStateMachine, Stored, Values};
 pub use quorate_raft::NodeId;
 #[doc(inline)]
-pub use replica::{Consistency, Replica};
+pub use replica::{Consistency, Replica, termination};
 #[doc(inline)]
 pub use sessions::{Session, SessionLimits};
 pub use setup::Setup;

@@ -12,15 +12,17 @@ mod log;
 mod processes;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 use quorate_node::transfer::{self, Answer, Goal, Receiver, Search, Sender, Stream, TransferError};
 use quorate_raft::{Delivery, Envelope, Index, MemberKind, NodeId, SendSnapshot};
 use quorate_wal::{Disk, MemDisk};
+use tempfile::TempDir;
 
 pub(crate) use self::log::MemoryLog;
 pub(crate) use self::processes::{Answering, LocalProcess};
@@ -64,6 +66,7 @@ type Report = (Bytes, Instant);
 struct NodeData {
     disk: MemDisk,
     log: MemoryLog,
+    folder: Option<TempDir>,
     is_in_use: bool,
 }
 
@@ -150,6 +153,14 @@ impl LocalNetwork {
         data.disk = data.disk.fork();
         data.disk.kill_process();
         Ok(Arc::new(data.disk.clone()))
+    }
+
+    /// A folder for the store of `node`, which is deleted with the network.
+    pub(crate) fn folder_of(&self, node: NodeId) -> io::Result<PathBuf> {
+        let mut all = self.data.lock();
+        let slot = &mut all.entry(node).or_default().folder;
+        let folder = slot.take().map_or_else(TempDir::new, Ok)?;
+        Ok(slot.insert(folder).path().to_owned())
     }
 
     /// The log of `node`.

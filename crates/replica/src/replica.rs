@@ -71,6 +71,17 @@ pub fn bootstrap_with_segments<'a>(
     })
 }
 
+/// Waits for SIGTERM or SIGINT. From this call on, these signals no longer end the process.
+pub async fn termination() {
+    let received = async |kind| in_runtime(|| signal(kind)).ok()?.recv().await;
+    tokio::select! {
+        Some(()) = received(SignalKind::terminate()) => {}
+        Some(()) = received(SignalKind::interrupt()) => {}
+        // Without a handler, the signals end the process as usual.
+        else => std::future::pending().await,
+    }
+}
+
 /// The freshness that a query asks for, from the most to the least expensive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
@@ -448,14 +459,8 @@ impl<M: Machine> Replica<M> {
     /// Runs until the process gets SIGTERM or SIGINT, and then calls [`Self::shutdown`]. Returns earlier if the node stops
     /// by itself. From this call on, these signals no longer end the process, so return from `main` afterwards.
     pub async fn run_until_signal(&self) -> Stopped {
-        let received = async |kind| match in_runtime(|| signal(kind)) {
-            Ok(mut signals) => signals.recv().await,
-            // The signal then ends the process as usual.
-            Err(_) => std::future::pending().await,
-        };
         tokio::select! {
-            _ = received(SignalKind::terminate()) => self.shutdown().await,
-            _ = received(SignalKind::interrupt()) => self.shutdown().await,
+            () = termination() => self.shutdown().await,
             reason = self.closed() => reason,
         }
     }

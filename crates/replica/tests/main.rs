@@ -21,3 +21,4 @@ mod mistakes;
 mod peers;
 mod segments;
 mod service;
+mod stores;

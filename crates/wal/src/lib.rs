@@ -71,7 +71,7 @@ pub use error::{LockError, OpenError, ReadError, WalError};
 pub use folder::Folder;
 pub use mem_disk::{DiskOp, MemDisk};
 #[cfg(not(target_family = "wasm"))]
-pub use os_disk::{DirId, DirLock, OsDisk};
+pub use os_disk::{DirId, DirLock, OsDisk, copy_folder};
 pub use read_only::{ReadOnlyDisk, StoredLog, read_log};
 pub use reader::{LogFile, ReadEntry, Reader};
 pub use record::{Cut, LogId, Record, Recovered, RecoveredGroup};

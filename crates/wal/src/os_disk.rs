@@ -333,6 +333,25 @@ impl DirLock {
     }
 }
 
+/// Copies a folder with all that is in it, without syncing. A folder that is missing counts as empty.
+///
+/// # Errors
+/// If something cannot be read or written.
+pub fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    if !fs::exists(from)? {
+        return Ok(());
+    }
+    fs::read_dir(from)?.try_for_each(|entry| {
+        let name = entry?.file_name();
+        let (from, to) = (from.join(&name), to.join(name));
+        match from.is_dir() {
+            true => copy_folder(&from, &to),
+            false => fs::copy(from, to).map(drop),
+        }
+    })
+}
+
 const LEAST_OPEN_FILES: usize = 16;
 /// The unit in which most systems cache files, in bytes.
 const PAGE: u64 = 4096;

@@ -22,7 +22,6 @@ use axum::routing::get;
 use quorate::{Config, ReplicaOf, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// The replicated state: each name with its address.
 #[derive(Default, Serialize, Deserialize)]
@@ -95,12 +94,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/{name}", get(follow).put(put))
         .with_state(node.clone());
     let listener = TcpListener::bind(address).await?;
-    let mut terminated = signal(SignalKind::terminate())?;
     let stopping = node.clone();
     let stop = async move {
         tokio::select! {
-            _ = terminated.recv() => {}
-            _ = tokio::signal::ctrl_c() => {}
+            () = quorate::termination() => {}
             reason = stopping.closed() => eprintln!("the node has stopped: {reason}"),
         }
     };

@@ -24,6 +24,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let applier = Self::new_witness(machine, snapshots, &start, SnapshotPolicy::default());
         let mut applier = applier.expect("a witness reads nothing");
         applier.kind = MemberKind::Full;
+        applier.storing = applier.machine.embedded_store().map(|_| Default::default());
         applier
     }
 }

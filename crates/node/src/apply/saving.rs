@@ -37,7 +37,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Begins a snapshot because somebody has asked for one, if there is anything to gain. With segments there always
     /// is: the new snapshot lets go of those that were rewritten.
     pub fn trigger_snapshot(&mut self) -> Option<SaveStep> {
-        if self.records.is_some() {
+        if self.records.is_some() || self.snapshots.is_copy_wanted() {
             self.request_snapshot();
         }
         // The last one may have been given up, because it could not be read back.
@@ -61,7 +61,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         if let Some(records) = self.records.as_ref().filter(|_| ids.contains(&damaged)) {
             records.layers.lock().save_single_files();
         }
-        if ids.last() != Some(&damaged) {
+        // The attempt to send one without a copy has asked for another already.
+        if ids.last() != Some(&damaged) || self.snapshots.lacks_copy(damaged) {
             return Ok(None);
         }
         Ok(self.begin_snapshot_again().map(SaveStep::Begin))
@@ -77,6 +78,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             return Ok(());
         }
         self.close_view(View::None);
+        if self.snapshots.is_copy_wanted() {
+            self.snapshots.set_copy_wanted(false);
+        }
         let is_saved = self.is_saved()?;
         let mut next = (!is_saved)
             .then(|| self.begin_snapshot_now())

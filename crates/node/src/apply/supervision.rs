@@ -44,6 +44,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Returns the entries that the supervisor wants proposed. Call it on every member, at each tick. Nobody waits for
     /// these entries: what is lost is returned again later.
     pub fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes> {
+        self.tick_store(tick.passed);
         let members = self.members_with_state();
         match self.machine.supervisor() {
             Some(supervisor) if members.contains(&tick.node) => supervisor.tick(tick, &members),

@@ -22,7 +22,7 @@ use super::hash::{hash_bytes, mix};
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Digest {
     #[prost(fixed64, tag = "1")]
-    content: u64,
+    pub(crate) content: u64,
     #[prost(fixed64, tag = "2")]
     order: u64,
     /// The number of sequences whose order is in `order`.
@@ -96,7 +96,7 @@ impl Fields {
     }
 
     /// As [`Self::add_value`], for a value of which only a hash is known. Only hashes of the same `origin` are compared.
-    pub(crate) fn add_hash(&mut self, name: &'static str, origin: u64, position: u64, hash: u64) {
+    pub(crate) fn add_hash(&mut self, name: &str, origin: u64, position: u64, hash: u64) {
         let root = self.root();
         let spot = self.enter(root, mix(name_of(name).content, origin), || name.to_owned());
         self.note(spot.at(position), NUMBER, hash);

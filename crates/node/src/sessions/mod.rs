@@ -34,6 +34,7 @@ pub use outstanding::Outstanding;
 pub use table::{Refusal, SessionLimits, Table, TimeToLive, Usage};
 
 use crate::machine::{ApplyError, EncodeError, Machine, Publishes, Repeatable, RestoreError, SnapshotError};
+use crate::store::Store;
 use crate::supervisor::Supervise;
 use stored::{Chunks, TableView};
 use table::{Admission, Kept};
@@ -200,6 +201,10 @@ impl<M: Repeatable> Machine for Sessions<M> {
             out(chunk)?;
         }
         M::export(segments, &mut chunks, out)
+    }
+
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        self.machine.embedded_store()
     }
 
     fn kind(&self) -> Option<String> {

@@ -38,7 +38,11 @@ impl ApplyFailure {
         match self {
             Self::Storage(error) => error.damage(),
             Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
-            Self::Apply(_) | Self::Refused(_) | Self::Panicked(_) | Self::PanickedIn { .. } => None,
+            Self::Apply(_)
+            | Self::Refused(_)
+            | Self::Store(_)
+            | Self::Panicked(_)
+            | Self::PanickedIn { .. } => None,
         }
     }
 }
@@ -133,6 +137,7 @@ impl StorageError {
             | Self::NeedsSegments { .. }
             | Self::OtherKind { .. }
             | Self::NoSnapshot { .. }
+            | Self::NoCopy { .. }
             | Self::Busy { .. }
             | Self::Record { .. }
             | Self::Directory { .. }

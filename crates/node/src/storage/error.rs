@@ -193,6 +193,12 @@ pub enum StorageError {
         /// The id of the snapshot.
         id: EntryId,
     },
+    /// The snapshot only records that the machine's store has synced.
+    #[error("snapshot {id} has no copy of the store, so one with a copy is made first")]
+    NoCopy {
+        /// The id of the snapshot.
+        id: EntryId,
+    },
     /// The same snapshot is being written already.
     #[error("snapshot {id} is being written already")]
     Busy {
@@ -266,6 +272,7 @@ impl StorageError {
             | Self::NeedsSegments { .. }
             | Self::OtherKind { .. }
             | Self::NoSnapshot { .. }
+            | Self::NoCopy { .. }
             | Self::Busy { .. }
             | Self::Record { .. }
             | Self::Io { .. } => Self::In {

@@ -222,7 +222,8 @@ pub const FILE: &str = "IDENTITY";
 const TEMPORARY: &str = "IDENTITY.tmp";
 const MAX_BYTES: usize = 4096;
 /// Files that only exist in a directory that a node has used.
-const OWN: [&str; 4] = [
+const OWN: [&str; 5] = [
+    crate::store::FOLDER,
     super::WAL_DIR,
     super::SEGMENTS_DIR,
     super::snapshots::DIR,

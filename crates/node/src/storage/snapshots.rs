@@ -6,6 +6,7 @@
 //! - The snapshot of a machine with segments ends with their list: see `listed` and `transfer`.
 //! - If it is large, its chunks are in files that it shares with other snapshots: see `layers` and `file`.
 
+mod copies;
 mod file;
 mod layers;
 mod listed;
@@ -54,6 +55,8 @@ struct InUse {
     /// The number of transfers that read each snapshot.
     sending: BTreeMap<EntryId, usize>,
     writing: BTreeSet<EntryId>,
+    /// True while somebody waits for a copy of the machine's store. `None` if it has no store.
+    wants_copy: Option<bool>,
 }
 
 impl Snapshots {
@@ -96,8 +99,13 @@ impl Snapshots {
     /// Opens a snapshot for sending. Its file is kept as long as the returned value lives.
     ///
     /// # Errors
-    /// If the snapshot does not exist, or its header is damaged.
+    /// If the snapshot does not exist, or its header is damaged. After [`StorageError::NoCopy`], try the next one.
     pub fn send(&self, id: EntryId) -> Result<Outgoing, StorageError> {
+        self.require_copy(id, self.send_header(id)?)
+    }
+
+    /// As [`Self::send`], for a receiver that needs no state.
+    pub(crate) fn send_header(&self, id: EntryId) -> Result<Outgoing, StorageError> {
         // Counted before the file is opened, so that it cannot be removed in between.
         *self.shared.in_use.lock().sending.entry(id).or_default() += 1;
         // Takes the count back when it is dropped, even if the file cannot be opened.

@@ -19,7 +19,7 @@ use quorate_raft::{Index, NodeId};
 
 use super::doubts::Doubts;
 use super::entries::{Check, Found, Own};
-use super::state_digest::StateDigest;
+use super::state_digest::{ROWS_WORK_A_TICK, RowsDigest, StateDigest};
 use super::{Difference, Effect, LONGEST_PAUSE, QUICK_WORK, Tick, list};
 
 /// What a snapshot keeps of the comparison.
@@ -43,6 +43,8 @@ pub(super) struct Comparison {
     round: Option<Round>,
     /// This member's digest at the last check, also after the verdict, and the index of the check before.
     last: Option<(StateDigest, u64)>,
+    /// That digest, while the rows of the store are still being hashed.
+    unfinished: Option<(StateDigest, u64)>,
     /// The member that the last check has spared.
     spared: Option<NodeId>,
     /// True if the state has changed since the last check, or that check has settled nothing.
@@ -68,6 +70,8 @@ pub(super) struct Comparison {
 struct Round {
     found: Vec<(NodeId, StateDigest)>,
     spared: Vec<u64>,
+    /// True if the members need several ticks for their stores, and so finish at different times.
+    has_many_rows: bool,
     /// The time since the check, or since the last digest of a large state.
     age: Duration,
 }
@@ -91,6 +95,29 @@ impl Comparison {
         self.round.is_some()
     }
 
+    /// True if they pause for that.
+    pub(super) fn pauses_members(&self) -> bool {
+        self.is_under_way() && self.is_large
+    }
+
+    /// Holds the digest of the last check back until [`Self::on_rows_hashed`].
+    pub(super) fn await_rows(&mut self) {
+        (self.unfinished, self.memory.own) = (self.last.take(), None);
+    }
+
+    pub(super) fn on_rows_hashed(&mut self, rows: RowsDigest) {
+        let Some((own, before)) = self.unfinished.take() else {
+            return;
+        };
+        let own = own.with_rows(rows);
+        for (member, other) in self.round.iter().flat_map(|round| &round.found) {
+            self.doubts
+                .compare(&own, (*member, other), [before, self.memory.check]);
+        }
+        self.memory.own = Some(own.clone());
+        self.last = Some((own, before));
+    }
+
     /// False if this member has hashed so much lately that it leaves the next check out.
     pub(super) fn may_hash(&self) -> bool {
         self.debt < MOST_DEBT
@@ -105,6 +132,7 @@ impl Comparison {
         (self.is_changed, self.wants_check) = (false, self.is_unhashed);
         self.last = own.clone().map(|own| (own, self.memory.check));
         (self.memory.check, self.memory.own) = (index.0, own);
+        self.unfinished = None;
         self.spared = check.spared.first().copied().map(NodeId);
         self.round = Some(Round {
             spared: check.spared,
@@ -131,7 +159,9 @@ impl Comparison {
         };
         let work = found.digest.digest.work;
         self.is_large = work > QUICK_WORK;
-        if self.is_large {
+        round.has_many_rows |= found.digest.rows_work > ROWS_WORK_A_TICK;
+        if self.is_large || round.has_many_rows {
+            let work = work.saturating_add(found.digest.rows_work);
             (round.age, self.pause) = (Duration::ZERO, pause_after(work));
         }
         round.found.push((member, found.digest));
@@ -144,10 +174,14 @@ impl Comparison {
             return Effect::None;
         }
         (self.round, self.dispute) = (None, None);
+        if self.unfinished.take().is_some() {
+            (self.is_unhashed, self.wants_check) = (true, true);
+            self.doubts.is_too_slow = true;
+        }
         let Some(own) = self.memory.own.take() else {
             return Effect::None;
         };
-        self.doubts.overdue = Duration::ZERO;
+        (self.doubts.overdue, self.doubts.is_too_slow) = (Duration::ZERO, false);
         if let Some(place) = own.difference(&verdict.digest) {
             let since = match agreed {
                 0 => "and was never found equal".to_owned(),
@@ -182,8 +216,13 @@ impl Comparison {
         // The tick after a pause of this member has the length of that pause.
         let passed = tick.passed.min(LEAST_PAUSE);
         let is_due = self.is_unhashed && self.pause.is_zero() && self.round.is_none();
-        if is_due || !self.is_large && self.memory.own.is_some() && self.dispute.is_none() && self.is_unhashed
-        {
+        let is_quick = !self.is_large
+            && self
+                .memory
+                .own
+                .as_ref()
+                .is_some_and(|it| it.rows_work <= ROWS_WORK_A_TICK);
+        if is_due || is_quick && self.dispute.is_none() && self.is_unhashed {
             self.doubts.overdue += passed;
         }
         self.age_round(passed, tick, members);
@@ -201,11 +240,13 @@ impl Comparison {
 
     /// Gives up a round that has no verdict in time.
     fn age_round(&mut self, passed: Duration, tick: &Tick<'_>, members: &[NodeId]) {
-        let Some(round) = &mut self.round else { return };
+        let Some(round) = self.round.as_mut().filter(|_| self.unfinished.is_none()) else {
+            return;
+        };
         round.age += passed;
         let is_hashing =
             |node: &NodeId| tick.hears(*node) && !round.has(*node) && !round.spared.contains(&node.0);
-        let is_slow = self.is_large && members.iter().any(is_hashing);
+        let is_slow = round.has_many_rows || self.is_large && members.iter().any(is_hashing);
         if round.age < if is_slow { LONGEST_PAUSE } else { ROUND_LIMIT } {
             return;
         }
@@ -240,7 +281,11 @@ impl Comparison {
                 digest: own.clone().without_names(),
             }));
         }
-        let (mut digest, members) = tick.is_leader.then(|| round.verdict(members))??;
+        // A verdict judges only the members that have finished.
+        let awaits_rows = round.has_many_rows
+            && round.age < LONGEST_PAUSE / 2
+            && tick.heard(members).iter().any(|node| !round.has(*node));
+        let (mut digest, members) = (tick.is_leader && !awaits_rows).then(|| round.verdict(members))??;
         digest.outputs.clear();
         Some(Own::Verdict(Found {
             check,

@@ -23,6 +23,8 @@ pub(super) struct Doubts {
     outputs: Option<(String, Duration)>,
     /// The time for which a comparison has been due.
     pub(super) overdue: Duration,
+    /// True if the last verdict has come before this member had hashed its store.
+    pub(super) is_too_slow: bool,
 }
 
 impl Doubts {
@@ -84,6 +86,9 @@ impl Doubts {
                  `limits.max_command_bytes`",
                 Span(self.overdue)
             ));
+        }
+        if self.is_too_slow {
+            return Some("has missed the last comparison of its store, because it lagged behind the others. It asks for the next one".to_owned());
         }
         let (member, gap) = self.gaps.first_key_value()?;
         Some(format!(

@@ -19,10 +19,11 @@ use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::timers::Timers;
 use super::turns::Turns;
-use super::{Culprit, Effect, Program, REPEAT_AFTER, ReadBack, Supervise, Tick, TooNew, micros};
+use super::{Culprit, Effect, Program, REPEAT_AFTER, ReadBack, RowsDigest, Supervise, Tick, TooNew, micros};
 use crate::encoding::fields::Fields;
 use crate::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
 use crate::machine::{ApplyError, EncodeError};
+use crate::store::{self, Store};
 
 /// A user's machine, whichever of the traits it implements.
 pub(crate) trait Application {
@@ -36,6 +37,9 @@ pub(crate) trait Application {
 
     fn state(&self) -> &Self::State;
     fn set_state(&mut self, state: Self::State);
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        None
+    }
     fn introduced_in(command: &Self::Command) -> u32;
     fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> Result<Self::Response, String>;
     fn migrate(&mut self, effects: &mut Effects) -> Result<(), String>;
@@ -44,6 +48,7 @@ pub(crate) trait Application {
 #[derive(Debug)]
 pub(crate) struct Supervisor<A> {
     pub(crate) application: A,
+    pub(crate) has_store: bool,
     /// Its version is zero before the first command.
     effects: Effects,
     /// The commands in effect, once the log has recorded them.
@@ -89,7 +94,7 @@ pub(crate) fn encode_command<A: Application>(command: &A::Command) -> Result<Byt
 }
 
 impl<A: Application> Supervisor<A> {
-    pub(crate) fn new(application: A) -> Self {
+    pub(crate) fn new(mut application: A) -> Self {
         const { assert!(A::VERSION >= 1, "the VERSION of a machine counts from 1") };
         const { assert!(A::OLDEST_VERSION <= A::VERSION, "OLDEST_VERSION is above VERSION") };
         let (commands, state) = (Shape::of::<A::Command>(), Shape::of::<A::State>());
@@ -100,6 +105,7 @@ impl<A: Application> Supervisor<A> {
             can_rewind: true,
         };
         Self {
+            has_store: application.embedded_store().is_some(),
             application,
             effects: Effects {
                 id: EntryId::ZERO,
@@ -141,7 +147,7 @@ impl<A: Application> Supervisor<A> {
         self.begin(id);
         if self.effects.version == 0 {
             // A new cluster begins with the version of its program. One of an earlier release has the first.
-            self.set_version(stamp.version.max(1))?;
+            self.begin_with(stamp.version.max(1), stamp.time)?;
         }
         self.advance(stamp.time)?;
         self.comparison.note_change();
@@ -225,15 +231,10 @@ impl<A: Application> Supervisor<A> {
         }
         Self::check_version(upgrade.version)?;
         if before == 0 {
-            self.set_version(upgrade.version)?;
+            self.begin_with(upgrade.version, upgrade.time)?;
         }
         self.advance(upgrade.time)?;
-        while self.effects.version < upgrade.version {
-            let version = self.effects.version + 1;
-            self.set_version(version)?;
-            let culprit = || format!("`migrate` to version {version}");
-            blaming(culprit, || self.application.migrate(&mut self.effects))?;
-        }
+        self.migrate_to(upgrade.version)?;
         self.record(upgrade.commands, upgrade.state)?;
         self.comparison.note_change();
         self.comparison.doubts.on_upgrade();
@@ -242,6 +243,29 @@ impl<A: Application> Supervisor<A> {
         } else {
             Effect::None
         })
+    }
+
+    /// Puts the first version of a cluster into effect. Only an empty store needs the migrations up to it.
+    fn begin_with(&mut self, version: u32, time: u64) -> Result<(), String> {
+        Self::check_version(version)?;
+        let is_empty = self
+            .application
+            .embedded_store()
+            .map_or(Ok(false), store::is_empty);
+        if is_empty.map_err(|error| format!("the store cannot be read: {error}"))? {
+            self.advance(time)?;
+            self.migrate_to(version)?;
+        }
+        self.set_version(version)
+    }
+
+    fn migrate_to(&mut self, last: u32) -> Result<(), String> {
+        for version in (self.effects.version..last).map(|before| before + 1) {
+            self.effects.version = version;
+            let culprit = || format!("`migrate` to version {version}");
+            blaming(culprit, || self.application.migrate(&mut self.effects))?;
+        }
+        self.set_version(last)
     }
 
     fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), String> {
@@ -279,7 +303,7 @@ impl<A: Application> Supervisor<A> {
                 self.advance(time)?;
             }
             Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !self.compares => {}
-            Own::Check(check) => self.check(id.index, check),
+            Own::Check(check) => return Ok(self.check(id.index, check)),
             Own::Found(found) => self.comparison.on_found(found),
             Own::Verdict(verdict) => {
                 let mut effect = self.comparison.on_verdict(&verdict);
@@ -290,7 +314,7 @@ impl<A: Application> Supervisor<A> {
             }
             Own::Turn(turn) => self
                 .turns
-                .on_turn(turn, self.node, !self.comparison.is_under_way()),
+                .on_turn(turn, self.node, !self.comparison.pauses_members()),
         }
         Ok(Effect::None)
     }
@@ -322,7 +346,9 @@ impl<A: Application> Supervisor<A> {
         let is_later = |member: &NodeId| tick.programs[member].version > program.version;
         // A leader with a later version does not know the shapes of this one.
         let may_propose = tick.is_leader || !upgrade.others.is_empty() && !tick.time_of_day.is_zero();
-        let is_oldest = upgrade.unheard.is_empty() && upgrade.others.iter().all(is_later);
+        // Queries wait for the tables of a new store, and no earlier release has stores.
+        let is_urgent = self.has_store && self.effects.version == 0;
+        let is_oldest = (is_urgent || upgrade.unheard.is_empty()) && upgrade.others.iter().all(is_later);
         (may_propose && is_oldest && !self.has_program_in_effect()).then(|| {
             Own::Upgrade(Upgrade {
                 version: program.version,
@@ -421,13 +447,17 @@ impl<A: Application> Supervise for Supervisor<A> {
             notices.set_trouble(Trouble::Outputs, self.comparison.doubts.of_outputs());
             notices.set_trouble(Trouble::NotCompared, self.comparison.doubts.of_coverage());
         }
-        let is_free = serves && !self.comparison.is_under_way();
+        let is_free = serves && !self.comparison.pauses_members();
         entries.extend(self.turns.tick(tick, members, is_free).map(Own::Turn));
         entries.into_iter().map(Own::into_entry).collect()
     }
 
     fn ignore_verdicts(&mut self) {
         self.compares = false;
+    }
+
+    fn on_rows_hashed(&mut self, rows: RowsDigest) {
+        self.comparison.on_rows_hashed(rows);
     }
 
     fn note_response(&mut self, response: &[u8]) {

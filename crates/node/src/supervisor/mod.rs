@@ -36,9 +36,9 @@ mod turns;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Index, NodeId};
@@ -51,10 +51,11 @@ pub(crate) use entries::{describe, is_own};
 pub use notices::{Notices, Pause};
 pub use record::EncodedState;
 pub use stamp::without_stamp;
+pub use state_digest::RowsDigest;
 pub use time::ClusterClock;
 
 use crate::clock::micros;
-use crate::machine::ApplyError;
+use crate::machine::{ApplyError, Machine};
 
 /// The supervisor of a machine, as the [`Applier`](crate::apply::Applier) sees it.
 pub trait Supervise {
@@ -79,6 +80,9 @@ pub trait Supervise {
     /// Lets a machine outside of any node keep its state, whatever the members have found.
     fn ignore_verdicts(&mut self);
 
+    /// Takes the result of [`Effect::HashRows`].
+    fn on_rows_hashed(&mut self, rows: RowsDigest);
+
     /// Adds the encoded response to the last command to what the members compare.
     fn note_response(&mut self, response: &[u8]);
 
@@ -99,6 +103,8 @@ pub enum Effect {
     None,
     /// A new version is in effect.
     Upgraded,
+    /// The rows of the store are to be hashed as they are now, while later entries are applied.
+    HashRows,
     /// The state was right at the check with this index.
     Agrees(Index),
     /// The state is not the one of the verdict.
@@ -189,6 +195,21 @@ impl fmt::Debug for ReadBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ReadBack")
     }
+}
+
+/// Begins a snapshot, and reads it back at once if the machine is supervised.
+///
+/// # Errors
+/// If it is not read back as it was written.
+pub fn begin_checked_snapshot<M: Machine>(machine: &mut M) -> io::Result<M::Snapshot> {
+    let view = machine.begin_snapshot();
+    if let Some(supervisor) = machine.supervisor()
+        && supervisor.take_read_back().is_some_and(|it| !it.passes())
+    {
+        let troubles = supervisor.notices().troubles().join("; ");
+        return Err(io::Error::other(format!("a node with this state {troubles}")));
+    }
+    Ok(view)
 }
 
 /// The members as "n1, n2".

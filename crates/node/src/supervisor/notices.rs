@@ -32,9 +32,9 @@ pub struct Notices {
 pub enum Pause {
     /// It hashes a large state.
     Comparison,
-    /// It encodes a large state.
+    /// It encodes a large state, or syncs its store.
     Snapshot,
-    /// It waits for the state of another member.
+    /// It waits for the state of another member, or takes it.
     Healing,
 }
 
@@ -44,8 +44,8 @@ impl Pause {
     pub fn describe(self) -> &'static str {
         match self {
             Self::Comparison => "pauses to hash its state",
-            Self::Snapshot => "pauses to encode a snapshot",
-            Self::Healing => "pauses until another member has sent its state",
+            Self::Snapshot => "pauses to begin a snapshot",
+            Self::Healing => "pauses until it has the state of another member",
         }
     }
 }

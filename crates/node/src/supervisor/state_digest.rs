@@ -4,8 +4,11 @@
 //! - Otherwise only the fields that both have are compared. Release 0.2.0 hashes no fields.
 //! - Two members that both await a migration are not compared: each has filled its new fields from another entry on.
 
-use crate::encoding::fields::{self, Field};
-use crate::encoding::{Digest, in_field};
+use std::io;
+
+use crate::encoding::fields::{self, Field, Fields};
+use crate::encoding::{Digest, hash_bytes, in_field, mix};
+use crate::store::Checkpoint;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct StateDigest {
@@ -22,9 +25,46 @@ pub(super) struct StateDigest {
     /// The fields of what `apply` has handed out since the check before. Empty if a snapshot came in between.
     #[prost(message, repeated, tag = "5")]
     pub(super) outputs: Vec<Field>,
+    /// The work of hashing the rows of a store, for which no member pauses.
+    #[prost(uint64, tag = "6")]
+    pub(super) rows_work: u64,
+}
+
+/// The hash of each table of a store. The order of the rows does not count.
+#[derive(Debug, Default)]
+pub struct RowsDigest {
+    tables: Fields,
+    sum: u64,
+    work: u64,
+}
+
+impl RowsDigest {
+    /// Adds as many rows as one tick has time for. Returns true if none is left.
+    pub(crate) fn add_some(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
+        let most = self.work + ROWS_WORK_A_TICK;
+        while self.work < most {
+            let Some(row) = rows.next().transpose()? else {
+                return Ok(true);
+            };
+            let hash = mix(hash_bytes(row.table.as_bytes()), hash_bytes(&row.bytes));
+            self.tables.add_hash(&row.table, 0, 0, hash);
+            self.sum = self.sum.wrapping_add(hash);
+            self.work += WORK_OF_A_ROW + row.bytes.len() as u64 / 32;
+        }
+        Ok(false)
+    }
 }
 
 impl StateDigest {
+    pub(super) fn with_rows(mut self, mut rows: RowsDigest) -> Self {
+        // It also covers a table that is empty on one member.
+        (rows.tables).add_hash("(the rows of all tables together)", 1, 0, rows.sum);
+        (self.fields).extend(rows.tables.finish().into_iter().filter(|it| !it.name.is_empty()));
+        self.fields.sort_by_key(|field| field.id);
+        (self.digest.content, self.rows_work) = (mix(self.digest.content, rows.sum), rows.work);
+        self
+    }
+
     /// True if the two can be compared, and do not differ.
     pub(super) fn supports(&self, other: &Self) -> bool {
         self.equals(other) || self.has_fields_like(other) && self.difference(other).is_none()
@@ -88,3 +128,7 @@ impl StateDigest {
             || self.awaits_migration && other.awaits_migration)
     }
 }
+
+/// About 3 MB, or 3,000 small rows.
+pub(super) const ROWS_WORK_A_TICK: u64 = 100_000;
+const WORK_OF_A_ROW: u64 = 30;

@@ -63,9 +63,13 @@ impl Sender {
     /// [`TransferError::Damaged`], if it cannot be opened.
     pub fn open(snapshots: &Snapshots, request: &SendSnapshot, life: u64) -> Result<Self, TransferError> {
         let id = request.meta.id;
-        let outgoing = snapshots.send(id);
-        let outgoing = outgoing.map_err(|error| TransferError::Damaged(io::Error::other(error)))?;
         let has_data = request.kind == MemberKind::Full;
+        let outgoing = if has_data {
+            snapshots.send(id)
+        } else {
+            snapshots.send_header(id)
+        };
+        let outgoing = outgoing.map_err(|error| TransferError::Damaged(io::Error::other(error)))?;
         Ok(Self {
             id,
             offer: SnapshotOffer {

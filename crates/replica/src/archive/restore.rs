@@ -149,9 +149,13 @@ struct InFolder<F> {
     machine: F,
 }
 
-impl<M, F: Fn() -> M> Workspace<M> for InFolder<F> {
+impl<M: Machine, F: Fn() -> M> Workspace<M> for InFolder<F> {
     fn machine(&mut self) -> M {
         (self.machine)()
+    }
+
+    fn open_store(&mut self, machine: &mut M) -> io::Result<()> {
+        crate::store::open(machine, &self.folder)
     }
 
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {

@@ -13,7 +13,7 @@ use crate::config::ClusterId;
 use crate::machine::Machine;
 use crate::sessions::Command;
 use crate::storage::{self, OfflineDirectory, OfflineError};
-use crate::{Setup, cluster_id};
+use crate::{Setup, cluster_id, store};
 
 /// The entries of a stopped node's log that go into a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,12 +44,19 @@ impl<M: Machine> Setup<M> {
     /// # Errors
     /// As [`Self::backup`].
     pub fn backup_with(self, entries: Entries, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        let (path, machine) = (&self.config.data_dir, self.config.for_replay(self.machine));
+        let (path, mut machine) = (&self.config.data_dir, self.config.for_replay(self.machine));
         let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
         let directory = open(path)?;
+        let copy = store::open_copy(&mut machine, path, file.as_ref());
+        let _copy = copy.map_err(|error| {
+            failed(&format!(
+                "its store cannot be copied to the backup's folder: {error}"
+            ))
+        })?;
         let (mut replay, header) = replay(path, &directory, machine, entries)?;
         let (segments, last) = (replay.segments(), header.last);
-        let chunks = chunks_of(replay.machine_mut()).map_err(|error| failed(&error))?;
+        let machine = replay.committed().map_err(|error| failed(&error))?;
+        let chunks = chunks_of(machine).map_err(|error| failed(&error))?;
         Ok(Backup {
             left_out: directory
                 .last_after(last)

@@ -99,7 +99,7 @@ impl Config {
             records
                 .iter()
                 .try_for_each(|it| copy_records(it, &segments, &|| false))?;
-            Ok(Box::new(chunks_of(replay.machine_mut())?))
+            chunks_of(replay.committed().map_err(io::Error::other)?)
         })?;
         Ok(Backup::of(header, 0))
     }
@@ -181,31 +181,26 @@ impl<M: Machine> Setup<M> {
                 setting: "state",
                 problem: error.to_string(),
             })?;
-            return config.prepare(kind, None, beginning, |_| Ok(Box::new(chunks)));
+            return config.prepare(kind, None, beginning, |_| Ok(chunks));
         }
         config.prepare(machine.kind(), None, beginning, |segments| {
             machine.attach(segments);
             fill(&mut machine)?;
-            Ok(Box::new(chunks_of(&mut machine)?))
+            chunks_of(&mut machine)
         })
     }
 }
 
 /// The chunks of a snapshot of a machine that is not used afterwards. Fails if they cannot be read back.
-pub(super) fn chunks_of<M: Machine>(machine: &mut M) -> io::Result<impl Iterator<Item = io::Result<Bytes>>> {
-    let mut view = machine.begin_snapshot();
-    if let Some(supervisor) = machine.supervisor()
-        && supervisor
-            .take_read_back()
-            .is_some_and(|read_back| !read_back.passes())
-    {
-        let troubles = supervisor.notices().troubles().join("; ");
-        return Err(io::Error::other(format!("a node with this state {troubles}")));
+pub(super) fn chunks_of<M: Machine>(machine: &mut M) -> io::Result<StateChunks<'_>> {
+    if machine.embedded_store().is_some() {
+        return Ok(Box::new(quorate_node::store::Copying::of(machine)?));
     }
-    Ok(std::iter::from_fn(move || {
+    let mut view = quorate_node::supervisor::begin_checked_snapshot(machine)?;
+    Ok(Box::new(std::iter::from_fn(move || {
         let chunk = machine.snapshot_chunk(&mut view, CHUNK_BYTES);
         chunk.map_err(io::Error::other).transpose()
-    }))
+    })))
 }
 
 /// Reads a file to its end. Returns its description and its checksum.

@@ -18,7 +18,7 @@ use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
 use crate::machine::Machine;
 use crate::replica::{Replica, Retry, is_retryable};
-use crate::storage::StorageError;
+use crate::storage::{Outgoing, StorageError};
 use crate::threads::Read;
 
 impl<M: Machine> Replica<M> {
@@ -33,21 +33,9 @@ impl<M: Machine> Replica<M> {
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let path = file.as_ref().to_owned();
         let index = self.read_index().await.map_err(BackupError::NotCurrent)?;
-        self.snapshot_from(index).await?;
-        let node = &self.shared;
-        let (snapshots, cluster, kind) = (node.snapshots(), node.cluster, node.kind.clone());
+        let (last, snapshot) = self.snapshot_from(index).await?;
+        let (cluster, kind) = (self.shared.cluster, self.shared.kind.clone());
         let copy = move || {
-            let failed = |error: &dyn std::fmt::Display| BackupError::Snapshot(error.to_string());
-            let (last, snapshot) = loop {
-                let newest = snapshots.ids().map_err(|error| failed(&error))?;
-                let newest = newest.last().copied().unwrap_or(EntryId::ZERO);
-                // This keeps the snapshot and its segments on the disk.
-                match snapshots.send(newest) {
-                    // A newer one has just taken its place.
-                    Err(StorageError::NoSnapshot { .. }) if newest != EntryId::ZERO => {}
-                    opened => break (newest, opened.map_err(|error| failed(&error))?),
-                }
-            };
             let header = Header {
                 cluster,
                 last,
@@ -89,14 +77,22 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Waits until the node has a snapshot that reaches `index`.
-    async fn snapshot_from(&self, index: Index) -> Result<(), BackupError> {
+    /// Waits until the node has a snapshot that reaches `index`, and opens it. That keeps it on the disk.
+    async fn snapshot_from(&self, index: Index) -> Result<(EntryId, Outgoing), BackupError> {
         let stopped = |stopped| BackupError::NotCurrent(ReadError::Stopped(stopped));
         let (mut begun, mut applied) = (0, (Index::ZERO, Instant::now()));
         loop {
             let status = self.status().await.map_err(stopped)?;
             if status.snapshot.index >= index {
-                return Ok(());
+                let (snapshots, id) = (self.shared.snapshots(), status.snapshot);
+                match tokio::task::spawn_blocking(move || snapshots.send(id))
+                    .await
+                    .map_err(|error| failed(&error))?
+                {
+                    // A newer one has taken its place, or is about to.
+                    Err(StorageError::NoSnapshot { .. } | StorageError::NoCopy { .. }) => {}
+                    opened => return Ok((id, opened.map_err(|error| failed(&error))?)),
+                }
             }
             // A snapshot can begin only when the last one has ended.
             if begun > MAX_SNAPSHOTS {
@@ -110,11 +106,15 @@ impl<M: Machine> Replica<M> {
             } else if applied.1.elapsed() > self.shared.request_timeout {
                 return Err(BackupError::NotCurrent(ReadError::TimedOut));
             }
-            let mut status = self.watch_status();
-            let saved = status.wait_for(|status| status.snapshot.index >= index);
+            let mut later = self.watch_status();
+            let saved = later.wait_for(|later| later.snapshot.index > status.snapshot.index);
             let _ = tokio::time::timeout(LOOK_EVERY, saved).await;
         }
     }
+}
+
+fn failed(error: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Snapshot(error.to_string())
 }
 
 /// Writes a state to `path`. `unreadable` makes the error for a part of the state that cannot be read.

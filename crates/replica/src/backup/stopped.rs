@@ -67,6 +67,12 @@ impl<M: Machine> Stopped<'_, M> {
 
     /// Loads the latest readable snapshot, or the empty state if there is none.
     fn beginning(&mut self, mut machine: M) -> Result<Replay<M>, Unreadable> {
+        if machine.embedded_store().is_some() {
+            let (mut meta, mut chunks) = self.directory.snapshot(self.directory.beginnings()?[0])?;
+            let resumed = quorate_node::store::resume(&mut machine, meta.id, &mut chunks);
+            meta.id = resumed.map_err(|error| Unreadable::Incomplete(error.to_string()))?;
+            return Ok(Replay::detached(machine, meta, None));
+        }
         for id in self
             .directory
             .beginnings()?

@@ -245,7 +245,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData { from, predecessor } => {
-                let (old, staging) = (read_stopped(&from, alone.for_replay(machine()))?, alone.stage()?);
+                let mut machine = alone.for_replay(machine());
+                let _copy = crate::store::open_copy(&mut machine, &from, &alone.data_dir)?;
+                let (old, staging) = (read_stopped(&from, machine)?, alone.stage()?);
                 let succession = Succession {
                     predecessor,
                     ..Succession::default()

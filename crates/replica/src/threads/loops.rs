@@ -46,18 +46,20 @@ pub(super) struct ApplyLoop<M: Machine> {
 
 impl<M: Machine> ApplyLoop<M> {
     pub(super) fn run(&mut self) {
+        if let Err(error) = self.serve() {
+            self.stop_signal.fail_on_disk(&error);
+            // Callers that wait for this work learn that the node has stopped.
+            self.work.abandon();
+        }
+    }
+
+    fn serve(&mut self) -> Result<(), ApplyFailure> {
         let mut batch = Vec::new();
         while self.work.take(&mut batch, self.next_wake()) == Taken::Open {
-            for work in batch.drain(..) {
-                if let Err(error) = self.carry_out(work) {
-                    self.stop_signal.fail_on_disk(&error);
-                    // Callers that wait for this work learn that the node has stopped.
-                    self.work.abandon();
-                    return;
-                }
-            }
+            batch.drain(..).try_for_each(|work| self.carry_out(work))?;
             if let Some(supervising) = &mut self.supervising {
                 supervising.after_batch(&mut self.applier, &self.inbox);
+                self.applier.check_store()?;
             }
             // Asked first, so that most batches need no look at the clock.
             if self.applier.snapshot_due() || !self.askers.is_empty() {
@@ -65,6 +67,7 @@ impl<M: Machine> ApplyLoop<M> {
                 self.save(step);
             }
         }
+        Ok(())
     }
 
     fn next_wake(&self) -> Option<Instant> {

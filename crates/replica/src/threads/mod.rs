@@ -366,8 +366,9 @@ fn start_member<M: Machine>(
     hold: Option<LogHold>,
     disk: &Arc<dyn Disk>,
     opened: (Storage, Opened),
-    machine: M,
+    mut machine: M,
 ) -> Result<Member<M, Asker<M>>, StartError> {
+    open::open_store(config, network, &mut machine)?;
     let settings = Settings {
         directory: config.data_dir.display().to_string(),
         core: core_config(config)?,

@@ -7,10 +7,12 @@ use quorate_raft::{Configuration, MemberKind};
 use quorate_wal::Disk;
 
 use super::{PeerNetwork, storage_options};
+use crate::apply::ApplyFailure;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::machine::Machine;
 use crate::storage::{Healing, Opened, Options, SnapshotRepair, Starter, Storage, StorageError, kind};
+use crate::store;
 use crate::transport::snapshot_repair;
 
 pub(super) fn open_storage<M: Machine>(
@@ -60,6 +62,25 @@ pub(super) fn open_storage<M: Machine>(
         }
     }
     Ok((storage, opened))
+}
+
+/// Opens the machine's own store, if it has one. A store needs real files, also on a local network.
+pub(super) fn open_store(
+    config: &Config,
+    network: &PeerNetwork,
+    machine: &mut impl Machine,
+) -> Result<(), StartError> {
+    let opened = match network {
+        _ if machine.embedded_store().is_none() => Ok(()),
+        PeerNetwork::Sockets(_) => store::open(machine, &config.data_dir),
+        PeerNetwork::Local(network) => {
+            (network.folder_of(config.node)).and_then(|it| store::open(machine, &it))
+        }
+    };
+    opened.map_err(|error| StartError::State {
+        directory: config.data_dir.clone(),
+        source: ApplyFailure::Store(error.to_string()),
+    })
 }
 
 struct Start<'a> {

@@ -188,6 +188,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
             restore: task.restore,
             entries: task.entries,
             proposers: task.proposers,
+            durable: task.durable,
         }));
     }
 

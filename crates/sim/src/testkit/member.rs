@@ -22,6 +22,7 @@ use super::cluster::{Cluster, Event, FIRST_DAY, Work};
 use super::ports::Outputs;
 use super::problem::{Kind, Problem};
 use super::program::{Caller, Outcome, Process, Release, Task};
+use super::store::StoreFolder;
 use crate::network::Packet;
 use crate::profile::NodeProfile;
 use crate::server::{Death, Life, LogSide, Server};
@@ -36,6 +37,7 @@ pub(super) struct Member {
     /// The time that its clock shows instead, and the end of that.
     pub(super) wrong_clock: Option<(Duration, Duration)>,
     pub(super) running: Option<Running>,
+    store: StoreFolder,
 }
 
 pub(super) struct Running {
@@ -70,7 +72,12 @@ impl Member {
             release,
             has_run_new: false,
             running: None,
+            store: StoreFolder::default(),
         }
+    }
+
+    fn note_sync(&mut self) {
+        (self.store).note_sync(self.running.as_ref().and_then(|it| it.process.store_synced()));
     }
 
     pub(super) fn leads(&self) -> bool {
@@ -118,7 +125,10 @@ impl Cluster<'_> {
         let opened = Storage::open(Arc::clone(&disk), options)?;
         let mut settings = Settings::new(directory, member.host.config(&profile));
         settings.snapshots.every_entries = profile.snapshot_every;
-        match setup.program(member.release).start(&disk, opened, settings) {
+        match setup
+            .program(member.release)
+            .start(&disk, opened, settings, &mut member.store)
+        {
             Ok(running) => member.running = Some(running),
             Err(StartFailure::State(error)) => return self.stopped_by_itself(node, "does not start", &error),
             Err(error) => return Kind::Quorate.found(format!("Member {} does not start: {error}", node.0)),
@@ -135,6 +145,10 @@ impl Cluster<'_> {
         let member = self.member(node);
         let was_running = member.running.take().is_some();
         member.host.die(death);
+        if death == Death::PowerLost {
+            member.store.lose_unsynced();
+            self.summary.power_cuts += u64::from(was_running);
+        }
         // The host of a process that has ended refuses connections, and the others forget its report.
         for (peer, member) in &mut self.members {
             if let Some(running) = &mut member.running
@@ -166,7 +180,9 @@ impl Cluster<'_> {
         running.log.end()?;
         // A snapshot that is being written is given up.
         running.saver = Saver::new(running.log.storage.snapshots(), None);
-        Ok(running.process.save_now(&mut running.saver)?)
+        running.process.save_now(&mut running.saver)?;
+        self.member(node).note_sync();
+        Ok(())
     }
 
     pub(super) fn running(&mut self, node: NodeId) -> Option<&mut Running> {
@@ -246,6 +262,7 @@ impl Cluster<'_> {
     /// Schedules a step of a snapshot, if there is one.
     pub(super) fn save_soon(&mut self, node: NodeId, step: Option<SaveStep>) {
         if let Some(step) = step {
+            self.member(node).note_sync();
             self.soon(node, DISK_TIME, Work::Save(step));
         }
     }
@@ -292,6 +309,12 @@ impl Cluster<'_> {
             running.since_upkeep = Duration::ZERO;
             commands.extend(upkeep);
         }
+        // Only a store's snapshots become due without an entry.
+        let step = running
+            .process
+            .store_synced()
+            .and_then(|_| running.process.poll_snapshot(now));
+        self.save_soon(node, step);
         self.give(node, DriverInput::Tick)?;
         commands
             .into_iter()
@@ -431,6 +454,7 @@ fn split(task: Task) -> Vec<Task> {
         entries,
         mut proposers,
         reads,
+        durable,
     } = task;
     let mut parts = Vec::new();
     for entry in entries {
@@ -443,6 +467,7 @@ fn split(task: Task) -> Vec<Task> {
         parts.push(Task {
             proposers: proposers.extract_if(.., |(id, _)| *id == entry.id).collect(),
             entries: vec![entry],
+            durable,
             ..Task::default()
         });
     }
@@ -452,6 +477,7 @@ fn split(task: Task) -> Vec<Task> {
         entries: Vec::new(),
         proposers,
         reads,
+        durable,
     };
     parts.extend((!rest.is_empty()).then_some(rest));
     parts

@@ -25,6 +25,7 @@ mod random;
 mod reference;
 mod script;
 mod search;
+mod store;
 mod text;
 
 use std::fmt::{self, Debug, Display};
@@ -117,6 +118,8 @@ pub struct Summary {
     pub refused_as_too_new: u64,
     /// The number of times that a member was stopped, was killed or lost its power.
     pub restarts: u64,
+    /// The number of times that a member lost its power, and with it all that it had not synced.
+    pub power_cuts: u64,
     /// The snapshots that one member has sent to another.
     pub snapshots_sent: u64,
     /// The number of times that a member went back to the previous release.

@@ -27,6 +27,7 @@ pub(super) struct Ending {
     answered: Option<u64>,
     /// The entry that all members must apply.
     goal: Option<Index>,
+    compared_at: Option<Duration>,
     is_over: bool,
 }
 
@@ -175,6 +176,14 @@ impl Cluster<'_> {
             self.restart_and_ask(node)?;
             return Ok(Some("the cluster serves no command".to_owned()));
         }
+        // Only the members' own comparison looks into a store.
+        let (now, has_store) = (
+            self.now(),
+            self.reference.process(Release::New).store_synced().is_some(),
+        );
+        if has_store && now < *self.ending.compared_at.get_or_insert(now + COMPARISON) {
+            return Ok(Some("the stores are not compared yet".to_owned()));
+        }
         let goal = *self.ending.goal.get_or_insert(self.reference.index());
         let is_behind = |node: &NodeId| {
             let running = self.members[node].running.as_ref();
@@ -264,6 +273,8 @@ fn ends(death: Death) -> &'static str {
     }
 }
 
+/// Enough to give up a comparison that a fault has disturbed, and to make another.
+const COMPARISON: Duration = Duration::from_secs(7);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The virtual time within which the run must end after its last step.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -26,6 +26,7 @@ use quorate_raft::{EntryId, SnapshotMeta};
 use quorate_wal::Disk;
 
 use super::member::Running;
+use super::store::StoreFolder;
 use super::{Random, panics};
 use crate::rng::Rng;
 
@@ -79,9 +80,15 @@ pub(super) trait Program {
         disk: &Arc<dyn Disk>,
         opened: (Storage, Opened),
         settings: Settings,
+        store: &mut StoreFolder,
     ) -> Result<Running, StartFailure>;
     /// Restores the machine alone, for the reference.
-    fn restore(&self, snapshots: Snapshots, from: &SnapshotMeta) -> Result<Box<dyn Process>, ApplyFailure>;
+    fn restore(
+        &self,
+        snapshots: Snapshots,
+        from: &SnapshotMeta,
+        store: &mut StoreFolder,
+    ) -> Result<Box<dyn Process>, ApplyFailure>;
 }
 
 /// The apply side of a running release. Most methods are those of [`Applier`].
@@ -91,6 +98,7 @@ pub(super) trait Process {
     /// The outcomes of requests since the last call.
     fn take_outcomes(&mut self) -> Vec<(Caller, Outcome)>;
     fn applied(&self) -> EntryId;
+    fn store_synced(&self) -> Option<EntryId>;
     fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes>;
     /// The commands of the machine's upkeep, if that is due after `passed`.
     fn upkeep(&mut self, passed: Duration) -> Option<Vec<Bytes>>;
@@ -222,14 +230,20 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
         disk: &Arc<dyn Disk>,
         opened: (Storage, Opened),
         settings: Settings,
+        store: &mut StoreFolder,
     ) -> Result<Running, StartFailure> {
-        let member = Member::start(disk, opened, M::first(), settings)?;
+        let member = Member::start(disk, opened, store.open(M::first())?, settings)?;
         Ok(Running::new(member, |applier| self.process(applier)))
     }
 
-    fn restore(&self, snapshots: Snapshots, from: &SnapshotMeta) -> Result<Box<dyn Process>, ApplyFailure> {
+    fn restore(
+        &self,
+        snapshots: Snapshots,
+        from: &SnapshotMeta,
+        store: &mut StoreFolder,
+    ) -> Result<Box<dyn Process>, ApplyFailure> {
         Ok(self.process(Applier::new(
-            M::first(),
+            store.open(M::first())?,
             snapshots,
             from,
             SnapshotPolicy::default(),
@@ -292,6 +306,7 @@ impl<S: StateMachine, M: Around<S>> Process for TypedProcess<S, M> {
             entries: task.entries,
             proposers: task.proposers.into_iter().map(proposer).collect(),
             reads: task.reads.into_iter().map(reading).collect(),
+            durable: task.durable,
         };
         self.applier.process(task)
     }
@@ -303,6 +318,10 @@ impl<S: StateMachine, M: Around<S>> Process for TypedProcess<S, M> {
 
     fn take_outcomes(&mut self) -> Vec<(Caller, Outcome)> {
         self.outbox.take()
+    }
+
+    fn store_synced(&self) -> Option<EntryId> {
+        self.applier.store_synced()
     }
 
     fn applied(&self) -> EntryId {

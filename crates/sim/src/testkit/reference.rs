@@ -16,6 +16,7 @@ use quorate_wal::MemDisk;
 
 use super::problem::{Kind, Problem};
 use super::program::{Outcome, Process, Release, State, Task};
+use super::store::StoreFolder;
 use super::{Setup, panics, text};
 use crate::rng::Rng;
 
@@ -30,6 +31,7 @@ pub(super) struct Reference<'a> {
 struct Model {
     process: Box<dyn Process>,
     snapshots: Snapshots,
+    store: StoreFolder,
     /// The state and the response at each index, from 0 on.
     records: Vec<(State, Option<Outcome>)>,
 }
@@ -294,13 +296,17 @@ impl Model {
     fn new(setup: &Setup, release: Release, options: Options) -> Result<Self, Problem> {
         let (storage, opened) = Storage::open(Arc::new(MemDisk::new()), options)?;
         let (snapshots, first) = (storage.snapshots(), &opened.stored.snapshot);
-        let started = setup.program(release).restore(snapshots.clone(), first);
+        let mut store = StoreFolder::default();
+        let started = setup
+            .program(release)
+            .restore(snapshots.clone(), first, &mut store);
         let process =
             started.or_else(|error| Kind::Stopped.found(format!("Your machine does not start: {error}")))?;
         Ok(Self {
             records: vec![(state_of(&*process), None)],
             process,
             snapshots,
+            store,
         })
     }
 
@@ -327,7 +333,8 @@ impl Model {
             .snapshots
             .newest()?
             .expect("a directory has a snapshot from its beginning");
-        let started = setup.new.restore(self.snapshots.clone(), &newest);
+        let mut store = self.store.fork();
+        let started = setup.new.restore(self.snapshots.clone(), &newest, &mut store);
         let migrated =
             started.and_then(|mut process| process.process(task_of(entry)).map(|_| state_of(&*process)));
         migrated.or_else(|error| cannot_apply("The new release", "the upgrade", &error))

@@ -7,10 +7,10 @@ use crate::encoding::fields::Fields;
 use crate::encoding::{Summary, mix};
 use crate::supervisor::entries::Check;
 use crate::supervisor::state_digest::StateDigest;
-use crate::supervisor::{Pause, QUICK_WORK};
+use crate::supervisor::{Effect, Pause, QUICK_WORK};
 
 impl<A: Application> Supervisor<A> {
-    pub(super) fn check(&mut self, index: Index, check: Check) {
+    pub(super) fn check(&mut self, index: Index, check: Check) -> Effect {
         let outputs = self.effects.outputs.replace(Fields::default());
         // A member that had the turn before this entry pauses already, so no other one may.
         let is_called_off = check.spared.len() > 1 || self.turns.is_taken();
@@ -30,11 +30,16 @@ impl<A: Application> Supervisor<A> {
         if is_empty && is_called_off {
             self.comparison.call_off();
         }
+        if !self.has_store || is_empty {
+            return Effect::None;
+        }
+        self.comparison.await_rows();
+        Effect::HashRows
     }
 
-    /// True if a snapshot may be begun now. A large state waits for its turn.
+    /// True if a snapshot may be begun now. A large state, or a store that must sync, waits for its turn.
     pub(super) fn take_turn(&mut self) -> bool {
-        if !self.turns.is_wanted() && self.summary_if_small().is_some() {
+        if !self.has_store && !self.turns.is_wanted() && self.summary_if_small().is_some() {
             return true;
         }
         // Until a program is recorded, there may be members that cannot read the entry of a turn.
@@ -80,7 +85,7 @@ impl<A: Application> Supervisor<A> {
             digest: summary.digest,
             awaits_migration: self.effects.version < own.version && !(is_complete && is_recorded),
             fields: summary.fields,
-            outputs: Vec::new(),
+            ..StateDigest::default()
         }
     }
 }

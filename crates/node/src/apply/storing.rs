@@ -1,0 +1,207 @@
+//! The applier's part in running a [store](crate::store): when it commits, is copied and is hashed.
+
+use std::time::Duration;
+use std::{fmt, io};
+
+use quorate_raft::{EntryId, Index, SnapshotMeta};
+
+use super::{Applier, ApplyFailure, Respond, View};
+use crate::machine::Machine;
+use crate::store::mark::{Mark, memory_of};
+use crate::store::{self, Checkpoint, Copying, Durability, TRANSACTION_BYTES};
+use crate::supervisor::RowsDigest;
+
+#[derive(Default)]
+pub(super) struct Storing {
+    owner: u128,
+    /// The last entry that is known to be on the log's disk.
+    pub(super) logged: Index,
+    /// The bytes of the entries since the last commit that may have written to the store.
+    pub(super) uncommitted: u64,
+    /// The time until the next commit.
+    commit_in: Duration,
+    /// The entry of the last synced commit.
+    synced: EntryId,
+    /// The rows that are still to be hashed for a comparison, and the digest of the others.
+    hashing: Option<(Checkpoint, RowsDigest)>,
+    /// The snapshot that has a copy, and the time since anybody has needed it.
+    copy: Option<(EntryId, Duration)>,
+    /// The first error. The store is not used after it.
+    failure: Option<String>,
+}
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// Call it after each tick.
+    ///
+    /// # Errors
+    /// If the machine's store has failed. The node must stop.
+    pub fn check_store(&self) -> Result<(), ApplyFailure> {
+        let failure = self.storing.as_ref().and_then(|it| it.failure.clone());
+        failure.map(ApplyFailure::Store).map_or(Ok(()), Err)
+    }
+
+    /// The last entry that the machine's store was told to sync since this start. `None` without a store.
+    #[must_use]
+    pub fn store_synced(&self) -> Option<EntryId> {
+        Some(self.storing.as_ref()?.synced)
+    }
+
+    /// Does work on the store, unless there is none or it has failed.
+    fn with_store<T>(&mut self, work: impl FnOnce(&mut Storing, &mut M) -> io::Result<T>) -> Option<T> {
+        let storing = self.storing.as_mut().filter(|it| it.failure.is_none())?;
+        let done = work(storing, &mut self.machine);
+        done.map_err(|error| storing.failure = Some(error.to_string()))
+            .ok()
+    }
+
+    /// Brings the machine to this snapshot, or to a later entry that its store has. Returns that entry.
+    pub(super) fn resume_store(&mut self, meta: &SnapshotMeta) -> Result<EntryId, ApplyFailure> {
+        let (id, has_state) = (meta.id, meta.id != EntryId::ZERO);
+        self.is_owed = has_state && !self.snapshots.lacks_copy(id);
+        let copy = self.is_owed.then_some((id, Duration::MAX));
+        self.with_store(|storing, machine| {
+            storing.owner = Mark::read(store::of(machine))?.map_or(0, |mark| mark.owner);
+            (storing.hashing, storing.copy) = (None, copy);
+            Ok(())
+        });
+        self.check_store()?;
+        let chunks = has_state.then(|| self.snapshots.read(id)).transpose()?;
+        let resumed = store::resume(&mut self.machine, id, &mut chunks.into_iter().flatten());
+        resumed.map_err(|error| self.not_restored(id, error))
+    }
+
+    /// Ends an entry. `is_check` says that the members compare their stores there.
+    pub(super) fn store_entry(&mut self, is_check: bool) -> Result<(), ApplyFailure> {
+        let is_long = self.with_store(|storing, machine| {
+            store::of(machine).check()?;
+            Ok(storing.uncommitted >= TRANSACTION_BYTES)
+        });
+        if is_check || is_long == Some(true) {
+            self.commit_store(Durability::Unsynced);
+        }
+        if is_check {
+            self.with_store(|storing, machine| {
+                storing.hashing = Some((store::of(machine).checkpoint()?, RowsDigest::default()));
+                Ok(())
+            });
+            self.hash_rows();
+        }
+        self.check_store()
+    }
+
+    pub(crate) fn commit_store(&mut self, durability: Durability) {
+        let applied = self.applied;
+        self.with_store(|storing, machine| {
+            let mark = Mark {
+                owner: storing.owner,
+                applied,
+                logged: storing.logged.min(applied.index),
+                memory: memory_of(machine)?,
+            };
+            // The marks then take at most a megabyte a second.
+            storing.commit_in = COMMIT_EVERY + Duration::from_micros(mark.memory.len() as u64);
+            storing.uncommitted = 0;
+            if durability == Durability::Synced {
+                storing.synced = applied;
+            }
+            store::of(machine).commit(&mark.encode(), durability)
+        });
+    }
+
+    /// Hashes the next rows, and tells the supervisor when none is left.
+    fn hash_rows(&mut self) {
+        let digest = self.with_store(|storing, _| {
+            let Some((rows, digest)) = &mut storing.hashing else {
+                return Ok(None);
+            };
+            let is_done = digest.add_some(rows)?;
+            Ok(storing.hashing.take_if(|_| is_done))
+        });
+        if let Some(((_, digest), supervisor)) = digest.flatten().zip(self.machine.supervisor()) {
+            supervisor.on_rows_hashed(digest);
+            // With the digest in the mark, a restart does not escape the verdict.
+            self.commit_store(Durability::Unsynced);
+        }
+    }
+
+    pub(super) fn tick_store(&mut self, passed: Duration) {
+        let Some(storing) = &mut self.storing else { return };
+        storing.commit_in = storing.commit_in.saturating_sub(passed);
+        if storing.commit_in.is_zero() && storing.uncommitted > 0 {
+            self.commit_store(Durability::Unsynced);
+        }
+        self.hash_rows();
+        if matches!(self.view, View::None) {
+            self.age_copy(passed);
+        }
+    }
+
+    /// Makes a snapshot due that has a copy if one is wanted, or that lets an unused copy go.
+    fn age_copy(&mut self, passed: Duration) {
+        let (snapshots, bytes) = (self.snapshots.clone(), self.snapshot_bytes);
+        let is_due = self.with_store(|storing, _| {
+            let Some((id, unused)) = &mut storing.copy else {
+                return Ok(snapshots.is_copy_wanted());
+            };
+            let newest = snapshots.ids().map_err(io::Error::other)?.pop();
+            if let Some(newest) = newest.filter(|it| snapshots.lacks_copy(*it)) {
+                if !snapshots.is_sending(*id) {
+                    snapshots.make_room_for(newest).map_err(io::Error::other)?;
+                    storing.copy = None;
+                }
+                return Ok(snapshots.is_copy_wanted());
+            }
+            *unused = if snapshots.is_sending(*id) {
+                Duration::ZERO
+            } else {
+                unused.saturating_add(passed)
+            };
+            // Its receiver needs the log after it, until it has taken the rows.
+            let is_spare = *unused >= COPY_KEPT + Duration::from_secs(bytes / TAKEN_BYTES_A_SECOND);
+            if is_spare {
+                snapshots.set_copy_wanted(false);
+            }
+            Ok(is_spare)
+        });
+        self.is_owed |= is_due == Some(true);
+    }
+
+    /// True while the newest snapshot has a copy that has not been fetched yet, so that no other may take its place.
+    pub(super) fn has_unclaimed_copy(&self) -> bool {
+        let copy = self.storing.as_ref().and_then(|it| it.copy);
+        let newest = || self.snapshots.ids().ok()?.pop();
+        copy.is_some_and(|(id, _)| {
+            self.snapshots.is_copy_wanted() && newest() == Some(id) && !self.snapshots.lacks_copy(id)
+        })
+    }
+
+    /// Syncs the store, and begins its snapshot.
+    pub(super) fn begin_copying(&mut self) -> Option<Copying> {
+        self.commit_store(Durability::Synced);
+        let (id, is_wanted) = (self.applied, self.snapshots.is_copy_wanted());
+        self.with_store(|storing, machine| {
+            if !is_wanted {
+                return Ok(Copying::nothing());
+            }
+            storing.copy = Some((id, Duration::ZERO));
+            Copying::of(machine)
+        })
+    }
+
+    /// True in the first moments of a cluster, before `migrate` has made the tables of its store.
+    pub(super) fn awaits_tables(&mut self) -> bool {
+        self.storing.is_some() && self.notices().is_some_and(|it| it.version().is_none())
+    }
+}
+
+impl fmt::Debug for Storing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Storing").finish_non_exhaustive()
+    }
+}
+
+/// It bounds the work that a member repeats after it was killed.
+const COMMIT_EVERY: Duration = Duration::from_millis(100);
+const COPY_KEPT: Duration = Duration::from_secs(5);
+/// Less than a store takes of a copy.
+const TAKEN_BYTES_A_SECOND: u64 = 50 << 20;

@@ -1,0 +1,50 @@
+//! The demand for a snapshot with a copy of the machine's [store](crate::store). An attempt to send one without a copy
+//! raises it, and the applier meets it.
+
+use quorate_raft::EntryId;
+
+use super::{Outgoing, SnapshotFile, Snapshots, StorageError};
+use crate::store::copy::WITHOUT_COPY;
+
+impl Snapshots {
+    pub(super) fn require_copy(&self, id: EntryId, outgoing: Outgoing) -> Result<Outgoing, StorageError> {
+        if !self.has_store() {
+            return Ok(outgoing);
+        }
+        let lacks_copy = lacks_copy(&outgoing.reader);
+        if self.ids()?.last() == Some(&id) {
+            self.set_copy_wanted(lacks_copy);
+        }
+        if lacks_copy {
+            Err(StorageError::NoCopy { id })
+        } else {
+            Ok(outgoing)
+        }
+    }
+
+    /// True if the snapshot only records that the store has synced.
+    pub(crate) fn lacks_copy(&self, id: EntryId) -> bool {
+        self.has_store() && self.file(id).is_ok_and(|file| lacks_copy(&file))
+    }
+
+    pub(crate) fn is_copy_wanted(&self) -> bool {
+        self.shared.in_use.lock().wants_copy == Some(true)
+    }
+
+    /// Only for a machine with a store.
+    pub(crate) fn set_copy_wanted(&self, is_wanted: bool) {
+        self.shared.in_use.lock().wants_copy = Some(is_wanted);
+    }
+
+    pub(crate) fn is_sending(&self, id: EntryId) -> bool {
+        self.shared.in_use.lock().sending.contains_key(&id)
+    }
+
+    fn has_store(&self) -> bool {
+        self.shared.in_use.lock().wants_copy.is_some()
+    }
+}
+
+fn lacks_copy(file: &SnapshotFile) -> bool {
+    file.chunks() == 1 && file.chunk(0).is_ok_and(|chunk| chunk == WITHOUT_COPY)
+}

@@ -1,0 +1,56 @@
+//! Notes in SQLite on three nodes of one process, without tokio. The data stays in `./quorate-notes`.
+
+mod sqlite;
+
+use std::io::{Write, stdout};
+
+use quorate::store::Store;
+use quorate::{Config, Context, StateMachine};
+use sqlite::Sqlite;
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Notes {
+    #[serde(skip)]
+    db: Sqlite,
+}
+
+impl StateMachine for Notes {
+    type Command = String;
+    type Response = Result<i64, String>;
+    type Query = i64;
+    type Answer = rusqlite::Result<String>;
+
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        Some(&mut self.db)
+    }
+
+    fn migrate(&mut self, _context: &mut Context<'_, Self>) {
+        let sql = "CREATE TABLE notes (id INTEGER PRIMARY KEY, text TEXT NOT NULL)";
+        self.db.write(|db| db.execute_batch(sql)).expect(sql);
+    }
+
+    fn apply(&mut self, text: String) -> Self::Response {
+        let sql = "INSERT INTO notes (text) VALUES (?)";
+        self.db.write(|db| db.prepare_cached(sql)?.insert([text]))
+    }
+
+    fn query(&self, id: i64) -> Self::Answer {
+        let sql = "SELECT text FROM notes WHERE id = ?";
+        self.db.read().query_row(sql, [id], |row| row.get(0))
+    }
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let start = |id| {
+        let config = Config::new(id).peers([1, 2, 3].map(|id| (id, format!("127.0.0.1:714{id}"))));
+        config.data_dir(format!("quorate-notes/{id}")).start::<Notes>()
+    };
+    let nodes = [start(1)?, start(2)?, start(3)?].map(|node| node.blocking());
+    let id = nodes[0].propose("buy milk".to_owned())??;
+    nodes[0].shutdown();
+    Ok(writeln!(
+        stdout(),
+        "n1 is gone, and n2 has note {id}: {}",
+        nodes[1].read(id)??
+    )?)
+}

@@ -1,0 +1,41 @@
+//! A state in an embedded store of your own, such as SQLite or redb.
+//!
+//! Give your [`StateMachine`](crate::StateMachine) a field with `#[serde(skip)]` that implements [`Store`], and return
+//! it from `embedded_store`. The folder `examples/notes` has stores for SQLite and redb to copy.
+
+use std::path::Path;
+use std::{fs, io};
+
+pub(crate) use quorate_node::store::FOLDER;
+pub use quorate_node::store::{Checkpoint, Durability, Row, Store};
+use quorate_wal::copy_folder;
+use tempfile::TempDir;
+
+use crate::Machine;
+
+/// Opens the machine's store within this directory, if it has one.
+pub(crate) fn open(machine: &mut impl Machine, directory: &Path) -> io::Result<()> {
+    let Some(store) = machine.embedded_store() else {
+        return Ok(());
+    };
+    let folder = directory.join(FOLDER);
+    fs::create_dir_all(&folder)?;
+    store.open(&folder)?;
+    // Not every store makes the names of its files durable.
+    fs::File::open(folder)?.sync_all()?;
+    fs::File::open(directory)?.sync_all()
+}
+
+/// Opens a copy of a stopped node's store, in a temporary folder beside the path `beside`.
+pub(crate) fn open_copy(
+    machine: &mut impl Machine,
+    data_dir: &Path,
+    beside: &Path,
+) -> io::Result<Option<TempDir>> {
+    if machine.embedded_store().is_none() {
+        return Ok(None);
+    }
+    let scratch = TempDir::with_prefix_in("unfinished-backup-", beside.with_file_name(""))?;
+    copy_folder(&data_dir.join(FOLDER), &scratch.path().join(FOLDER))?;
+    open(machine, scratch.path()).map(|()| Some(scratch))
+}
