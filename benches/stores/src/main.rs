@@ -61,7 +61,7 @@ async fn main() -> Result<()> {
             .await?;
         }
         ["quorate", clients, seconds] => {
-            let nodes: Vec<_> = Result::from_iter(IDS.map(|id| Ok(config(id).start::<Texts<true>>()?)))?;
+            let nodes = try_join_all(IDS.map(async |id| config(id).start::<Texts<true>>())).await?;
             nodes[0].read(()).await?;
             let leader = &nodes[nodes[0].overview().leader.unwrap_or(1) as usize - 1];
             let insert = async || Ok(leader.propose(("x".repeat(100), 1)).await?);
@@ -84,7 +84,7 @@ async fn member<const IN_STORE: bool>(id: u64) -> Result<()> {
     let setup = config(id).machine(Texts::<IN_STORE>::default());
     let node = setup.with_sessions(SessionLimits::default()).start()?;
     node.serve_clients(ClientPort::new(address(2, id))).await?;
-    Err(node.run_until_signal().await.into())
+    Ok(node.run_until_signal().await?)
 }
 
 async fn start_hiqlite(node_id: u64) -> Result<hiqlite::Client> {

@@ -31,8 +31,9 @@ use crate::saver::Retry;
 use crate::storage::{RecordStore, Snapshots, StorageError};
 use crate::store::Copying;
 use crate::supervisor::{Culprit, Effect, Pause, is_own};
+use crate::tuning::CHUNK_BYTES;
 pub use differing::{Reconciliation, Remedies};
-use storing::Storing;
+use storing::{NO_ROOM, ROOM_LEFT, Storing};
 pub(crate) use supervision::{Outcome, dispatch};
 
 /// Work for the apply side, to be done in the order of the fields.
@@ -167,7 +168,9 @@ pub enum ApplyFailure {
     #[error("{0}")]
     Refused(String),
     /// The machine's own store has failed.
-    #[error("the store has failed: {0}. Correct that and start again, or replace the member")]
+    #[error(
+        "the store has failed: {0}. Correct that and start again. If its files are damaged, replace the member"
+    )]
     Store(String),
     /// The file of a snapshot cannot be opened.
     #[error(transparent)]
@@ -282,7 +285,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             .transpose()?;
         let has_store = kind == MemberKind::Full && machine.embedded_store().is_some();
         if has_store {
-            snapshots.set_copy_wanted(false);
+            snapshots.note_store();
         }
         let mut applier = Self {
             storing: has_store.then(Storing::default),
@@ -450,7 +453,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         is_idle
             && !self.configuration.is_unknown()
             && self.given >= self.applied.index
-            && !self.has_unclaimed_copy()
+            && !self.has_unfetched_copy()
     }
 
     fn begin_snapshot_now(&mut self) -> Option<SnapshotMeta> {
@@ -488,9 +491,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// If the machine cannot encode its state, or was restored from a received snapshot since the view was fixed.
     /// This snapshot has no further chunks.
     pub fn snapshot_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
+        let is_short = || self.snapshots.free().is_ok_and(|free| free < ROOM_LEFT);
         let chunk = match &mut self.view {
             View::Empty => Ok(None),
             View::Open(view) => self.machine.snapshot_chunk(view, max_bytes),
+            View::Copying(_) if self.snapshot_bytes >= CHUNK_BYTES as u64 && is_short() => {
+                Err(SnapshotError(NO_ROOM.to_owned()))
+            }
             View::Copying(chunks) => {
                 (chunks.next().transpose()).map_err(|error| SnapshotError(error.to_string()))
             }
@@ -500,6 +507,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         };
         if let Ok(Some(chunk)) = &chunk {
             self.snapshot_bytes += chunk.len() as u64;
+        }
+        if chunk.is_err() {
+            self.put_copy_off();
         }
         // The machine need not keep the view until the file is durable.
         if !matches!(chunk, Ok(Some(_))) {
@@ -553,7 +563,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             "entry {id} came to be applied after {}: the core must hand over each entry once and in order",
             self.applied
         );
-        let (mut answer, mut is_check) = (None, false);
+        let mut answer = None;
         match entry.payload {
             // A witness keeps no state: it only notes that there was a command.
             Payload::Command(_) if self.kind == MemberKind::Witness => {}
@@ -583,7 +593,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                         match effect {
                             // After this snapshot no restart needs the rules of the earlier version.
                             Effect::Upgraded => self.is_owed = true,
-                            Effect::HashRows => is_check = true,
+                            Effect::HashRows => self.begin_hashing(id),
                             Effect::Agrees(check) => self.on_agreement(check),
                             Effect::Differs(difference) if self.on_difference(id, &difference)? => {
                                 return Ok(None);
@@ -599,7 +609,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         }
         self.applied = id;
         if self.storing.is_some() {
-            self.store_entry(is_check)?;
+            self.finish_entry()?;
         }
         Ok(answer)
     }

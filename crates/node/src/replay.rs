@@ -87,11 +87,11 @@ impl<M: Machine> Replay<M> {
         self.applier.machine()
     }
 
-    /// The machine, after a commit of its store if it has one.
+    /// Commits the machine's store, if it has one, and returns the machine.
     ///
     /// # Errors
     /// If the store fails.
-    pub fn committed(&mut self) -> Result<&mut M, ApplyFailure> {
+    pub fn commit(&mut self) -> Result<&mut M, ApplyFailure> {
         self.applier.commit_store(crate::store::Durability::Unsynced);
         self.applier.check_store().map(|()| self.machine_mut())
     }

@@ -15,14 +15,9 @@
 use std::ops::Deref;
 use std::sync::LazyLock;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::{
-    Client, ClientError, Machine, ProposeError, ReadError, Repeatable, Replica, Session, SessionError,
-    Stopped,
-};
+use crate::{Machine, ProposeError, ReadError, Replica, Stopped};
 
 /// Waits for any `async` call of the library.
 ///
@@ -32,36 +27,19 @@ pub fn wait<T>(call: impl Future<Output = T>) -> T {
     RUNTIME.block_on(call)
 }
 
-/// A [`Replica`], [`Session`] or [`Client`] whose frequent calls block, as with [`wait`]. It has all other methods of
-/// that handle too. The errors are those of the `async` calls.
-#[derive(Clone, Debug)]
-pub struct Blocking<H>(H);
+/// A [`Replica`] whose frequent calls block, as with [`wait`]. It has all other methods of a replica too.
+#[derive(Debug)]
+pub struct Blocking<M: Machine>(Replica<M>);
 
 impl<M: Machine> Replica<M> {
     /// Makes the calls of this handle block.
     #[must_use]
-    pub fn blocking(self) -> Blocking<Self> {
+    pub fn blocking(self) -> Blocking<M> {
         Blocking(self)
     }
 }
 
-impl<M: Repeatable> Session<M> {
-    /// Makes the calls of this handle block.
-    #[must_use]
-    pub fn blocking(self) -> Blocking<Self> {
-        Blocking(self)
-    }
-}
-
-impl<M> Client<M> {
-    /// Makes the calls of this handle block.
-    #[must_use]
-    pub fn blocking(self) -> Blocking<Self> {
-        Blocking(self)
-    }
-}
-
-impl<M: Machine> Blocking<Replica<M>> {
+impl<M: Machine> Blocking<M> {
     /// See [`Replica::propose`].
     pub fn propose(&self, command: M::Command) -> Result<M::Response, ProposeError> {
         wait(self.0.propose(command))
@@ -78,33 +56,17 @@ impl<M: Machine> Blocking<Replica<M>> {
     }
 }
 
-impl<M: Repeatable> Blocking<Session<M>> {
-    /// See [`Session::propose`].
-    pub fn propose(&self, command: M::Command) -> Result<M::Response, SessionError> {
-        wait(self.0.propose(command))
-    }
-}
+impl<M: Machine> Deref for Blocking<M> {
+    type Target = Replica<M>;
 
-impl<M> Blocking<Client<M>>
-where
-    M: Repeatable<Command: Serialize + DeserializeOwned, Query: Serialize, Answer: DeserializeOwned>,
-{
-    /// See [`Client::propose`].
-    pub fn propose(&self, command: M::Command) -> Result<M::Response, ClientError> {
-        wait(self.0.propose(command))
-    }
-
-    /// See [`Client::read`].
-    pub fn read(&self, query: M::Query) -> Result<M::Answer, ClientError> {
-        wait(self.0.read(query))
-    }
-}
-
-impl<H> Deref for Blocking<H> {
-    type Target = H;
-
-    fn deref(&self) -> &H {
+    fn deref(&self) -> &Replica<M> {
         &self.0
+    }
+}
+
+impl<M: Machine> Clone for Blocking<M> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
     }
 }
 

@@ -130,6 +130,8 @@ pub struct Config {
     /// True if a list manages the members, so that a lost one comes back by itself.
     #[doc(hidden)]
     pub is_managed: bool,
+    /// The id by which clients know a managed cluster, whose own id is random.
+    pub(crate) cluster_alias: Option<ClusterId>,
 }
 
 /// The role of a node whose data directory is empty. A node that has data goes on from there.
@@ -227,6 +229,7 @@ impl Config {
             reconciles: false,
             host: Host::Library,
             is_managed: false,
+            cluster_alias: None,
         }
     }
 

@@ -32,7 +32,7 @@
 //!     let node = Config::new(1).peers(peers).data_dir("counter-data").start::<Counter>()?;
 //!     let value = node.propose(1).await?;
 //!     assert!(node.read(()).await? >= value);
-//!     eprintln!("{}", node.run_until_signal().await);
+//!     node.run_until_signal().await?;
 //!     Ok(())
 //! }
 //! ```

@@ -12,7 +12,7 @@ use crate::{Machine, MemberContext, Replica};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
-    /// The id of the cluster.
+    /// The id of the cluster. For a managed one, that of its settings.
     pub cluster: u64,
     /// The id of the member that has answered.
     pub node: u64,
@@ -70,7 +70,7 @@ impl<M: Machine> Replica<M> {
             }
         };
         Overview {
-            cluster: self.shared.cluster.0,
+            cluster: self.shared.cluster_alias.unwrap_or(self.shared.cluster).0,
             node: status.id.0,
             leader: status.leader.map(|leader| leader.0),
             version: self.version(),
@@ -87,7 +87,7 @@ impl fmt::Display for Overview {
         write!(f, "{} {serves}", NodeId(self.node))?;
         self.version
             .iter()
-            .try_for_each(|version| write!(f, " version {version}"))?;
+            .try_for_each(|version| write!(f, "; version {version} is in effect"))?;
         for member in &self.members {
             let (id, addresses) = (NodeId(member.id), member.addresses.join(","));
             let (role, health, name) = (&member.role, &member.health, &member.name);

@@ -456,13 +456,17 @@ impl<M: Machine> Replica<M> {
         self.closed().await
     }
 
-    /// Runs until the process gets SIGTERM or SIGINT, and then calls [`Self::shutdown`]. Returns earlier if the node stops
-    /// by itself. From this call on, these signals no longer end the process, so return from `main` afterwards.
-    pub async fn run_until_signal(&self) -> Stopped {
-        tokio::select! {
+    /// Runs until the process gets SIGTERM or SIGINT, and then calls [`Self::shutdown`]. These signals no longer
+    /// end the process, so return from `main` afterwards.
+    ///
+    /// # Errors
+    /// If the node stops by itself.
+    pub async fn run_until_signal(&self) -> Result<(), Stopped> {
+        let reason = tokio::select! {
             () = termination() => self.shutdown().await,
             reason = self.closed() => reason,
-        }
+        };
+        (reason == Stopped::Shutdown).then_some(()).ok_or(reason)
     }
 
     async fn flush_archive(&self) {

@@ -9,8 +9,8 @@ use quorate::backup::Entries;
 use quorate::health::Cause;
 use quorate::managed::Managed;
 use quorate::{
-    ChangesError, Config, Context, LocalNetwork, ProposeError, Publishes, ReadError, ReplicaOf,
-    SessionLimits, StateMachine, Stopped, Typed,
+    ChangesError, ClientConfig, ClientPort, Config, Context, LocalNetwork, ProposeError, Publishes,
+    ReadError, ReplicaOf, SessionLimits, Sessions, StateMachine, Stopped, Typed,
 };
 use serde::{Deserialize, Serialize};
 
@@ -196,16 +196,20 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_managed_member_that_alone_differs_heals_and_a_wrong_program_keeps_its_data() {
-    let (network, config) = (LocalNetwork::new(), local_config(0, []));
+    let (network, config, limits) = (LocalNetwork::new(), local_config(0, []), SessionLimits::default());
     let process = |name: &str| Managed::new(name, "a=a:1,b=b:1,c=c:1".parse().unwrap()).on(&network);
     let start = async |name, first| {
-        let machine = move || Typed::from(Journal::of([first]));
+        let machine = move || Sessions::new(Typed::from(Journal::of([first])), limits);
         process(name).start(&config, machine).await.unwrap()
     };
     let (a, _b, c) = tokio::join!(start("a", 1), start("b", 1), start("c", 2));
     until("it has healed", async || c.read(()).await.unwrap() == [1]).await;
+    let port = a.serve_clients(ClientPort::new("127.0.0.1:0")).await.unwrap();
+    let client = ClientConfig::new([port.to_string()]);
+    client.connect::<Journal>().await.unwrap();
     c.shutdown().await;
-    let refusal = process("c").start(&config, Typed::<Seats>::default).await;
+    let other = move || Sessions::new(Typed::<Seats>::default(), limits);
+    let refusal = process("c").start(&config, other).await;
     assert_says(refusal.unwrap_err(), &["`values`"]);
 
     network.wipe("c:1");

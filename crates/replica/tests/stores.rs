@@ -6,6 +6,7 @@ mod redb;
 mod sqlite;
 
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::redb::{ReadableTableMetadata, WriteTransaction};
@@ -28,7 +29,8 @@ struct Sql<const VERSION: u32 = 1> {
 }
 
 const TABLES: [&str; 2] = [
-    "CREATE TABLE history (id INTEGER PRIMARY KEY AUTOINCREMENT, \"item's\" REFERENCES items, twice AS (id * 2));
+    "CREATE TABLE history (id INTEGER PRIMARY KEY AUTOINCREMENT, \"item's\" REFERENCES items DEFERRABLE INITIALLY DEFERRED,
+         twice AS (id * 2));
      CREATE TABLE items (name PRIMARY KEY, value) WITHOUT ROWID;
      CREATE INDEX by_value ON items (value);
      CREATE TRIGGER noted AFTER INSERT ON items BEGIN INSERT INTO history VALUES (NULL, new.name); END",
@@ -74,6 +76,9 @@ fn put(name: u64) -> String {
 
 fn statements<S>(random: &mut Random, _: &S) -> String {
     let value = random.pick(&["NULL", "-1", "0.5", "'a'"]);
+    if random.chance(9) {
+        return "INSERT INTO history VALUES (NULL, last_insert_rowid())".to_owned();
+    }
     format!(
         "REPLACE INTO items VALUES ('a', {value}); {}",
         put(random.below(99))
@@ -241,11 +246,28 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
     ] {
         fs::write(file(at), &store).unwrap();
         assert_says(start(at).unwrap_err(), &[words]);
+        let stopped = place
+            .config(1)
+            .data_dir(place.data_dir(at))
+            .machine(<Sql>::default());
+        assert_says(stopped.backup(place.data_dir(9)).unwrap_err(), &[words]);
         assert!(fs::read(file(at)).unwrap() == store);
     }
     let full = "PRAGMA max_page_count = 1; INSERT INTO items VALUES (9, zeroblob(99999))";
     let failure = start(3).unwrap().propose(full.to_owned()).await.unwrap_err();
     assert_says(failure, &["the store has failed", "full"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_without_room_fails_only_its_backup() {
+    let (place, disk) = (cluster(1, small_snapshots), quorate_wal::MemDisk::new());
+    disk.set_capacity(200 << 20);
+    let node = ReplicaOf::<Sql>::start_on_disk(place.config(1), Typed::default(), Arc::new(disk)).unwrap();
+    let large = "INSERT INTO items VALUES ('a', zeroblob(999999))";
+    node.propose(large.to_owned()).await.unwrap().unwrap();
+    assert_says(node.backup(place.data_dir(9)).await.unwrap_err(), &["full disk"]);
+    write(&node, 0..60).await;
+    until_status(&node, "snapshots go on", |it| it.snapshot.index.0 > 40).await;
 }
 
 /// Takes a snapshot into a store with this mark, and returns the machine's answer.

@@ -48,10 +48,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let notices = self.notices().expect("only a supervisor finds a difference");
         let is_majority = members.len() * 2 > self.members_with_state().len();
         let keeps_state = match self.remedies.reconciliation {
-            // The members of an old verdict may never have its state again. The next one decides then.
-            Some(Reconciliation { node, last }) => {
-                members.contains(&node) || id.index <= last && !is_majority
-            }
+            // Nobody may have the state of an old verdict any more, so the next one decides.
+            Some(Reconciliation { node, last }) => members.contains(&node) || id.index <= last,
             None if is_majority && difference.has_program_in_effect && self.remedies.heals_alone => {
                 self.remedies.heals_alone = false;
                 false
@@ -77,6 +75,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 }
 
 const ADVICE: &str = "If the program is new, a rule has changed without a new `VERSION` and a test of \
-    `context.version()`: start the earlier program again. Otherwise `apply` depends on a clock, on chance or on the \
-    order of a hash map, or the first states differ: correct that. If this error comes again, start the members \
-    once with `Config::reconcile`, which gives all of them one state";
+    `context.version()`: go back to the earlier program. Otherwise `apply` depends on a clock, on chance or on the \
+    order of a hash map, or the first states differ: correct that. Then start the members once with \
+    `Config::reconcile`, which gives all of them one state";

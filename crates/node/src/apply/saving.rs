@@ -78,9 +78,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             return Ok(());
         }
         self.close_view(View::None);
-        if self.snapshots.is_copy_wanted() {
-            self.snapshots.set_copy_wanted(false);
-        }
+        self.snapshots.forget_demand();
         let is_saved = self.is_saved()?;
         let mut next = (!is_saved)
             .then(|| self.begin_snapshot_now())
@@ -114,6 +112,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 self.snapshot_put_off();
                 // A received snapshot may have made it unnecessary.
                 self.retry = retry.filter(|_| self.is_owed);
+                self.put_copy_off();
             }
             SaveReply::Wanted => self.request_snapshot(),
         }

@@ -18,8 +18,11 @@ pub(super) struct Storing {
     pub(super) logged: Index,
     /// The bytes of the entries since the last commit that may have written to the store.
     pub(super) uncommitted: u64,
-    /// The time until the next commit.
-    commit_in: Duration,
+    /// The size of the last mark, and the time since its commit.
+    mark_bytes: u64,
+    since_commit: Duration,
+    /// The time until a copy is tried again, after one has failed. Other snapshots keep the log short meanwhile.
+    retry_in: Duration,
     /// The entry of the last synced commit.
     synced: EntryId,
     /// The rows that are still to be hashed for a comparison, and the digest of the others.
@@ -57,8 +60,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Brings the machine to this snapshot, or to a later entry that its store has. Returns that entry.
     pub(super) fn resume_store(&mut self, meta: &SnapshotMeta) -> Result<EntryId, ApplyFailure> {
         let (id, has_state) = (meta.id, meta.id != EntryId::ZERO);
-        self.is_owed = has_state && !self.snapshots.lacks_copy(id);
-        let copy = self.is_owed.then_some((id, Duration::MAX));
+        let has_copy = |it: &EntryId| *it != EntryId::ZERO && !self.snapshots.lacks_copy(*it);
+        let copy = self
+            .snapshots
+            .ids()?
+            .into_iter()
+            .rfind(has_copy)
+            .map(|it| (it, COPY_KEPT));
         self.with_store(|storing, machine| {
             storing.owner = Mark::read(store::of(machine))?.map_or(0, |mark| mark.owner);
             (storing.hashing, storing.copy) = (None, copy);
@@ -70,23 +78,28 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         resumed.map_err(|error| self.not_restored(id, error))
     }
 
-    /// Ends an entry. `is_check` says that the members compare their stores there.
-    pub(super) fn store_entry(&mut self, is_check: bool) -> Result<(), ApplyFailure> {
-        let is_long = self.with_store(|storing, machine| {
-            store::of(machine).check()?;
-            Ok(storing.uncommitted >= TRANSACTION_BYTES)
-        });
-        if is_check || is_long == Some(true) {
+    /// Call it after each entry, before its response is sent.
+    pub(super) fn finish_entry(&mut self) -> Result<(), ApplyFailure> {
+        let written =
+            self.with_store(|storing, machine| store::of(machine).check().map(|()| storing.uncommitted));
+        if written >= Some(TRANSACTION_BYTES) {
             self.commit_store(Durability::Unsynced);
         }
-        if is_check {
-            self.with_store(|storing, machine| {
-                storing.hashing = Some((store::of(machine).checkpoint()?, RowsDigest::default()));
-                Ok(())
-            });
-            self.hash_rows();
-        }
         self.check_store()
+    }
+
+    /// Begins to hash the rows as they are after the entry `check`.
+    pub(super) fn begin_hashing(&mut self, check: EntryId) {
+        self.applied = check;
+        self.commit_store(Durability::Unsynced);
+        self.with_store(|storing, machine| {
+            storing.hashing = Some((
+                store::of(machine).checkpoint()?,
+                RowsDigest::new(storing.mark_bytes),
+            ));
+            Ok(())
+        });
+        self.hash_rows();
     }
 
     pub(crate) fn commit_store(&mut self, durability: Durability) {
@@ -98,9 +111,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 logged: storing.logged.min(applied.index),
                 memory: memory_of(machine)?,
             };
-            // The marks then take at most a megabyte a second.
-            storing.commit_in = COMMIT_EVERY + Duration::from_micros(mark.memory.len() as u64);
-            storing.uncommitted = 0;
+            storing.mark_bytes = mark.memory.len() as u64;
+            (storing.uncommitted, storing.since_commit) = (0, Duration::ZERO);
             if durability == Durability::Synced {
                 storing.synced = applied;
             }
@@ -126,8 +138,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     pub(super) fn tick_store(&mut self, passed: Duration) {
         let Some(storing) = &mut self.storing else { return };
-        storing.commit_in = storing.commit_in.saturating_sub(passed);
-        if storing.commit_in.is_zero() && storing.uncommitted > 0 {
+        storing.retry_in = storing.retry_in.saturating_sub(passed);
+        storing.since_commit += passed;
+        // These marks take at most a megabyte a second.
+        let is_due = storing.since_commit >= COMMIT_EVERY + Duration::from_micros(storing.mark_bytes);
+        if is_due && storing.uncommitted > 0 {
             self.commit_store(Durability::Unsynced);
         }
         self.hash_rows();
@@ -138,10 +153,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Makes a snapshot due that has a copy if one is wanted, or that lets an unused copy go.
     fn age_copy(&mut self, passed: Duration) {
-        let (snapshots, bytes) = (self.snapshots.clone(), self.snapshot_bytes);
+        let (snapshots, is_wanted) = (self.snapshots.clone(), self.is_copy_due());
         let is_due = self.with_store(|storing, _| {
             let Some((id, unused)) = &mut storing.copy else {
-                return Ok(snapshots.is_copy_wanted());
+                return Ok(is_wanted);
             };
             let newest = snapshots.ids().map_err(io::Error::other)?.pop();
             if let Some(newest) = newest.filter(|it| snapshots.lacks_copy(*it)) {
@@ -149,25 +164,23 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                     snapshots.make_room_for(newest).map_err(io::Error::other)?;
                     storing.copy = None;
                 }
-                return Ok(snapshots.is_copy_wanted());
+                return Ok(is_wanted);
             }
             *unused = if snapshots.is_sending(*id) {
                 Duration::ZERO
             } else {
                 unused.saturating_add(passed)
             };
-            // Its receiver needs the log after it, until it has taken the rows.
-            let is_spare = *unused >= COPY_KEPT + Duration::from_secs(bytes / TAKEN_BYTES_A_SECOND);
-            if is_spare {
-                snapshots.set_copy_wanted(false);
+            if *unused >= COPY_KEPT {
+                snapshots.forget_demand();
             }
-            Ok(is_spare)
+            Ok(*unused >= COPY_KEPT)
         });
         self.is_owed |= is_due == Some(true);
     }
 
     /// True while the newest snapshot has a copy that has not been fetched yet, so that no other may take its place.
-    pub(super) fn has_unclaimed_copy(&self) -> bool {
+    pub(super) fn has_unfetched_copy(&self) -> bool {
         let copy = self.storing.as_ref().and_then(|it| it.copy);
         let newest = || self.snapshots.ids().ok()?.pop();
         copy.is_some_and(|(id, _)| {
@@ -175,13 +188,29 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         })
     }
 
+    fn is_copy_due(&self) -> bool {
+        self.snapshots.is_copy_wanted() && self.storing.as_ref().is_some_and(|it| it.retry_in.is_zero())
+    }
+
+    /// Call it when a snapshot is given up, or has no room.
+    pub(super) fn put_copy_off(&mut self) {
+        if let Some(storing) = self
+            .storing
+            .as_mut()
+            .filter(|it| it.copy.is_some() && it.retry_in.is_zero())
+        {
+            (storing.retry_in, self.retry, self.is_owed) = (RETRY_AFTER, None, true);
+            self.snapshots.forget_demand();
+        }
+    }
+
     /// Syncs the store, and begins its snapshot.
     pub(super) fn begin_copying(&mut self) -> Option<Copying> {
         self.commit_store(Durability::Synced);
-        let (id, is_wanted) = (self.applied, self.snapshots.is_copy_wanted());
+        let (id, is_wanted) = (self.applied, self.is_copy_due());
         self.with_store(|storing, machine| {
             if !is_wanted {
-                return Ok(Copying::nothing());
+                return Ok(Copying::sync_marker());
             }
             storing.copy = Some((id, Duration::ZERO));
             Copying::of(machine)
@@ -202,6 +231,9 @@ impl fmt::Debug for Storing {
 
 /// It bounds the work that a member repeats after it was killed.
 const COMMIT_EVERY: Duration = Duration::from_millis(100);
-const COPY_KEPT: Duration = Duration::from_secs(5);
-/// Less than a store takes of a copy.
-const TAKEN_BYTES_A_SECOND: u64 = 50 << 20;
+/// The time in which the receiver of a copy fetches the log after it.
+const COPY_KEPT: Duration = Duration::from_secs(15);
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// The free bytes that a copy leaves, because a store that finds its disk full stops the member.
+pub(super) const ROOM_LEFT: u64 = 256 << 20;
+pub(super) const NO_ROOM: &str = "the disk has no room for a copy of the store: give it more";

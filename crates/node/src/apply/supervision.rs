@@ -47,7 +47,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.tick_store(tick.passed);
         let members = self.members_with_state();
         match self.machine.supervisor() {
-            Some(supervisor) if members.contains(&tick.node) => supervisor.tick(tick, &members),
+            Some(supervisor) if members.contains(&tick.node) => {
+                if self.remedies.reconciliation.is_some() {
+                    supervisor.await_agreement();
+                }
+                supervisor.tick(tick, &members)
+            }
             _ => Vec::new(),
         }
     }

@@ -31,6 +31,11 @@ pub trait Starter {
     /// `repair.snapshots`. The start sees there whether one has come.
     fn fetch_snapshot(&mut self, repair: &SnapshotRepair);
 
+    /// True if the machine starts from a store of its own, so that a large snapshot need not be read.
+    fn has_store(&self) -> bool {
+        false
+    }
+
     /// Tells the operator of damage, and of what was done about it.
     fn report(&mut self, healing: Healing);
 }
@@ -78,8 +83,11 @@ impl Storage {
         let directory = options.directory.clone();
         let within = |error: StorageError| error.within(&directory);
         report(starter, correct_small_files(disk.as_ref()).map_err(within)?);
+        let has_store = starter.has_store();
         let opened = with_whole_log(disk, starter, options, |options| {
-            Snapshots::of(Arc::clone(disk)).check_newest()?;
+            if !has_store {
+                Snapshots::of(Arc::clone(disk)).check_newest()?;
+            }
             Self::open(Arc::clone(disk), options)
         });
         let damage = match opened {

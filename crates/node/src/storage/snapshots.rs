@@ -55,8 +55,9 @@ struct InUse {
     /// The number of transfers that read each snapshot.
     sending: BTreeMap<EntryId, usize>,
     writing: BTreeSet<EntryId>,
-    /// True while somebody waits for a copy of the machine's store. `None` if it has no store.
-    wants_copy: Option<bool>,
+    /// True while somebody waits for a copy of the machine's store.
+    wants_copy: bool,
+    has_store: bool,
 }
 
 impl Snapshots {

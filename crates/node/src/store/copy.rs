@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::EntryId;
 
 use super::mark::{Mark, memory_of};
-use super::{Checkpoint, Durability, Row, TRANSACTION_BYTES};
+use super::{Checkpoint, Durability, FOLDER, Row, TRANSACTION_BYTES};
 use crate::machine::{Machine, RestoreError};
 use crate::tuning::CHUNK_BYTES;
 
@@ -35,7 +35,7 @@ impl Copying {
     }
 
     /// A snapshot that only says that the store has synced.
-    pub(crate) fn nothing() -> Self {
+    pub(crate) fn sync_marker() -> Self {
         let rows: Checkpoint = Box::new(std::iter::empty());
         let (encoded, rows) = (WITHOUT_COPY.into(), rows.fuse());
         Self { encoded, rows }
@@ -74,7 +74,7 @@ pub(super) fn take<M: Machine>(
     match &reader.take(WITH_COPY.len())?[..] {
         WITH_COPY => {}
         WITHOUT_COPY => Err(io::Error::other(format!(
-            "the store ends at entry {}, although it had synced entry {}: put its newest files back, or replace the member",
+            "the store in `{FOLDER}` is lost or outdated: it ends at entry {}, and had synced entry {}. Put its own folder in the place of this one, or replace the member",
             old.applied.index, id.index
         )))?,
         _ => return Err(RestoreError::Invalid("it has no store".to_owned())),

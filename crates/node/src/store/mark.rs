@@ -58,7 +58,10 @@ impl Mark {
 
 /// Marks a new store as that of the directory `owner`. Returns the reason to refuse one that does not fit the
 /// directory, whose log ends at `last`.
-pub(crate) fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Option<String>> {
+///
+/// # Errors
+/// If the store fails.
+pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Option<String>> {
     let problem = match Mark::read(store)? {
         None if super::is_empty(store)? => {
             let mark = Mark { owner, ..Mark::default() };

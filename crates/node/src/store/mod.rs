@@ -17,7 +17,7 @@ use std::io;
 use std::path::Path;
 
 pub use copy::Copying;
-pub use mark::resume;
+pub use mark::{claim, resume};
 
 /// A transactional store that holds the state of a machine. One thread calls all methods, and any error stops the node.
 pub trait Store: Swap + Send {

@@ -192,8 +192,8 @@ impl Comparison {
             let text = format!(
                 "this member's state at entry {check} differs{place} from the one that {others} had there, {since}"
             );
-            // This counts only if the member is told to go on.
-            self.wants_check = true;
+            // A member that goes on needs the next verdict soon.
+            self.pause = LEAST_PAUSE;
             return Effect::Differs(Difference {
                 text,
                 members,
@@ -203,7 +203,7 @@ impl Comparison {
         if !own.supports(&verdict.digest) {
             return Effect::None;
         }
-        self.memory.agreed = check;
+        (self.memory.agreed, self.doubts.is_reconciling) = (check, false);
         Effect::Agrees(Index(check))
     }
 
@@ -269,7 +269,8 @@ impl Comparison {
 
     fn next_entry(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let Some(round) = &self.round else {
-            let is_due = (self.wants_check || tick.is_leader && self.is_changed) && self.pause.is_zero();
+            let wants_check = self.wants_check || self.doubts.is_reconciling;
+            let is_due = (wants_check || tick.is_leader && self.is_changed) && self.pause.is_zero();
             let spared = is_due.then(|| self.to_spare(&tick.heard(members), members.len()))?;
             return (!self.is_large || spared.len() <= 1).then_some(Own::Check(Check { spared }));
         };

@@ -25,6 +25,7 @@ pub(super) struct Doubts {
     pub(super) overdue: Duration,
     /// True if the last verdict has come before this member had hashed its store.
     pub(super) is_too_slow: bool,
+    pub(super) is_reconciling: bool,
 }
 
 impl Doubts {
@@ -80,6 +81,9 @@ impl Doubts {
     }
 
     pub(super) fn of_coverage(&self) -> Option<String> {
+        if self.is_reconciling {
+            return Some("reconciles, and its reads may differ until it is found equal".to_owned());
+        }
         if self.overdue >= LONGEST_OVERDUE {
             return Some(format!(
                 "has waited {} for a comparison of its state: start the members that are missing, or else raise \
@@ -88,7 +92,7 @@ impl Doubts {
             ));
         }
         if self.is_too_slow {
-            return Some("has missed the last comparison of its store, because it lagged behind the others. It asks for the next one".to_owned());
+            return Some("has hashed its store too late for the last comparison".to_owned());
         }
         let (member, gap) = self.gaps.first_key_value()?;
         Some(format!(

@@ -456,6 +456,10 @@ impl<A: Application> Supervise for Supervisor<A> {
         self.compares = false;
     }
 
+    fn await_agreement(&mut self) {
+        self.comparison.doubts.is_reconciling = true;
+    }
+
     fn on_rows_hashed(&mut self, rows: RowsDigest) {
         self.comparison.on_rows_hashed(rows);
     }

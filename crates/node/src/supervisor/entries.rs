@@ -92,7 +92,7 @@ struct Wire {
 
 impl Own {
     pub(super) fn into_entry(self) -> Bytes {
-        // Release 0.2.0 stops at an entry of which it knows nothing, and skips the digest of no check. Of two fields of
+        // Release 0.2.0 stops at an entry of which it knows nothing, and ignores a `Found` of an unknown check. Of two fields of
         // one `oneof`, a reader takes the last that it knows.
         let filler = matches!(self, Self::Turn(_)).then(|| Self::Found(Found::default()));
         let [filler, body] = [filler, Some(self)].map(|own| Wire { own }.encode_to_vec());

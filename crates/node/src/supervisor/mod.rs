@@ -80,6 +80,9 @@ pub trait Supervise {
     /// Lets a machine outside of any node keep its state, whatever the members have found.
     fn ignore_verdicts(&mut self);
 
+    /// Asks for a comparison, and reports this member until it is found equal.
+    fn await_agreement(&mut self);
+
     /// Takes the result of [`Effect::HashRows`].
     fn on_rows_hashed(&mut self, rows: RowsDigest);
 
@@ -207,7 +210,9 @@ pub fn begin_checked_snapshot<M: Machine>(machine: &mut M) -> io::Result<M::Snap
         && supervisor.take_read_back().is_some_and(|it| !it.passes())
     {
         let troubles = supervisor.notices().troubles().join("; ");
-        return Err(io::Error::other(format!("a node with this state {troubles}")));
+        return Err(io::Error::other(
+            troubles.replace(KEEPS_LOG, "the state in memory cannot be saved"),
+        ));
     }
     Ok(view)
 }
@@ -222,4 +227,5 @@ fn list(members: impl IntoIterator<Item = NodeId>) -> String {
 const QUICK_WORK: u64 = if cfg!(test) { 500 } else { 500_000 };
 /// The time for which the others wait for a member that hashes or encodes a large state.
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
+const KEEPS_LOG: &str = "keeps its whole log, because it can make no snapshot";
 const REPEAT_AFTER: Duration = Duration::from_millis(250);

@@ -31,7 +31,7 @@ pub(super) struct StateDigest {
 }
 
 /// The hash of each table of a store. The order of the rows does not count.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RowsDigest {
     tables: Fields,
     sum: u64,
@@ -39,6 +39,12 @@ pub struct RowsDigest {
 }
 
 impl RowsDigest {
+    /// A comparison writes two marks. They count as work, so that large ones make comparisons rare.
+    pub(crate) fn new(mark_bytes: u64) -> Self {
+        let (tables, sum, work) = (Fields::default(), 0, mark_bytes / 5);
+        Self { tables, sum, work }
+    }
+
     /// Adds as many rows as one tick has time for. Returns true if none is left.
     pub(crate) fn add_some(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
         let most = self.work + ROWS_WORK_A_TICK;

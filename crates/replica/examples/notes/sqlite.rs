@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 
 use quorate::store::{Checkpoint, Durability, Row, Store};
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 use rusqlite::types::{Value, ValueRef};
-use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, params_from_iter};
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi, params_from_iter};
 
 #[derive(Debug, Default)]
 pub(crate) struct Sqlite {
@@ -46,7 +47,7 @@ impl Sqlite {
         use ErrorCode::{ConstraintViolation, TooBig, TypeMismatch, Unknown};
         let run = |sql| self.read().prepare_cached(sql)?.execute([]);
         let done = run("SAVEPOINT command").and_then(|_| {
-            let done = change(self.read());
+            let done = isolated(self.read(), change);
             if done.is_err() && !self.read().is_autocommit() {
                 run("ROLLBACK TO command")?;
             }
@@ -133,7 +134,7 @@ impl Store for Sqlite {
 
     fn clear(&mut self) -> io::Result<()> {
         // A row may come before the one to which it refers.
-        self.run("ROLLBACK; PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS quorate_mark (mark BLOB)")?;
+        (self.read().set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, false)).map_err(Error::other)?;
         self.inserting = Default::default();
         let objects = objects(self.read()).map_err(Error::other)?;
         let mut own = objects.iter().filter(|(_, name, _)| name != SEQUENCES);
@@ -159,6 +160,21 @@ impl Store for Sqlite {
             (self.read().prepare_cached(&sql)).and_then(|mut it| it.execute(params_from_iter(values)));
         inserted.map(drop).map_err(Error::other)
     }
+}
+
+/// Runs a change as if it had a connection and a transaction of its own.
+#[allow(unsafe_code, reason = "rusqlite has neither call")]
+fn isolated<T>(
+    db: &Connection,
+    change: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    // SAFETY: the connection is open, and only this thread uses it.
+    unsafe { ffi::sqlite3_set_last_insert_rowid(db.handle(), 0) };
+    let (value, which, mut violated) = (change(db)?, ffi::SQLITE_DBSTATUS_DEFERRED_FKS, 0);
+    // SAFETY: as above, and both numbers outlive the call.
+    unsafe { ffi::sqlite3_db_status(db.handle(), which, &mut violated, &mut 0, 0) };
+    let failure = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CONSTRAINT_FOREIGNKEY), None);
+    if violated == 0 { Ok(value) } else { Err(failure) }
 }
 
 /// The kind, name and definition of a table, index, view or trigger.

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use quorate_node::store::claim;
 use quorate_raft::{Index, Payload};
 
 use super::file::Header;
@@ -55,7 +56,7 @@ impl<M: Machine> Setup<M> {
         })?;
         let (mut replay, header) = replay(path, &directory, machine, entries)?;
         let (segments, last) = (replay.segments(), header.last);
-        let machine = replay.committed().map_err(|error| failed(&error))?;
+        let machine = replay.commit().map_err(|error| failed(&error))?;
         let chunks = chunks_of(machine).map_err(|error| failed(&error))?;
         Ok(Backup {
             left_out: directory
@@ -77,14 +78,23 @@ pub(crate) fn read_stopped<M: Machine>(
 fn replay<M: Machine>(
     path: &Path,
     directory: &OfflineDirectory,
-    machine: M,
+    mut machine: M,
     entries: Entries,
 ) -> Result<(Replay<M>, Header), BackupError> {
     let failed = |problem: Unreadable| BackupError::directory(path, problem);
+    // The backup does not depend on the identity, which may be what is damaged.
+    let owner = storage::owner(path).ok().flatten();
     if let Some(kind) = &machine.kind() {
         let newest = directory.beginnings().map_err(|error| failed(error.into()))?[0];
         let checked = directory.check_kind(kind, newest, *directory.indexes().end());
         checked.map_err(|error| failed(error.into()))?;
+        let last = newest.index.max(*directory.indexes().end());
+        if let Some((store, owner)) = machine.embedded_store().zip(owner)
+            && let Some(refusal) =
+                claim(store, owner.incarnation.0, last).unwrap_or_else(|it| Some(it.to_string()))
+        {
+            return Err(BackupError::directory(path, refusal));
+        }
     }
     let (salvage, notes) = (None, Vec::new());
     let mut stopped = Stopped {
@@ -97,8 +107,6 @@ fn replay<M: Machine>(
     if let Some(skipped) = stopped.notes.pop() {
         return Err(BackupError::directory(path, skipped));
     }
-    // The backup does not depend on the identity, which may be what is damaged.
-    let owner = storage::owner(path).ok().flatten();
     let header = Header::of(owner.map_or(cluster_id::DEFAULT, |owner| owner.cluster), &replay);
     Ok((replay, header))
 }

@@ -99,7 +99,7 @@ impl Config {
             records
                 .iter()
                 .try_for_each(|it| copy_records(it, &segments, &|| false))?;
-            chunks_of(replay.committed().map_err(io::Error::other)?)
+            chunks_of(replay.commit().map_err(io::Error::other)?)
         })?;
         Ok(Backup::of(header, 0))
     }

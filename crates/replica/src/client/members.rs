@@ -138,7 +138,7 @@ impl Members {
                 Ok(Some(Ok((number, Err(error))))) => failures[number] = error.to_string(),
                 Ok(Some(Ok((number, Ok(connection))))) => {
                     let (found, own) = (ClusterId(connection.welcome.cluster), self.cluster);
-                    if cluster_id::belongs_to(found, own) {
+                    if cluster_id::belongs_to(found, own) || connection.welcome.alias == Some(own.0) {
                         return Ok(Arc::clone(self.present.lock().insert(Arc::new(connection))));
                     }
                     failures[number] = format!(

@@ -286,6 +286,7 @@ where
         }
         Answer::Welcome(Welcome {
             cluster: node.cluster.0,
+            alias: node.cluster_alias.map(|it| it.0),
             max_request_bytes: self.settings.max_request_bytes.into(),
         })
     }

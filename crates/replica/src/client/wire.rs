@@ -64,6 +64,8 @@ pub(super) enum Answer {
 pub(super) struct Welcome {
     pub(super) cluster: u64,
     pub(super) max_request_bytes: u64,
+    /// The id in the settings of a managed cluster.
+    pub(super) alias: Option<u64>,
 }
 
 impl Frame<Request> {
@@ -105,7 +107,13 @@ impl Frame<Answer> {
             frame(self.id, kind, &fields, body)
         };
         match &self.message {
-            Answer::Welcome(welcome) => with(WELCOME, &[welcome.cluster, welcome.max_request_bytes], &[]),
+            Answer::Welcome(welcome) => {
+                let numbers = [
+                    &[welcome.cluster, welcome.max_request_bytes],
+                    welcome.alias.as_slice(),
+                ];
+                with(WELCOME, &numbers.concat(), &[])
+            }
             Answer::Later(why) => with(LATER, &[], why.as_bytes()),
             Answer::Never(why) => with(NEVER, &[], why.as_bytes()),
             Answer::Unknown => with(UNKNOWN, &[], &[]),
@@ -137,6 +145,7 @@ impl Frame<Answer> {
             WELCOME => Answer::Welcome(Welcome {
                 cluster: number()?,
                 max_request_bytes: number()?,
+                alias: number().ok(),
             }),
             LATER => Answer::Later(String::from_utf8_lossy(&bytes).into_owned()),
             NEVER => Answer::Never(String::from_utf8_lossy(&bytes).into_owned()),
@@ -250,6 +259,7 @@ mod tests {
             Answer::Welcome(Welcome {
                 cluster: 1,
                 max_request_bytes: 2,
+                alias: None,
             }),
             Answer::Later("a".to_owned()),
             Answer::Never("b".to_owned()),

@@ -187,7 +187,7 @@ impl<F> Library<'_, F> {
             return Err(StartError::Config { setting, problem });
         }
         (config.peers, config.names, config.witnesses) = Default::default();
-        config.is_managed = true;
+        (config.is_managed, config.cluster_alias) = (true, Some(config.cluster));
         Ok(config)
     }
 

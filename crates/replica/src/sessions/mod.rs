@@ -5,22 +5,7 @@
 //!
 //! ```no_run
 //! # use quorate::{Config, SessionLimits, StateMachine};
-//! # #[derive(Default, serde::Serialize, serde::Deserialize)]
-//! # struct Counter(u64);
-//! # impl StateMachine for Counter {
-//! #     type Command = u64;
-//! #     type Response = u64;
-//! #     type Query = ();
-//! #     type Answer = u64;
-//! #     fn apply(&mut self, amount: u64) -> u64 {
-//! #         self.0 += amount;
-//! #         self.0
-//! #     }
-//! #     fn query(&self, (): ()) -> u64 {
-//! #         self.0
-//! #     }
-//! # }
-//! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example<Counter: StateMachine<Command = u64, Response = u64, Query = (), Answer = u64>>(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! let node = config.machine(Counter::default()).with_sessions(SessionLimits::default()).start()?;
 //! let session = node.open_session().await?;
 //! let value = session.propose(1).await?; // Applied once, however often it was sent.

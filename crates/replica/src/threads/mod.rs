@@ -100,6 +100,7 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) archiving: Option<Arc<Archiving>>,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
+    pub(crate) cluster_alias: Option<ClusterId>,
     pub(crate) incarnation: Incarnation,
     /// The kind of the machine.
     pub(crate) kind: Option<String>,
@@ -279,7 +280,7 @@ fn check_settings(config: &Config, members: &Configuration) -> Result<(), StartE
 /// has ended.
 pub(crate) fn start<M: Machine>(
     mut config: Config,
-    machine: M,
+    mut machine: M,
     backend: Backend,
 ) -> Result<Running<M>, StartError> {
     let configuration = first_members(&config)?;
@@ -289,7 +290,7 @@ pub(crate) fn start<M: Machine>(
     let activity = DiskActivity::new();
     let OpenBackend { disk, lock, network } = backend.open(&config, Arc::clone(&activity))?;
     let (directory, lock) = lock.unzip();
-    let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &machine)?;
+    let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &mut machine)?;
     let identity = opened.identity;
     let archiving = Archiving::open(&config, (identity, machine.kind()), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
@@ -319,6 +320,7 @@ pub(crate) fn start<M: Machine>(
         archiving: workers.archiving.clone(),
         node: config.node,
         cluster: identity.cluster,
+        cluster_alias: config.cluster_alias,
         incarnation: identity.incarnation,
         kind: machine_kind,
         metrics,
@@ -366,9 +368,8 @@ fn start_member<M: Machine>(
     hold: Option<LogHold>,
     disk: &Arc<dyn Disk>,
     opened: (Storage, Opened),
-    mut machine: M,
+    machine: M,
 ) -> Result<Member<M, Asker<M>>, StartError> {
-    open::open_store(config, network, &mut machine)?;
     let settings = Settings {
         directory: config.data_dir.display().to_string(),
         core: core_config(config)?,

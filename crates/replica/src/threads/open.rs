@@ -20,13 +20,14 @@ pub(super) fn open_storage<M: Machine>(
     members: &Configuration,
     disk: &Arc<dyn Disk>,
     network: &PeerNetwork,
-    machine: &M,
+    machine: &mut M,
 ) -> Result<(Storage, Opened), StartError> {
     let mut start = Start {
         config,
         members,
         disk,
         network,
+        has_store: machine.embedded_store().is_some(),
     };
     let within = |error: StorageError| error.within(&config.data_dir.display().to_string());
     // A witness keeps no state, so any machine will do.
@@ -61,15 +62,12 @@ pub(super) fn open_storage<M: Machine>(
             kind::record(disk.as_ref(), &own).map_err(within)?;
         }
     }
+    open_store(config, network, machine)?;
     Ok((storage, opened))
 }
 
 /// Opens the machine's own store, if it has one. A store needs real files, also on a local network.
-pub(super) fn open_store(
-    config: &Config,
-    network: &PeerNetwork,
-    machine: &mut impl Machine,
-) -> Result<(), StartError> {
+fn open_store(config: &Config, network: &PeerNetwork, machine: &mut impl Machine) -> Result<(), StartError> {
     let opened = match network {
         _ if machine.embedded_store().is_none() => Ok(()),
         PeerNetwork::Sockets(_) => store::open(machine, &config.data_dir),
@@ -88,6 +86,7 @@ struct Start<'a> {
     members: &'a Configuration,
     disk: &'a Arc<dyn Disk>,
     network: &'a PeerNetwork,
+    has_store: bool,
 }
 
 impl Starter for Start<'_> {
@@ -103,6 +102,10 @@ impl Starter for Start<'_> {
         {
             tracing::warn!(%error, "no snapshot could be fetched");
         }
+    }
+
+    fn has_store(&self) -> bool {
+        self.has_store
     }
 
     fn report(&mut self, healing: Healing) {

@@ -13,13 +13,11 @@ impl Snapshots {
         }
         let lacks_copy = lacks_copy(&outgoing.reader);
         if self.ids()?.last() == Some(&id) {
-            self.set_copy_wanted(lacks_copy);
+            self.shared.in_use.lock().wants_copy = lacks_copy;
         }
-        if lacks_copy {
-            Err(StorageError::NoCopy { id })
-        } else {
-            Ok(outgoing)
-        }
+        (!lacks_copy)
+            .then_some(outgoing)
+            .ok_or(StorageError::NoCopy { id })
     }
 
     /// True if the snapshot only records that the store has synced.
@@ -28,12 +26,15 @@ impl Snapshots {
     }
 
     pub(crate) fn is_copy_wanted(&self) -> bool {
-        self.shared.in_use.lock().wants_copy == Some(true)
+        self.shared.in_use.lock().wants_copy
     }
 
-    /// Only for a machine with a store.
-    pub(crate) fn set_copy_wanted(&self, is_wanted: bool) {
-        self.shared.in_use.lock().wants_copy = Some(is_wanted);
+    pub(crate) fn forget_demand(&self) {
+        self.shared.in_use.lock().wants_copy = false;
+    }
+
+    pub(crate) fn note_store(&self) {
+        self.shared.in_use.lock().has_store = true;
     }
 
     pub(crate) fn is_sending(&self, id: EntryId) -> bool {
@@ -41,7 +42,7 @@ impl Snapshots {
     }
 
     fn has_store(&self) -> bool {
-        self.shared.in_use.lock().wants_copy.is_some()
+        self.shared.in_use.lock().has_store
     }
 }
 

@@ -21,16 +21,16 @@ impl<A: Application> Supervisor<A> {
                 .or_else(|| (!is_spared).then(|| self.summary_in_pause())),
             false => None,
         };
-        let is_empty = summary.is_none();
+        let is_left_out = summary.is_none();
         let own = summary.map(|summary| StateDigest {
             outputs: outputs.map(Fields::finish).unwrap_or_default(),
             ..self.digest_of(summary)
         });
         self.comparison.on_check(index, check, own);
-        if is_empty && is_called_off {
+        if is_left_out && is_called_off {
             self.comparison.call_off();
         }
-        if !self.has_store || is_empty {
+        if !self.has_store || is_left_out {
             return Effect::None;
         }
         self.comparison.await_rows();

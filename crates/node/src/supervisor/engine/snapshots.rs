@@ -18,7 +18,7 @@ use crate::supervisor::comparison::Comparison;
 use crate::supervisor::notices::Trouble;
 use crate::supervisor::record::{EncodedState, Record, Timer};
 use crate::supervisor::timers::Timers;
-use crate::supervisor::{QUICK_WORK, ReadBack};
+use crate::supervisor::{KEEPS_LOG, QUICK_WORK, ReadBack};
 
 impl<A: Application> Supervisor<A> {
     pub(crate) fn begin_snapshot(&mut self) -> EncodedState {
@@ -171,5 +171,5 @@ impl<A: Application> Supervisor<A> {
 }
 
 fn no_snapshot(why: &str) -> String {
-    format!("keeps its whole log, because it can make no snapshot: {why}")
+    format!("{KEEPS_LOG}: {why}")
 }
