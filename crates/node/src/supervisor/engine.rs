@@ -434,7 +434,7 @@ impl<A: Application> Supervise for Supervisor<A> {
         }
         self.node = Some(tick.node);
         let notices = &self.effects.notices;
-        notices.tick_pause();
+        notices.tick_pause(tick);
         // The others take an entry of this member as the sign that it serves again.
         let serves = notices.pause().is_none();
         if self.compares {

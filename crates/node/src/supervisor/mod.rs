@@ -139,6 +139,10 @@ pub struct Tick<'a> {
     pub time_of_day: Duration,
     /// The time since the last tick.
     pub passed: Duration,
+    /// The last entry that it has applied.
+    pub applied: Index,
+    /// The last entry that it knows to be committed.
+    pub committed: Index,
     /// The programs of the other members that were heard lately.
     pub programs: &'a BTreeMap<NodeId, Program>,
 }

@@ -6,12 +6,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_raft::NodeId;
+use quorate_raft::{Index, NodeId};
 
 use super::changes::{ChangeLog, Forgotten};
 use super::entries::{Own, Shift};
 use super::stamp::Stamp;
-use super::{Program, TooNew, list, micros};
+use super::{Program, Tick, TooNew, list, micros};
 use crate::machine::Machine;
 
 /// The version in effect, the published changes and the troubles of one member's machine.
@@ -22,8 +22,8 @@ pub struct Notices {
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
     troubles: Mutex<BTreeMap<Trouble, String>>,
-    /// The pause, and the ticks until it counts as over.
-    pause: Mutex<Option<(Pause, u8)>>,
+    /// The pause, and the last entry that was committed meanwhile.
+    pause: Mutex<Option<(Pause, Option<Index>)>>,
     news: Mutex<Vec<String>>,
 }
 
@@ -190,15 +190,11 @@ impl Notices {
     }
 
     pub(crate) fn begin_pause(&self, pause: Pause) {
-        // The first tick comes right after the pause, and the second after the batch that has waited.
-        *locked(&self.pause) = Some((pause, 2));
+        *locked(&self.pause) = Some((pause, None));
     }
 
-    pub(super) fn tick_pause(&self) {
-        locked(&self.pause).take_if(|(_, ticks)| {
-            *ticks -= 1;
-            *ticks == 0
-        });
+    pub(super) fn tick_pause(&self, tick: &Tick<'_>) {
+        locked(&self.pause).take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
     }
 
     /// The warnings for the log since the last call.

@@ -199,6 +199,8 @@ impl Cluster {
                 time_of_day: self.now,
                 passed,
                 programs: &programs,
+                applied: Index::ZERO,
+                committed: Index::ZERO,
             };
             entries.extend(member.own().tick(&tick, &self.members));
         }

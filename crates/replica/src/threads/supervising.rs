@@ -36,6 +36,8 @@ impl Supervising {
         let time_of_day = self.supervision.time.now();
         let tick = Tick {
             node: status.id,
+            applied: applier.applied().index,
+            committed: status.commit_index,
             // The entries of a leader carry the time, so they wait until it is known.
             is_leader: status.role == RoleKind::Leader && time_of_day.is_some(),
             time_of_day: time_of_day.unwrap_or_default(),

@@ -298,6 +298,8 @@ impl Cluster<'_> {
             time_of_day: time_of_day.unwrap_or_default(),
             passed,
             programs,
+            applied: running.process.applied().index,
+            committed: running.driver.node().view().commit_index,
         };
         let mut commands = running.process.tick(&tick);
         running.since_upkeep = if is_leader {
