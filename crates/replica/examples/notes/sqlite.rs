@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 
 use quorate::store::{Checkpoint, Durability, Row, Store};
-use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE};
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi, params_from_iter};
 
@@ -109,8 +109,14 @@ impl Store for Sqlite {
     }
 
     fn checkpoint(&mut self) -> io::Result<Checkpoint> {
-        let view = Connection::open_with_flags(&self.path, OpenFlags::SQLITE_OPEN_READ_ONLY)
-            .map_err(Error::other)?;
+        // Before SQLite 3.51.3, two connections that write could corrupt the file.
+        let flags = match self.connection.is_some() && rusqlite::version_number() >= 3_051_003 {
+            true => OpenFlags::SQLITE_OPEN_READ_WRITE,
+            false => OpenFlags::SQLITE_OPEN_READ_ONLY,
+        };
+        let view = Connection::open_with_flags(&self.path, flags).map_err(Error::other)?;
+        (view.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)).map_err(Error::other)?;
+        let wal = self.path.with_extension("db-wal");
         // The first read fixes the view.
         let objects = view.execute_batch("BEGIN").and_then(|()| objects(&view));
         let (objects, (sender, receiver)) = (objects.map_err(Error::other)?, mpsc::sync_channel(16));
@@ -125,9 +131,12 @@ impl Store for Sqlite {
                 }
                 Ok(())
             });
-            drop(view);
+            let view = (wal.metadata().is_ok_and(|it| it.len() > 64 << 20)).then_some(view);
             batch.extend(dumped.err().map(Error::other).map(Err));
-            sender.send(batch)
+            drop((sender.send(batch), sender));
+            // SQLite's log has grown behind the view, and the next commit would take seconds to move it into the
+            // database. Each pass here moves what was written during the one before.
+            view.map(|it| it.execute_batch(&format!("COMMIT; {}", "PRAGMA wal_checkpoint;".repeat(16))))
         })?;
         Ok(Box::new(receiver.into_iter().flatten()))
     }
