@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -106,14 +107,31 @@ def recovery(cluster: Cluster, megabytes: int) -> None:
         print(f"killed member {member} answers after {time.monotonic() - begun:.2f} s")
 
 
+def slowest_sync(folder: Path, seconds: int) -> float:
+    """A stall of the machine or of its one disk shows here too."""
+    end, slowest = time.monotonic() + seconds, 0.0
+    with (folder / "probe").open("wb") as file:
+        while (begun := time.monotonic()) < end:
+            time.sleep(0.005)
+            os.pwrite(file.fileno(), b"x", 0)
+            os.fdatasync(file)
+            slowest = max(slowest, time.monotonic() - begun - 0.005)
+    return slowest
+
+
 def pauses(cluster: Cluster, megabytes: int, seconds: int) -> None:
     for member in (1, 2, 3):
         cluster.start("memory", member)
     print(f"{cluster.fill(megabytes * 10_000, 100)} texts of 100 bytes")
     before = len(cluster.logged())
     # These commands lengthen the log, and add nothing to the state.
-    times = sorted(cluster.run("insert", 1, 5, 1000, 0)[1] for _ in range(seconds // 5))
-    print("the slowest command of each 5 s, in ms:", *(round(took * 1000) for took in times))
+    with ThreadPoolExecutor() as pool:
+        times = []
+        for _ in range(seconds // 5):
+            sync = pool.submit(slowest_sync, cluster.folder, 5)
+            times.append((cluster.run("insert", 1, 5, 5000, 0)[1], sync.result()))
+    print("the slowest command of each 5 s, and the slowest sync of another program, in ms:")
+    print(*(f"{took * 1000:.0f}/{sync * 1000:.0f}" for took, sync in sorted(times)))
     for words in ("a snapshot was saved", "pauses to hash", "pauses to begin", "stuck"):
         print(f"{cluster.logged()[before:].count(words)} lines of the logs say {words!r}")
 
@@ -127,11 +145,11 @@ def main() -> None:
     subprocess.run(["cargo", "build", "--quiet", "--release"], cwd=HERE, check=True)
     with contextlib.ExitStack() as stack:
         if options.what == "inserts":
-            inserts(options.seconds or 5)
+            inserts(options.seconds or 3)
         elif options.what == "recovery":
             recovery(Cluster(stack), options.megabytes or 5000)
         else:
-            pauses(Cluster(stack), options.megabytes or 500, options.seconds or 300)
+            pauses(Cluster(stack), options.megabytes or 500, options.seconds or 240)
 
 
 if __name__ == "__main__":
