@@ -314,7 +314,7 @@ async fn a_subscriber_resumes_on_another_member_while_timers_go_on() {
     let start = |node| {
         place
             .config(node)
-            .machine(Countdown::default())
+            .machine(Countdown)
             .with_sessions(SessionLimits::default())
             .start()
     };
