@@ -1,7 +1,6 @@
 //! Finds, reads and creates the objects in a bucket. Everything that leaves this module has passed its checksum.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -18,7 +17,8 @@ use crate::names::{BaseName, Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER, Piece};
 use crate::objects::{BaseEnd, LogObject, Part, Writer};
 
 /// A continuous backup in a folder or a bucket. Its calls block. Clones share the connection.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Archive {{ .. }}")]
 pub struct Archive {
     pub(crate) bucket: Arc<dyn Bucket>,
     keys: Keys,
@@ -238,12 +238,6 @@ impl Archive {
             take(object, reading.next_as(|bytes| Part::decode(bytes).ok())?)?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Debug for Archive {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Archive").finish_non_exhaustive()
     }
 }
 

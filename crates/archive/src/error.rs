@@ -109,8 +109,9 @@ pub enum ArchiveError {
 }
 
 /// An object that cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
+#[display("{object} {problem}")]
 pub struct Damage {
     /// The name of the object.
     pub object: String,
@@ -163,12 +164,6 @@ impl Damage {
 impl From<Damage> for ArchiveError {
     fn from(damage: Damage) -> Self {
         Self::Damaged(damage)
-    }
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.object, self.problem)
     }
 }
 

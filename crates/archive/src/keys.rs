@@ -3,11 +3,11 @@
 //! - Only a key encrypts: a line of random characters, or random bytes. A title or the frame of a PEM file is public.
 //! - Everything decrypts that release 0.2.0 would have encrypted with: any long line, and a whole file that is no UTF-8.
 
-use std::fmt;
 use std::sync::Arc;
 
 /// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("{} keys", self.0.len())]
 pub struct Keys(pub(crate) Arc<[Vec<u8>]>);
 
 /// The reason why a file cannot be used.
@@ -44,12 +44,6 @@ impl Keys {
     pub fn for_writing(file: &[u8]) -> Result<Self, KeysError> {
         read(file)?.0.first().ok_or(KeysError::NoKey)?;
         Self::parse(file)
-    }
-}
-
-impl fmt::Debug for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys", self.0.len())
     }
 }
 

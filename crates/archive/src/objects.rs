@@ -1,6 +1,5 @@
 //! The contents of objects, and their encoding as protobuf. Fields may be added with new tags.
 
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
@@ -13,8 +12,9 @@ use quorate_raft::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 use crate::names::{Lineage, NUMBER_LIMIT};
 
 /// A state in the history of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[non_exhaustive]
+#[display("revision {} ({})", self.revision, self.rfc3339())]
 pub struct Point {
     /// The last entry of the log in it.
     pub index: Index,
@@ -143,12 +143,6 @@ pub fn rfc3339(time: SystemTime) -> String {
 /// The time between two readings of clocks. A clock that was set back must put no work off, and hide no lag.
 pub(crate) fn distance(now: SystemTime, then: SystemTime) -> Duration {
     now.duration_since(then).unwrap_or_else(|early| early.duration())
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "revision {} ({})", self.revision, self.rfc3339())
-    }
 }
 
 impl Writer {

@@ -71,6 +71,8 @@ pub trait Workspace<M> {
 }
 
 /// A restored state.
+#[derive(derive_more::Debug)]
+#[debug("Replayed {{ point: {point:?}, .. }}")]
 pub struct Replayed<M: Machine> {
     /// The machine with the state.
     pub replay: Replay<M>,
@@ -445,14 +447,6 @@ impl<M: Machine> Replayed<M> {
             self.replay.apply(entry)?;
         }
         Ok(())
-    }
-}
-
-impl<M: Machine> fmt::Debug for Replayed<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replayed")
-            .field("point", &self.point)
-            .finish_non_exhaustive()
     }
 }
 

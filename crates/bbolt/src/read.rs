@@ -4,7 +4,6 @@
 //! - A tree is read with one page in memory for each level. Reading stops at a page that is reached twice, so it
 //!   always ends. The longest page bounds the memory, and the file's length bounds that page.
 
-use std::fmt;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -82,6 +81,8 @@ pub enum ReadError {
 }
 
 /// An open database file.
+#[derive(derive_more::Debug)]
+#[debug("Database {{ page_bytes: {page_bytes:?}, pages: {pages:?}, .. }}")]
 pub struct Database<R> {
     source: R,
     page_bytes: u64,
@@ -304,6 +305,8 @@ impl Entry<'_> {
 }
 
 /// The entries of a bucket that have not been read yet.
+#[derive(derive_more::Debug)]
+#[debug("Entries {{ depth: {:?}, .. }}", self.stack.len())]
 pub struct Entries<'a, R> {
     database: &'a Database<R>,
     /// The pages from the root to the current leaf.
@@ -462,23 +465,6 @@ impl Page {
                 "an entry reaches beyond its end",
             )),
         }
-    }
-}
-
-impl<R> fmt::Debug for Database<R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Database")
-            .field("page_bytes", &self.page_bytes)
-            .field("pages", &self.pages)
-            .finish_non_exhaustive()
-    }
-}
-
-impl<R> fmt::Debug for Entries<'_, R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Entries")
-            .field("depth", &self.stack.len())
-            .finish_non_exhaustive()
     }
 }
 

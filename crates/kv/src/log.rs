@@ -46,7 +46,8 @@ impl Storage {
 }
 
 /// The records of all revisions, without those that compactions have removed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("RevisionLog {{ .. }}")]
 pub(crate) struct RevisionLog(Arc<Backend>);
 
 enum Backend {
@@ -308,12 +309,6 @@ fn unreadable(error: impl fmt::Display) -> Error {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl fmt::Debug for RevisionLog {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RevisionLog").finish_non_exhaustive()
-    }
 }
 
 impl fmt::Debug for Found {

@@ -1,14 +1,12 @@
 //! Small types that everything else uses: numbers with a meaning, key-values, events.
 
-use std::fmt;
-
 use bytes::Bytes;
 
 /// The number of a state of the keyspace. Each write that changes something makes the next one.
 ///
 /// An empty keyspace is at [`Revision::FIRST`]. Arithmetic saturates, so that numbers from clients cannot
 /// overflow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Revision(pub i64);
 
 impl Revision {
@@ -34,14 +32,9 @@ impl Revision {
     }
 }
 
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// The id of a lease, chosen by the client or the server. It is never 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:016x}")]
 pub struct LeaseId(pub i64);
 
 impl LeaseId {
@@ -49,12 +42,6 @@ impl LeaseId {
     #[must_use]
     pub fn from_wire(id: i64) -> Option<Self> {
         (id != 0).then_some(Self(id))
-    }
-}
-
-impl fmt::Display for LeaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }
 
@@ -66,14 +53,9 @@ impl fmt::Display for LeaseId {
 pub struct LeaseEpoch(pub u64);
 
 /// The id of a member of the cluster, as clients see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:016x}")]
 pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// The public attributes of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

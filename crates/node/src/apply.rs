@@ -4,9 +4,6 @@
 //! - The caller that proposed a command is answered here, with the machine's response.
 //! - A query is answered once its index is applied (thesis §6.4), and never before.
 //! - A panic in a query fails that query, and nothing else.
-//! - A snapshot is a view of the state at one index. It is read chunk by chunk between batches, so that commands
-//!   wait for one chunk at a time. With [`Typed`](crate::Typed) they wait for the whole state, which is encoded at
-//!   once.
 //!
 //! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
 
@@ -17,6 +14,7 @@ mod rescue;
 mod saving;
 mod storing;
 mod supervision;
+mod view;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,15 +24,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
 
-use crate::machine::{ApplyError, Machine, RestoreError, SnapshotError, TooNew};
+use crate::machine::{ApplyError, Machine, RestoreError, TooNew};
 use crate::saver::Retry;
 use crate::storage::{RecordStore, Snapshots, StorageError};
-use crate::store::Copying;
 use crate::supervisor::{Culprit, Effect, Pause, is_own};
-use crate::tuning::CHUNK_BYTES;
 pub use differing::{Reconciliation, Remedies};
-use storing::{NO_ROOM, ROOM_LEFT, Storing};
+use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};
+pub use view::SnapshotPolicy;
+use view::{Before, Since, View};
 
 /// Work for the apply side, to be done in the order of the fields.
 #[derive(Debug)]
@@ -107,30 +105,6 @@ pub struct Reading<Q, A> {
     pub query: Q,
     /// The receiver of the answer.
     pub responder: A,
-}
-
-/// The amount of log after which a snapshot is made: one of the two bounds is reached, and the entries since the
-/// last snapshot weigh at least half as much as that snapshot.
-///
-/// The second condition keeps a large state from being written again for every few entries: over time, snapshots
-/// write no more than three times what the log does. For a machine with segments the entries must weigh four times as
-/// much as the snapshot, which holds only an index. Where that is more than [`Self::every_bytes`], a machine that
-/// [can](Machine::begin_changes) saves only its changes instead, after each `every_bytes`.
-#[derive(Clone, Copy, Debug)]
-pub struct SnapshotPolicy {
-    /// The number of entries; 100,000 by default.
-    pub every_entries: u64,
-    /// The size of these entries in bytes; 64 MiB by default.
-    pub every_bytes: u64,
-}
-
-impl Default for SnapshotPolicy {
-    fn default() -> Self {
-        Self {
-            every_entries: 100_000,
-            every_bytes: 64 << 20,
-        }
-    }
 }
 
 /// The result of a task, which the owner reports to the driver.
@@ -217,32 +191,6 @@ pub struct Applier<M: Machine, A> {
     remedies: Remedies,
     /// Set if the machine has a store.
     storing: Option<Storing>,
-}
-
-/// The state of the snapshot being made.
-enum View<M: Machine> {
-    None,
-    /// A witness's snapshot, which has no chunks.
-    Empty,
-    /// The chunks are being read.
-    Open(M::Snapshot),
-    /// The same for a machine with a store.
-    Copying(Copying),
-    /// All chunks were read, and are being written or discarded.
-    Read,
-}
-
-#[derive(Debug, Default)]
-struct Since {
-    entries: u64,
-    bytes: u64,
-}
-
-/// The counters to return to if a snapshot is put off.
-#[derive(Debug)]
-struct Before {
-    since: Since,
-    snapshot_bytes: u64,
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
@@ -405,138 +353,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         &mut self.machine
     }
 
-    /// True if enough was applied since the last snapshot that another one should be begun, or if one was put off.
-    ///
-    /// Stays true until one is begun: the need is not forgotten if it arises while another snapshot is being made.
-    #[must_use]
-    pub fn snapshot_due(&self) -> bool {
-        let SnapshotPolicy {
-            every_entries,
-            every_bytes,
-        } = self.policy;
-        let (spacing, least) = match &self.records {
-            Some(records) => (records.spacing(), self.least_log_bytes(records)),
-            None => (1, self.snapshot_bytes / 2),
-        };
-        let (entries, bytes) = (self.since.entries / spacing, self.since.bytes / spacing);
-        let reached = entries >= every_entries || bytes >= every_bytes;
-        self.is_owed || reached && bytes >= least
-    }
-
-    /// Makes a snapshot due even if nothing was applied, unless one is being made. See [`Snapshots::release_garbage`].
-    pub fn request_snapshot(&mut self) {
-        self.is_owed |= matches!(self.view, View::None);
-    }
-
-    /// Fixes a view of the state. Returns `None` if a snapshot is being made already, if there is nothing new, or
-    /// if the members are not known yet: every snapshot names them.
-    pub fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
-        match self.since.entries {
-            0 if !self.is_owed => None,
-            _ => self.begin_snapshot_again(),
-        }
-    }
-
-    /// As [`Self::begin_snapshot`], even if nothing was applied since the last one. Used when the file of the last
-    /// one is damaged. A snapshot that must [wait for its turn](Self::awaits_turn) stays due.
-    pub fn begin_snapshot_again(&mut self) -> Option<SnapshotMeta> {
-        if self.can_snapshot() && self.machine.supervisor().is_some_and(|it| !it.may_snapshot()) {
-            self.is_owed = true;
-            return None;
-        }
-        self.begin_snapshot_now()
-    }
-
-    fn can_snapshot(&self) -> bool {
-        let is_idle = matches!(self.view, View::None) && self.applied.index > Index::ZERO;
-        // The core takes no snapshot that is ahead of what it has given.
-        is_idle
-            && !self.configuration.is_unknown()
-            && self.given >= self.applied.index
-            && !self.has_unfetched_copy()
-    }
-
-    fn begin_snapshot_now(&mut self) -> Option<SnapshotMeta> {
-        if !self.can_snapshot() {
-            return None;
-        }
-        self.view = match self.kind {
-            MemberKind::Full if self.storing.is_some() => View::Copying(self.begin_copying()?),
-            MemberKind::Full => View::Open(self.begin_view()),
-            MemberKind::Witness => View::Empty,
-        };
-        if self
-            .records
-            .as_ref()
-            .is_some_and(|records| records.cut(self.applied).is_err())
-        {
-            // The engine has stopped, and its next step stops the node.
-            self.close_view(View::None);
-            return None;
-        }
-        self.before = Some(Before {
-            since: std::mem::take(&mut self.since),
-            snapshot_bytes: std::mem::take(&mut self.snapshot_bytes),
-        });
-        (self.is_owed, self.retry) = (false, None);
-        Some(SnapshotMeta {
-            id: self.applied,
-            configuration: Arc::clone(&self.configuration),
-        })
-    }
-
-    /// Returns the next chunk of the view, of about `max_bytes` bytes at most, or `None` at its end.
-    ///
-    /// # Errors
-    /// If the machine cannot encode its state, or was restored from a received snapshot since the view was fixed.
-    /// This snapshot has no further chunks.
-    pub fn snapshot_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
-        let is_short = || self.snapshots.free().is_ok_and(|free| free < ROOM_LEFT);
-        let chunk = match &mut self.view {
-            View::Empty => Ok(None),
-            View::Open(view) => self.machine.snapshot_chunk(view, max_bytes),
-            View::Copying(_) if self.snapshot_bytes >= CHUNK_BYTES as u64 && is_short() => {
-                Err(SnapshotError(NO_ROOM.to_owned()))
-            }
-            View::Copying(chunks) => {
-                (chunks.next().transpose()).map_err(|error| SnapshotError(error.to_string()))
-            }
-            View::None | View::Read => {
-                return Err(SnapshotError("a received snapshot took its place".to_owned()));
-            }
-        };
-        if let Ok(Some(chunk)) = &chunk {
-            self.snapshot_bytes += chunk.len() as u64;
-        }
-        if chunk.is_err() {
-            self.put_copy_off();
-        }
-        // The machine need not keep the view until the file is durable.
-        if !matches!(chunk, Ok(Some(_))) {
-            self.close_view(View::Read);
-        }
-        chunk
-    }
-
-    /// Ends the present snapshot, which is durable or was given up. Another one may be begun.
-    pub fn snapshot_ended(&mut self) {
-        self.close_view(View::None);
-    }
-
-    /// Undoes the beginning of the present snapshot, for which there is no room at the moment: a snapshot is due
-    /// again. The owner decides when to retry.
-    pub fn snapshot_put_off(&mut self) {
-        self.close_view(View::None);
-        // Without earlier counters, a received snapshot has replaced the state: there is nothing to restore.
-        if let Some(before) = self.before.take() {
-            // Added, because entries were applied in the meantime.
-            self.since.entries += before.since.entries;
-            self.since.bytes += before.since.bytes;
-            self.snapshot_bytes = before.snapshot_bytes;
-            self.is_owed = true;
-        }
-    }
-
     /// Applies an entry. Returns the caller that waits for its response, and the response.
     fn apply<P: Respond<M::Response>>(
         &mut self,
@@ -661,15 +477,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         }
     }
 
-    fn close_view(&mut self, next: View<M>) {
-        if let (View::None, Some(records)) = (&next, &self.records) {
-            records.end_cut();
-        }
-        if let View::Open(view) = std::mem::replace(&mut self.view, next) {
-            self.machine.end_snapshot(view);
-        }
-    }
-
     fn answer_queries(&mut self) {
         if self.awaits_tables() {
             return;
@@ -710,16 +517,5 @@ impl<P> Proposers<P> {
             left.is_none(),
             "{left:?} was reported as committed, but is not in this batch: the core must hand over both at once"
         );
-    }
-}
-
-impl<M: Machine> std::fmt::Debug for View<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::None => "None",
-            Self::Empty => "Empty",
-            Self::Open(_) | Self::Copying(_) => "Open",
-            Self::Read => "Read",
-        })
     }
 }

@@ -159,9 +159,13 @@ pub struct Driver<P: Ports> {
     ready: Ready,
 }
 
+#[derive(derive_more::Debug)]
 enum Waiting<P: Ports> {
+    #[debug("Proposer")]
     Proposer(P::Proposer),
+    #[debug("Reader")]
     Reader(P::Reader),
+    #[debug("Operator")]
     Operator(P::Operator),
 }
 
@@ -394,14 +398,4 @@ fn next_batch<T>(waiting: &mut Vec<T>) -> Vec<T> {
 /// False for growth of the commit index: it happens with every batch, and the machine gets the entries anyway.
 fn concerns_machine(event: &Event) -> bool {
     !matches!(event, Event::Committed { .. })
-}
-
-impl<P: Ports> std::fmt::Debug for Waiting<P> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Proposer(_) => "Proposer",
-            Self::Reader(_) => "Reader",
-            Self::Operator(_) => "Operator",
-        })
-    }
 }

@@ -173,9 +173,7 @@ impl<S: LargeStateMachine> Large<S> {
         let supervisor = Supervisor::new(application);
         Self { supervisor, options }
     }
-}
 
-impl<S: LargeStateMachine> Large<S> {
     /// Replaces the state before the first command. `state` inserts the values, and returns the state with their handles.
     ///
     /// # Errors

@@ -12,6 +12,8 @@ use crate::replica::Replica;
 
 /// A subscription to the changes that a machine [publishes](crate::Context::publish). Like every handle, it keeps its
 /// node running.
+#[derive(derive_more::Debug)]
+#[debug("Changes {{ position: {position:?}, .. }}")]
 pub struct Changes<M: Machine> {
     replica: Replica<M>,
     position: u64,
@@ -86,13 +88,5 @@ impl<M: Machine + Publishes> Changes<M> {
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position
-    }
-}
-
-impl<M: Machine> std::fmt::Debug for Changes<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Changes")
-            .field("position", &self.position)
-            .finish_non_exhaustive()
     }
 }

@@ -1,7 +1,6 @@
 //! The settings of a node, and the types of its rarer settings.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,8 +40,9 @@ pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 #[non_exhaustive]
+#[debug("Config {{ node: {node:?}, cluster: {cluster:?}, peers: {peers:?}, data_dir: {data_dir:?}, .. }}")]
 pub struct Config {
     /// The id of this node. It must never be given to another node of the cluster, even after this one is gone.
     pub node: NodeId,
@@ -441,17 +441,6 @@ fn bounded(setting: &'static str, bytes: u64, holder: &str, room: u64) -> Result
         setting,
         problem: format!("{bytes} is more than the {room} bytes that {holder} has room for"),
     })
-}
-
-impl fmt::Debug for Config {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Config")
-            .field("node", &self.node)
-            .field("cluster", &self.cluster)
-            .field("peers", &self.peers)
-            .field("data_dir", &self.data_dir)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The only group that a replica runs. Frames and records have room for more.

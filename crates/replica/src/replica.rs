@@ -7,7 +7,6 @@
 //!   applied once.
 //! - The node runs until [`Replica::shutdown`], until it fails, or until its last handle is dropped.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,6 +104,8 @@ pub enum Consistency {
 /// [`Replica::propose`] changes the state and [`Replica::read`] queries it. [`Replica::add_voter`],
 /// [`Replica::remove`] and [`Replica::replace`] change the members. All of these work on every member.
 /// [`Replica::watch_status`] shows who leads.
+#[derive(derive_more::Debug)]
+#[debug("Replica {{ node: {:?}, .. }}", self.shared.node)]
 pub struct Replica<M: Machine> {
     pub(crate) shared: Arc<Running<M>>,
 }
@@ -593,14 +594,6 @@ impl<M: Machine> Clone for Replica<M> {
         Self {
             shared: Arc::clone(&self.shared),
         }
-    }
-}
-
-impl<M: Machine> fmt::Debug for Replica<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica")
-            .field("node", &self.shared.node)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,11 +1,10 @@
 //! The order of records.
 
-use std::fmt;
-
 /// The position of a record among all others. For a keyspace, it is a revision and the number of a change within it.
 ///
 /// [`Position::START`] is before every record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{main}.{sub}")]
 pub struct Position {
     /// The number that counts most: a revision.
     pub main: u64,
@@ -29,11 +28,5 @@ impl Position {
     pub(crate) fn next(self) -> Option<Position> {
         let within = self.sub.checked_add(1).map(|sub| Position { sub, ..self });
         within.or_else(|| Some(Position::new(self.main.checked_add(1)?, 0)))
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.main, self.sub)
     }
 }

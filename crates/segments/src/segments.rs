@@ -64,7 +64,8 @@ impl Options {
 }
 
 /// The records, to everybody but the one thread that does the background work. Clones share them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Segments {{ last: {:?}, .. }}", self.last())]
 pub struct Segments {
     pub(crate) state: Arc<Mutex<State>>,
     pub(crate) directory: Arc<Directory>,
@@ -267,14 +268,6 @@ impl Segments {
             usage.damaged_records += segment.damaged_records;
         }
         usage
-    }
-}
-
-impl std::fmt::Debug for Segments {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Segments")
-            .field("last", &self.last())
-            .finish_non_exhaustive()
     }
 }
 

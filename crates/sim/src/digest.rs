@@ -6,7 +6,8 @@
 use std::fmt;
 
 /// A hash that can be continued.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{_0:016x}")]
 pub struct Digest(u64);
 
 impl Digest {
@@ -61,12 +62,6 @@ impl fmt::Write for Writer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0 = self.0.bytes(text.as_bytes());
         Ok(())
-    }
-}
-
-impl fmt::Display for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }
 

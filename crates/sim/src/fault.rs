@@ -1,12 +1,12 @@
 //! The faults that the simulator injects, by name.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::name::{self, UnknownName};
 
 /// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub enum Fault {
     /// Packets are lost.
     Drop,
@@ -228,12 +228,6 @@ impl Fault {
             | Self::BrokenStep
             | Self::LostEnd => Manner::Strikes,
         }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        name::write(self, f)
     }
 }
 

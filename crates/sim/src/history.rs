@@ -35,15 +35,19 @@ pub enum Action {
 }
 
 /// The answer to an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Answer {
     /// The value was written.
+    #[display("written")]
     Written,
     /// The value of the key; none if it has no value.
+    #[display("found {}", shown(*_0))]
     Found(Option<Value>),
     /// The expected value was there, and the new value was written.
+    #[display("swapped")]
     Swapped,
     /// Another value was there, which is returned, and nothing was written.
+    #[display("kept {}", shown(*_0))]
     Kept(Option<Value>),
 }
 
@@ -144,17 +148,6 @@ impl fmt::Display for Operation {
         match self.ending {
             Ending::Unknown => write!(f, ": unknown"),
             Ending::Answered { at, answer } => write!(f, ": {answer} at #{}", at.0),
-        }
-    }
-}
-
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Written => write!(f, "written"),
-            Self::Found(value) => write!(f, "found {}", shown(*value)),
-            Self::Swapped => write!(f, "swapped"),
-            Self::Kept(value) => write!(f, "kept {}", shown(*value)),
         }
     }
 }

@@ -14,11 +14,13 @@ use quorate_raft::NodeId;
 use crate::fault::Fault;
 
 /// One fault that happened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Incident {
     /// The strike with this number.
+    #[display("s{_0}")]
     Strike(u64),
     /// All faults of one packet.
+    #[display("p{}-{}-{nth}", from.0, to.0)]
     Packet {
         /// The sender.
         from: NodeId,
@@ -28,6 +30,7 @@ pub enum Incident {
         nth: u64,
     },
     /// The faults of the snapshot transfer with this number: it breaks off, or chunks arrive twice.
+    #[display("t{_0}")]
     Transfer(u64),
 }
 
@@ -83,16 +86,6 @@ impl Incidents {
 
     pub(crate) fn happened(&self) -> &[Incident] {
         &self.happened
-    }
-}
-
-impl fmt::Display for Incident {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Strike(nth) => write!(f, "s{nth}"),
-            Self::Packet { from, to, nth } => write!(f, "p{}-{}-{nth}", from.0, to.0),
-            Self::Transfer(nth) => write!(f, "t{nth}"),
-        }
     }
 }
 

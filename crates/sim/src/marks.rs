@@ -3,8 +3,6 @@
 //! Most marks come from the core's events, the rest from what the simulated world sees nodes do. A mark is neither
 //! a fault nor a failure. Many seeds together must reach every one.
 
-use std::fmt;
-
 use quorate_node::driver::Failure;
 use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
@@ -12,7 +10,8 @@ use quorate_raft::{Event, Rejection, StepDown};
 use crate::world::HealingMark;
 
 /// An event that must happen in some runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub enum Mark {
     /// A leader was replaced by one of a higher term.
     LeaderReplaced,
@@ -401,12 +400,6 @@ const SEEDS_FOR_ALL_MARKS: u64 = 2_000;
 impl Default for Marks {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl fmt::Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::name::write(self, f)
     }
 }
 

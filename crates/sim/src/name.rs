@@ -4,18 +4,6 @@
 
 use std::fmt;
 
-/// Writes the name of a variant without fields.
-pub(crate) fn write(variant: &impl fmt::Debug, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut name = String::new();
-    for letter in format!("{variant:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('-');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    f.write_str(&name)
-}
-
 /// The one of `known` that has this name. `what` is their kind, for the error.
 pub(crate) fn find<T: Copy + fmt::Display>(
     what: &'static str,

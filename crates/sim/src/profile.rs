@@ -14,7 +14,8 @@ use crate::name::{self, UnknownName};
 use crate::rng::Chance;
 
 /// The kind of a run, which decides its faults and the setup of its nodes and clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub enum Kind {
     /// A random half of all faults, at random rates.
     #[default]
@@ -72,12 +73,6 @@ impl Kind {
         }
         let turn = seed / 2 % (Self::ALL.len() as u64 - 3);
         Self::ALL[usize::try_from(turn).expect("below the number of kinds") + 1]
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        name::write(self, f)
     }
 }
 

@@ -5,12 +5,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
 /// A moment, in microseconds since the start of the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}.{:06}s", self.0 / 1_000_000, self.0 % 1_000_000)]
 pub struct Time(pub u64);
 
 impl Time {
@@ -31,12 +31,6 @@ impl Add<Duration> for Time {
         let micros =
             u64::try_from(span.as_micros()).expect("simulated spans are far below 2^64 microseconds");
         Self(self.0 + micros)
-    }
-}
-
-impl fmt::Display for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:06}s", self.0 / 1_000_000, self.0 % 1_000_000)
     }
 }
 

@@ -39,11 +39,13 @@ pub struct Protocol {
 }
 
 /// A version of TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Version {
     /// TLS 1.2.
+    #[display("TLS1.2")]
     Tls12,
     /// TLS 1.3.
+    #[display("TLS1.3")]
     Tls13,
 }
 
@@ -148,15 +150,6 @@ impl FromStr for Version {
             "TLS1.3" => Ok(Version::Tls13),
             _ => Err(PolicyError::Version(text.to_owned())),
         }
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Version::Tls12 => "TLS1.2",
-            Version::Tls13 => "TLS1.3",
-        })
     }
 }
 

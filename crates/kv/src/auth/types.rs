@@ -52,7 +52,7 @@ name! {
 }
 
 /// The number of a state of users, roles and permissions. It begins at 1, and every change adds 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct AuthRevision(pub u64);
 
 impl AuthRevision {
@@ -61,12 +61,6 @@ impl AuthRevision {
 
     pub(crate) fn next(self) -> Self {
         Self(self.0.saturating_add(1))
-    }
-}
-
-impl fmt::Display for AuthRevision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 
@@ -81,7 +75,8 @@ pub enum AuthSwitch {
 }
 
 /// The hash of a password, as text in its maker's own format. `Debug` never prints it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("PasswordHash(..)")]
 pub struct PasswordHash(String);
 
 impl PasswordHash {
@@ -98,21 +93,10 @@ impl PasswordHash {
     }
 }
 
-impl fmt::Debug for PasswordHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PasswordHash(..)")
-    }
-}
-
 /// The SHA-256 of a token. It identifies the token without revealing it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
+#[debug("TokenDigest(..)")]
 pub struct TokenDigest(pub [u8; 32]);
-
-impl fmt::Debug for TokenDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenDigest(..)")
-    }
-}
 
 /// Seconds since 1970, by the clock of some member. It is data only: nothing replicated depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

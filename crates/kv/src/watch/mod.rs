@@ -28,7 +28,6 @@ mod memory;
 mod outputs;
 mod stream;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,14 +49,8 @@ pub type Waker = Arc<dyn Fn() + Send + Sync>;
 pub struct StreamId(pub u64);
 
 /// The id of a watcher within its stream, chosen by the client or by the hub.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct WatchId(pub i64);
-
-impl fmt::Display for WatchId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
 
 /// The id of a watcher within its hub. It is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,7 @@
 //! The applier's part in running a [store](crate::store): when it commits, is copied and is hashed.
 
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 
 use quorate_raft::{EntryId, Index, SnapshotMeta};
 
@@ -11,7 +11,8 @@ use crate::store::mark::{Mark, memory_of};
 use crate::store::{self, Checkpoint, Copying, Durability, TRANSACTION_BYTES};
 use crate::supervisor::RowsDigest;
 
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Storing {{ .. }}")]
 pub(super) struct Storing {
     owner: u128,
     /// The last entry that is known to be on the log's disk.
@@ -220,12 +221,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// True in the first moments of a cluster, before `migrate` has made the tables of its store.
     pub(super) fn awaits_tables(&mut self) -> bool {
         self.storing.is_some() && self.notices().is_some_and(|it| it.version().is_none())
-    }
-}
-
-impl fmt::Debug for Storing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Storing").finish_non_exhaustive()
     }
 }
 

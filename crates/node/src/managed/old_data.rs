@@ -9,7 +9,6 @@
 //! Records are read in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
 //! The deletion itself, and the last look at the free space before it, are a part of a round.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -35,6 +34,8 @@ pub(super) struct OldData {
 }
 
 /// The reading of the old data and the new, a part in each round. It deletes nothing.
+#[derive(derive_more::Debug)]
+#[debug("Examination({folders:?})")]
 pub struct Examination {
     directory: Arc<Directory>,
     cluster: ClusterId,
@@ -141,12 +142,6 @@ impl OldData {
         };
         let nodes = answers.members().filter(counts).map(|peer| peer.node);
         std::collections::BTreeSet::from_iter(nodes).len()
-    }
-}
-
-impl fmt::Debug for Examination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Examination({:?})", self.folders)
     }
 }
 

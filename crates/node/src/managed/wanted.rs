@@ -1,7 +1,6 @@
 //! The list of the members that a cluster should have, and its text.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -44,8 +43,9 @@ pub struct WantedMember {
 /// A person's decision that a cluster has lost its majority for good. `Display` writes its line.
 ///
 /// It names that cluster and the end of the survivor's log. So it works only once, and not after that log has grown.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
+#[display("recover {survivor} {cluster} {last}")]
 pub struct Recovery {
     /// The name of the member whose data the new cluster gets.
     pub survivor: String,
@@ -193,12 +193,6 @@ impl Recovery {
         let (index, term) = last.split_once('@')?;
         let last = EntryId::new(Index(index.parse().ok()?), Term(term.parse().ok()?));
         Some(Self::new(survivor, cluster, last))
-    }
-}
-
-impl fmt::Display for Recovery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "recover {} {} {}", self.survivor, self.cluster, self.last)
     }
 }
 

@@ -13,7 +13,6 @@
 //!
 //! Times are in milliseconds. Only [`Command::Plain`] and [`Command::Apply`] are followed by the machine's bytes.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -21,7 +20,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::table::{Refusal, SessionLimits, TimeToLive};
 
 /// The id of a session: the index of the entry that opened it (thesis §6.3), so no two are ever the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("session {_0}")]
 pub struct SessionId(pub u64);
 
 /// The number of a request within its session. The client counts from 1.
@@ -249,12 +249,6 @@ pub(crate) fn inner(bytes: &[u8]) -> Option<&[u8]> {
 impl Moment {
     pub(crate) fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(millis(duration)))
-    }
-}
-
-impl fmt::Display for SessionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "session {}", self.0)
     }
 }
 

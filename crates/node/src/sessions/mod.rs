@@ -273,18 +273,12 @@ impl<M: Repeatable + Publishes> Publishes for Sessions<M> {
 }
 
 /// A view of the sessions and of the machine inside, at one index.
+#[derive(derive_more::Debug)]
+#[debug("View {{ table: {table:?}, .. }}")]
 pub struct View<M: Machine> {
     /// `None` once it was read to its end.
     table: Option<TableView>,
     machine: M::Snapshot,
-}
-
-impl<M: Machine> std::fmt::Debug for View<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("View")
-            .field("table", &self.table)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The interval at which the leader advances the sessions' time. Less than [`table::MAX_STEP`], so that no time is

@@ -4,7 +4,6 @@
 //! takes the first of these that it can get: an older one of its own, another member's, or the damaged one with a bit
 //! corrected.
 
-use std::fmt;
 use std::sync::Arc;
 
 use quorate_raft::{EntryId, MemberKind};
@@ -41,32 +40,17 @@ pub trait Starter {
 }
 
 /// A step by which a start gets around damage.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub enum Healing {
     /// A flipped bit was corrected.
+    #[display("{_0} was corrected by its checksum; check the disk and the memory")]
     Corrected(FlippedBit),
     /// The node cannot start from its newest snapshot, for this reason.
+    #[display("the node looks for another snapshot to start from: {_0}")]
     NeedsSnapshot(String),
     /// The node starts from this snapshot instead.
+    #[display("the snapshot was replaced; check the disk (the new one is {_0})")]
     Replaced(EntryId),
-}
-
-impl fmt::Display for Healing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Corrected(bit) => write!(
-                f,
-                "{bit} was corrected by its checksum; check the disk and the memory"
-            ),
-            Self::NeedsSnapshot(problem) => {
-                write!(f, "the node looks for another snapshot to start from: {problem}")
-            }
-            Self::Replaced(id) => write!(
-                f,
-                "the snapshot was replaced; check the disk (the new one is {id})"
-            ),
-        }
-    }
 }
 
 impl Storage {

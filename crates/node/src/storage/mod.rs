@@ -46,7 +46,6 @@ mod snapshots;
 mod starts;
 mod whole_file;
 
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -111,6 +110,8 @@ pub struct Opened {
 }
 
 /// A group's log, and the snapshots beside it.
+#[derive(derive_more::Debug)]
+#[debug("Storage {{ group: {group:?}, appended: {appended:?}, .. }}")]
 pub struct Storage {
     wal: Wal,
     group: GroupId,
@@ -380,15 +381,6 @@ fn body_bytes(write: &Write) -> usize {
     let bytes: u64 = write.entries.iter().map(Entry::weight).sum();
     // Only a hint for the allocation, which grows if necessary.
     usize::try_from(bytes).unwrap_or(0)
-}
-
-impl fmt::Debug for Storage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Storage")
-            .field("group", &self.group)
-            .field("appended", &self.appended)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The directory of the log.

@@ -18,7 +18,7 @@
 //!   one that did not happen.
 //! - Without the file, as in a directory of an earlier release, no loss is noticed.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ struct Progress {
 }
 
 /// The progress file, for the threads that write it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ProgressFile {{ start: {start:?}, .. }}")]
 pub struct ProgressFile {
     disk: Arc<dyn Disk>,
     /// The present start. `None` if no start could ever be recorded.
@@ -61,6 +62,8 @@ pub struct ProgressFile {
 }
 
 /// Progress that is worth recording when nobody waits for the disk.
+#[derive(derive_more::Debug)]
+#[debug("ProgressNote({held:?})")]
 pub struct ProgressNote {
     file: ProgressFile,
     held: Held,
@@ -252,20 +255,6 @@ impl ProgressNote {
                 progress.held = self.held;
             }
         })
-    }
-}
-
-impl fmt::Debug for ProgressFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProgressFile")
-            .field("start", &self.start)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for ProgressNote {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ProgressNote").field(&self.held).finish()
     }
 }
 

@@ -1,14 +1,13 @@
 //! Reads entries of the log while others are being written.
 
-use std::fmt;
-
 use quorate_raft::{Entry, EntryId, GroupId, Index, LogReadError, ReadLog, Term};
 
 use super::StorageError;
 use crate::codec::stored;
 
 /// Reads entries of a group's log, on any thread.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("LogReader {{ group: {group:?}, .. }}")]
 pub struct LogReader {
     reader: quorate_wal::Reader,
     group: GroupId,
@@ -69,12 +68,4 @@ fn decode(entry: quorate_wal::ReadEntry) -> Result<Entry, StorageError> {
     let payload = stored::decode_payload(entry.body)
         .map_err(|source| StorageError::record(format!("entry {id}"), source))?;
     Ok(Entry { id, payload })
-}
-
-impl fmt::Debug for LogReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogReader")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
-    }
 }

@@ -31,6 +31,8 @@ pub(crate) type Export = fn(
 ///
 /// All three return an error if the disk fails, and the node must stop then. After an error that
 /// [`is_full`](StorageError::is_full), the work goes on with a later call.
+#[derive(derive_more::Debug)]
+#[debug("RecordStore {{ .. }}")]
 pub struct RecordStore {
     store: Store,
     pub(super) export: Export,
@@ -234,12 +236,6 @@ impl RecordStore {
 
     fn background(&self) -> Arc<Mutex<Background>> {
         Arc::clone(&self.engine.lock().background)
-    }
-}
-
-impl std::fmt::Debug for RecordStore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RecordStore").finish_non_exhaustive()
     }
 }
 

@@ -13,7 +13,6 @@ mod listed;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +32,8 @@ use super::{RecordStore, StorageError};
 use crate::codec::stored;
 
 /// The snapshots on a disk. Cheap to clone; all clones share one view.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Snapshots {{ .. }}")]
 pub struct Snapshots {
     shared: Arc<Shared>,
 }
@@ -278,6 +278,8 @@ impl Snapshots {
 }
 
 /// The chunks of a snapshot, in order.
+#[derive(derive_more::Debug)]
+#[debug("Chunks {{ next: {next:?}, .. }}")]
 pub struct Chunks {
     reader: Arc<SnapshotFile>,
     next: u32,
@@ -310,6 +312,8 @@ impl Iterator for Chunks {
 }
 
 /// A snapshot that is being sent. Its file is kept meanwhile.
+#[derive(derive_more::Debug)]
+#[debug("Outgoing {{ chunks: {:?}, .. }}", self.chunks())]
 pub struct Outgoing {
     reader: Arc<SnapshotFile>,
     chunks: u32,
@@ -336,6 +340,8 @@ impl Outgoing {
 
 /// A snapshot that is being written. If it is dropped unfinished, its file is ignored and removed at the next
 /// start. [`Self::abandon`] removes it at once.
+#[derive(derive_more::Debug)]
+#[debug("SnapshotWriter {{ id: {:?}, .. }}", self.claim.id)]
 pub struct SnapshotWriter {
     writer: CheckpointWriter,
     chunks: u32,
@@ -452,36 +458,6 @@ fn id_of(name: &str) -> Option<EntryId> {
     let (index, term) = name.split_once('-')?;
     let id = EntryId::new(Index(index.parse().ok()?), Term(term.parse().ok()?));
     (name_of(id) == name).then_some(id)
-}
-
-impl fmt::Debug for Snapshots {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Snapshots").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Outgoing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Outgoing")
-            .field("chunks", &self.chunks())
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for SnapshotWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotWriter")
-            .field("id", &self.claim.id)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Chunks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Chunks")
-            .field("next", &self.next)
-            .finish_non_exhaustive()
-    }
 }
 
 /// The directory of the snapshots.

@@ -16,7 +16,7 @@
 //! - Losing the end of this file in a crash breaks no promise of Raft: some old copies are then not noticed.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 use quorate_raft::{Index, NodeId};
@@ -28,6 +28,8 @@ use super::whole_file;
 use crate::codec::StartRecord;
 
 /// The record of the peers' starts.
+#[derive(derive_more::Debug)]
+#[debug("PeerStarts {{ known: {known:?}, .. }}")]
 pub struct PeerStarts {
     disk: Arc<dyn Disk>,
     known: BTreeMap<NodeId, Known>,
@@ -194,6 +196,8 @@ impl PeerStarts {
 }
 
 /// Changes that are not on the disk yet. Several may be written at the same time, and in any order.
+#[derive(derive_more::Debug)]
+#[debug("Unsaved {{ .. }}")]
 pub struct Unsaved {
     disk: Arc<dyn Disk>,
     text: String,
@@ -214,20 +218,6 @@ impl Unsaved {
             *written = self.number;
         }
         Ok(())
-    }
-}
-
-impl fmt::Debug for PeerStarts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerStarts")
-            .field("known", &self.known)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Unsaved {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Unsaved").finish_non_exhaustive()
     }
 }
 

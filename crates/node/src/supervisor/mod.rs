@@ -36,9 +36,9 @@ mod turns;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Index, NodeId};
@@ -188,6 +188,8 @@ impl TooNew {
 }
 
 /// Decodes a snapshot and compares it with the state that it was made of. It is slow, and may run on any thread.
+#[derive(derive_more::Debug)]
+#[debug("ReadBack")]
 pub struct ReadBack(Box<dyn FnOnce() -> bool + Send>);
 
 impl ReadBack {
@@ -195,12 +197,6 @@ impl ReadBack {
     #[must_use]
     pub fn passes(self) -> bool {
         self.0()
-    }
-}
-
-impl fmt::Debug for ReadBack {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ReadBack")
     }
 }
 

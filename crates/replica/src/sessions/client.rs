@@ -26,6 +26,8 @@ use crate::threads::NoResponse;
 /// It is cheap to clone, and works as long as its node runs. If its session expires during a pause of the process,
 /// each command whose outcome was open then fails with [`SessionError::Ended`] or [`SessionError::Unknown`]. All
 /// others go on in a new session.
+#[derive(derive_more::Debug)]
+#[debug("Session {{ id: {:?}, ttl: {:?}, .. }}", self.id(), self.session.ttl)]
 pub struct Session<M: Repeatable> {
     session: Arc<Retrying<Member<M>>>,
 }
@@ -158,15 +160,6 @@ impl<M: Repeatable> Clone for Session<M> {
         Self {
             session: Arc::clone(&self.session),
         }
-    }
-}
-
-impl<M: Repeatable> std::fmt::Debug for Session<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Session")
-            .field("id", &self.id())
-            .field("ttl", &self.session.ttl)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The keyspace of one process with its watchers and lease deadlines, put together as the server does it.
 
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use super::{Model, Sizes};
 use crate::invariant::{Invariant, Violation, require};
 use crate::marks::{Mark, Marks};
 
+#[derive(derive_more::Debug)]
+#[debug("Member {{ node: {node:?}, .. }}")]
 pub(crate) struct Member {
     pub(super) node: NodeId,
     pub(crate) sizes: Sizes,
@@ -276,14 +278,6 @@ impl Member {
             "{} after {}, for {what:.200}: has {found:.300} instead of {expected:.300}",
             self.node, self.index
         )
-    }
-}
-
-impl Debug for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member")
-            .field("node", &self.node)
-            .finish_non_exhaustive()
     }
 }
 

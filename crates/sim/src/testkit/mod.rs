@@ -28,7 +28,7 @@ mod search;
 mod store;
 mod text;
 
-use std::fmt::{self, Debug, Display};
+use std::fmt::{Debug, Display};
 use std::ops::Range;
 use std::panic::Location;
 
@@ -89,7 +89,9 @@ use program::{Around, Closures, Outcome, Program, Queries, Release};
 ///
 /// Two variables of the environment change every simulation of a test run. `QUORATE_SEEDS=1000` tries that many seeds,
 /// and `QUORATE_REPLAY` does what [`Self::replay`] does.
+#[derive(derive_more::Debug)]
 #[must_use = "a simulation does nothing until `run` is called"]
+#[debug("Simulation({settings:?})")]
 pub struct Simulation<S: StateMachine, Old: StateMachine = S> {
     new: Closures<S>,
     old: Option<Closures<Old>>,
@@ -277,12 +279,6 @@ fn passed(result: Result<Summary, Counterexample>) -> Summary {
     match result {
         Ok(summary) => summary,
         Err(counterexample) => panic!("{counterexample}"),
-    }
-}
-
-impl<S: StateMachine, Old: StateMachine> Debug for Simulation<S, Old> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Simulation").field(&self.settings).finish()
     }
 }
 

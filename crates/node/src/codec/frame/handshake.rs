@@ -11,11 +11,13 @@ use crate::codec::start::{StartRecord, WireStart};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
 /// its directory and has a new one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:032x}")]
 pub struct Incarnation(pub u128);
 
 /// The id of a cluster. Nodes of different clusters refuse each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:016x}")]
 pub struct ClusterId(pub u64);
 
 /// The purpose of a connection.
@@ -323,21 +325,9 @@ fn incarnation(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
     Ok(Incarnation(u128::from_be_bytes(bytes)))
 }
 
-impl fmt::Display for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
 impl fmt::Debug for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Incarnation({self})")
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }
 

@@ -218,6 +218,8 @@ impl Outgoing {
 }
 
 /// A listed snapshot that is being received. After an error, call [`Self::abandon`].
+#[derive(derive_more::Debug)]
+#[debug("Incoming {{ writer: {writer:?}, .. }}")]
 pub struct Incoming {
     writer: SnapshotWriter,
     records: Arc<RecordStore>,
@@ -305,14 +307,6 @@ impl Incoming {
             Err(SegmentsError::DiskFull { .. }) => Ok(()),
             saved => Ok(saved?),
         }
-    }
-}
-
-impl std::fmt::Debug for Incoming {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Incoming")
-            .field("writer", &self.writer)
-            .finish_non_exhaustive()
     }
 }
 
