@@ -84,7 +84,7 @@ step_long_tests() {
     QUORATE_LONG_TESTS=1 PROPTEST_CASES=500 \
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
-    QUORATE_SEEDS=250 check "stores lose their unsynced writes" cargo test --test replica stores::a_store_that_loses -- --nocapture
+    QUORATE_SEEDS=400 check "stores lose their unsynced writes" cargo test --test replica stores::a_store_that_loses -- --nocapture
     check "tests of the tools" cargo test --no-fail-fast -p quorate-diff -p quorate-mutants -p quorate-rig
 }
 

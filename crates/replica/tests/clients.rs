@@ -6,13 +6,13 @@ use std::time::Duration;
 use quorate::sessions::{Command, Seq, SessionId};
 use quorate::{
     Client, ClientConfig, ClientError, ClientOf, ClientPort, LocalNetwork, Replica, ReplicaWithSessions,
-    SessionLimits, Sessions, StateMachine, Typed,
+    SessionLimits, Sessions, Typed,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::common::{Journal, PATIENCE, eventually, local_config, until};
+use crate::common::{Journal, PATIENCE, eventually, local_config, machine, until};
 
 type Node = ReplicaWithSessions<Journal>;
 
@@ -82,17 +82,8 @@ async fn a_client_applies_each_command_once_while_its_member_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_other_types_or_settings_is_told_so() {
-    /// A program whose types are not the cluster's.
-    #[derive(Default, serde::Serialize, serde::Deserialize)]
-    struct Other;
-    impl StateMachine for Other {
-        type Command = String;
-        type Response = ();
-        type Query = String;
-        type Answer = ();
-        fn apply(&mut self, _: String) {}
-        fn query(&self, _: String) {}
-    }
+    // A program whose types are not the cluster's.
+    machine!(Other {}, String, |_state, _| true, |_: String| -> bool { true });
     let node = start(1).remove(0);
     let mut port = any_port();
     port.max_request_bytes = 1 << 16;
@@ -211,18 +202,9 @@ async fn a_client_that_outlives_its_cluster_is_not_taken_for_one_of_the_next() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_that_takes_longer_than_the_first_attempt_is_answered() {
-    #[derive(Default, serde::Serialize, serde::Deserialize)]
-    struct Slow;
-    impl StateMachine for Slow {
-        type Command = ();
-        type Response = ();
-        type Query = ();
-        type Answer = ();
-        fn apply(&mut self, (): ()) {}
-        fn query(&self, (): ()) {
-            std::thread::sleep(Duration::from_millis(1100));
-        }
-    }
+    machine!(Slow {}, (), |_state, ()| true, |(): ()| -> () {
+        std::thread::sleep(Duration::from_millis(1100))
+    });
     let machine = Sessions::new(Typed::<Slow>::default(), SessionLimits::default());
     let node = Replica::start_local(local_config(1, [1]), machine, &LocalNetwork::new()).unwrap();
     let address = node.serve_clients(any_port()).await.unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Journal, Node, PATIENCE, assert_says, eventually, local_config};
+use crate::common::{Journal, Node, PATIENCE, assert_says, eventually, local_config, machine};
 use quorate::{
     Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
 };
@@ -171,25 +171,17 @@ async fn nodes_that_all_end_start_again_with_their_data() {
     }
 }
 
-/// It panics at what is odd, as a user's machine may by mistake.
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct EvenOnly(u64);
-
-impl quorate::StateMachine for EvenOnly {
-    type Command = u64;
-    type Response = ();
-    type Query = ();
-    type Answer = u64;
-
-    fn apply(&mut self, command: u64) {
+// It panics at what is odd, as a user's machine may by mistake.
+machine!(
+    EvenOnly { sum: u64 },
+    u64,
+    |state, command| {
         assert!(command.is_multiple_of(2), "{command} is odd");
-        self.0 += command;
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
-}
+        state.sum += command;
+        true
+    },
+    state.sum
+);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_panics_is_told_where_and_what_to_do() {

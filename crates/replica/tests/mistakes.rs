@@ -14,32 +14,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, Journal, assert_says, eventually, local_config, until, until_status};
-
-/// A machine that has this state, these commands and this rule.
-macro_rules! machine {
-    ($name:ident { $($field:tt)* }, $command:ty, |$state:ident, $given:pat_param| $apply:expr, $query:expr) => {
-        #[derive(Debug, Default, Serialize, Deserialize)]
-        struct $name { $($field)* }
-
-        impl StateMachine for $name {
-            type Command = $command;
-            type Response = bool;
-            type Query = ();
-            type Answer = String;
-
-            fn apply(&mut self, $given: $command) -> bool {
-                let $state = self;
-                $apply
-            }
-
-            fn query(&self, (): ()) -> String {
-                let $state = self;
-                format!("{:?}", $query)
-            }
-        }
-    };
-}
+use crate::common::{Cluster, Journal, assert_says, eventually, local_config, machine, until, until_status};
 
 #[derive(Serialize, Deserialize)]
 enum Sell {

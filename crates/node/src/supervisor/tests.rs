@@ -119,6 +119,8 @@ fn restored_as<S: StateMachine<Response = u64, Query = (), Answer = u64>>(
 }
 
 struct Cluster {
+    /// The entries that each member is told it has not applied yet.
+    backlog: Index,
     members: Vec<NodeId>,
     running: BTreeMap<NodeId, Box<dyn Member>>,
     stopped: BTreeMap<u64, String>,
@@ -134,6 +136,7 @@ impl Cluster {
             running,
             stopped: BTreeMap::new(),
             log: Vec::new(),
+            backlog: Index::ZERO,
             now: Duration::from_secs(1_800_000_000),
         }
     }
@@ -200,7 +203,7 @@ impl Cluster {
                 passed,
                 programs: &programs,
                 applied: Index::ZERO,
-                committed: Index::ZERO,
+                committed: self.backlog,
             };
             entries.extend(member.own().tick(&tick, &self.members));
         }

@@ -228,10 +228,6 @@ const ACKNOWLEDGED: u8 = 11;
 mod tests {
     use super::*;
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     #[test]
     fn frames_of_clients_have_the_bytes_of_their_first_version() {
         let (session, body) = (SessionId(3), Bytes::from_static(b"\x2a"));
@@ -241,6 +237,7 @@ mod tests {
             Call::Query(Consistency::Linearizable, body.clone()),
             Call::Query(Consistency::Lease, body.clone()),
             Call::Query(Consistency::Local, body.clone()),
+            Call::Overview,
         ] {
             let patience_millis = 1000;
             let message = Request {
@@ -252,15 +249,17 @@ mod tests {
                 Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(),
                 frame
             );
-            lines.push(hex(&frame.encode()));
+            lines.push(format!("{:x}", frame.encode()));
         }
         let (seq, end) = (Seq(9), Seq(8));
+        let welcome = |alias| Welcome {
+            cluster: 1,
+            max_request_bytes: 2,
+            alias,
+        };
         for message in [
-            Answer::Welcome(Welcome {
-                cluster: 1,
-                max_request_bytes: 2,
-                alias: None,
-            }),
+            Answer::Welcome(welcome(None)),
+            Answer::Welcome(welcome(Some(3))),
             Answer::Later("a".to_owned()),
             Answer::Never("b".to_owned()),
             Answer::Unknown,
@@ -277,7 +276,7 @@ mod tests {
         ] {
             let frame = Frame { id: 7, message };
             assert_eq!(Frame::<Answer>::decode(frame.encode().slice(4..)).unwrap(), frame);
-            lines.push(hex(&frame.encode()));
+            lines.push(format!("{:x}", frame.encode()));
         }
         let golden = include_str!("../../tests/golden/client-frames-v1.txt");
         assert_eq!(lines, Vec::from_iter(golden.lines()));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate::health::{Cause, Effect, Finding, State, Verdict};
-use quorate::{Config, LocalNetwork, Machine, NodeId, Replica, StateMachine, Typed};
+use quorate::{Config, LocalNetwork, Machine, NodeId, Replica, Typed};
 use quorate_wal::{DiskOp, OsDisk};
 use tokio::sync::Semaphore;
 
@@ -79,22 +79,10 @@ async fn disks_that_hang_in_an_idle_cluster_are_named_everywhere() {
     assert!(files.flatten().all(|file| file.file_name() != "probe"));
 }
 
-/// A state machine whose queries wait at a gate.
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Waiting;
-
-impl StateMachine for Waiting {
-    type Command = ();
-    type Response = ();
-    type Query = Gate;
-    type Answer = ();
-
-    fn apply(&mut self, (): ()) {}
-
-    fn query(&self, gate: Gate) {
-        gate.pass();
-    }
-}
+// A state machine whose queries wait at a gate.
+crate::common::machine!(Waiting {}, (), |_state, ()| true, |gate: Gate| -> () {
+    gate.pass()
+});
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_cluster_names_a_stuck_machine_a_stopped_node_and_what_the_application_finds() {

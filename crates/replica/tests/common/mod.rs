@@ -46,6 +46,37 @@ impl StateMachine for Journal {
     }
 }
 
+/// A machine that has this state, these commands and this rule. Its queries are `()`, unless they are named.
+#[allow(unused_macros, reason = "each test binary uses its part")]
+macro_rules! machine {
+    ($name:ident $fields:tt, $command:ty, |$state:ident, $given:pat_param| $apply:expr, |$asked:tt: $query:ty| -> $answer:ty $body:block) => {
+        #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+        struct $name $fields
+
+        impl quorate::StateMachine for $name {
+            type Command = $command;
+            type Response = bool;
+            type Query = $query;
+            type Answer = $answer;
+
+            fn apply(&mut self, $given: $command) -> bool {
+                let $state = self;
+                $apply
+            }
+
+            fn query(&self, $asked: $query) -> $answer {
+                let $state = self;
+                $body
+            }
+        }
+    };
+    ($name:ident $fields:tt, $command:ty, |$state:ident, $given:pat_param| $apply:expr, $shown:expr) => {
+        machine!($name $fields, $command, |$state, $given| $apply, |(): ()| -> String { format!("{:?}", $shown) });
+    };
+}
+#[allow(unused_imports, reason = "each test binary uses its part")]
+pub(crate) use machine;
+
 pub(crate) type Node = Replica<Typed<Journal>>;
 
 /// The addresses and directories of a cluster, and the nodes that run.

@@ -160,3 +160,14 @@ fn all_changes_of_one_command_reach_a_subscriber_that_is_up_to_date() {
     log.push(Bytes::new(), Index(3), 100);
     assert_eq!(log.after(0), Err(Forgotten));
 }
+
+#[test]
+fn a_pause_lasts_until_the_member_has_caught_up() {
+    for (backlog, left) in [(0, None), (1, Some(Pause::Snapshot))] {
+        let mut cluster = Cluster::settled();
+        cluster.backlog = Index(backlog);
+        cluster.member(1).own().notices().begin_pause(Pause::Snapshot);
+        cluster.pass(1);
+        assert_eq!(cluster.member(1).own().notices().pause(), left);
+    }
+}
