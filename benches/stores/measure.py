@@ -132,7 +132,7 @@ def pauses(cluster: Cluster, megabytes: int, seconds: int) -> None:
             times.append((cluster.run("insert", 1, 5, 5000, 0)[1], sync.result()))
     print("the slowest command of each 5 s, and the slowest sync of another program, in ms:")
     print(*(f"{took * 1000:.0f}/{sync * 1000:.0f}" for took, sync in sorted(times)))
-    for words in ("a snapshot was saved", "pauses to hash", "pauses to begin", "stuck"):
+    for words in ("a snapshot was saved", "reason=Comparison", "reason=Snapshot", "stuck"):
         print(f"{cluster.logged()[before:].count(words)} lines of the logs say {words!r}")
 
 

@@ -44,8 +44,12 @@ impl Supervising {
             passed: now - std::mem::replace(&mut self.last, now),
             programs: &self.supervision.programs.lock().clone(),
         };
+        let pause = self.supervision.notices.pause();
         for entry in applier.tick(&tick) {
             drop(inbox.propose(entry));
+        }
+        if let Some(pause) = pause.filter(|_| self.supervision.notices.pause().is_none()) {
+            tracing::info!(node = %status.id, reason = ?pause, "a pause has ended");
         }
     }
 }
