@@ -54,7 +54,7 @@ pub(crate) struct Summary {
     /// A hash of what the digest ignores, because programs may differ in it: empty fields, and the types of numbers.
     pub(super) form: u64,
     /// The unknown fields that a reader of the value may ignore.
-    pub(super) blank: Blank,
+    pub(crate) blank: Blank,
     /// True if a text such as "-0.00" was hashed without its sign. Release 0.2.0 hashes it with the sign.
     pub(crate) has_negative_zero: bool,
     /// A hash of the set of the names of all fields. It is zero, and `fields` is empty, after [`Self::whole`].
@@ -63,7 +63,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(super) fn whole(value: &impl Serialize) -> Self {
+    pub(crate) fn whole(value: &impl Serialize) -> Self {
         let mut walk = Walk::new(u64::MAX);
         let digest = walk.over(value, Spot::UNTRACKED);
         walk.finish(digest)
@@ -85,14 +85,15 @@ impl Summary {
 }
 
 impl Fields {
-    /// Adds one of a series of values, as an instance of the field `name`.
-    pub(crate) fn add_value(&mut self, name: &str, position: u64, value: &impl Serialize) {
+    /// Adds one of a series of values, as an instance of the field `name`. Returns what [`Summary::whole`] does.
+    pub(crate) fn add_value(&mut self, name: &str, position: u64, value: &impl Serialize) -> Summary {
         let root = self.root();
         let spot = self.enter(root, name_of(name).content, || name.to_owned());
         let mut walk = Walk::new(u64::MAX);
         std::mem::swap(&mut walk.fields, self);
-        walk.over(value, spot.at(position));
-        *self = walk.fields;
+        let digest = walk.over(value, spot.at(position));
+        std::mem::swap(&mut walk.fields, self);
+        walk.finish(digest)
     }
 
     /// As [`Self::add_value`], for a value of which only a hash is known. Only hashes of the same `origin` are compared.
@@ -496,6 +497,7 @@ impl<'a> Serializer for Place<'a> {
         self.leaf(TEXT, hash, value.is_empty() || zero.is_some())
     }
 
+    #[inline]
     fn serialize_bytes(mut self, value: &[u8]) -> Outcome {
         let hash = self.bytes(TEXT, value)?;
         self.leaf(BYTES, hash, value.is_empty())

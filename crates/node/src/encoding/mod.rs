@@ -45,25 +45,25 @@ use crate::machine::EncodeError;
 /// # Errors
 /// If serde cannot write the value, cannot read it, or reads another one.
 pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, EncodeError> {
-    Ok(encode_with_blank(value)?.0)
+    encode_summarized(value, &Summary::whole(value))
 }
 
-/// As [`encode`], with the fields that a reader may ignore.
-pub(crate) fn encode_with_blank<T: Serialize + DeserializeOwned>(
+/// As [`encode`], for a value that has been walked already.
+pub(crate) fn encode_summarized<T: Serialize + DeserializeOwned>(
     value: &T,
-) -> Result<(Vec<u8>, Blank), EncodeError> {
-    let written = Summary::whole(value);
+    written: &Summary,
+) -> Result<Vec<u8>, EncodeError> {
     let attempt = |lists| {
         let bytes = write(value, lists)?;
         let read = decode_again::<T>(&bytes)?;
         // Two variants of an untagged enum can look alike to serde.
-        match discriminant(&read) == discriminant(value) && is_same(&Summary::whole(&read), &written) {
+        match discriminant(&read) == discriminant(value) && is_same(&Summary::whole(&read), written) {
             true => Ok(bytes),
             false => Err(another_value(&read, &Summary::by_field(value))),
         }
     };
     let encoded = attempt(ByteLists::Binary).or_else(|_| attempt(ByteLists::Numbers));
-    Ok((encoded.map_err(EncodeError)?, written.blank))
+    encoded.map_err(EncodeError)
 }
 
 /// A command or another encoded value as text that resembles JSON. Bytes after the value are left out.

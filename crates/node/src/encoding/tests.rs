@@ -242,7 +242,8 @@ fn some_zero_is_not_an_empty_field() {
     }
     for (seat, is_known) in [(None, true), (Some(0), false), (Some(1), false)] {
         let name = "ann".to_owned();
-        let (bytes, blank) = encode_with_blank(&Guest { name, seat }).unwrap();
+        let guest = Guest { name, seat };
+        let (bytes, blank) = (encode(&guest).unwrap(), Summary::whole(&guest).blank);
         assert_eq!(decode_except::<OldGuest>(&bytes, blank).is_ok(), is_known);
         let misfit = Shape::of::<OldGuest>().misfit(&parse(&bytes).unwrap(), blank);
         assert_eq!(misfit.is_none(), is_known);

@@ -13,7 +13,7 @@ use super::micros;
 use super::notices::{Notices, Trouble};
 use super::timers::Timers;
 use crate::encoding::fields::Fields;
-use crate::encoding::{self, hash_bytes, mix};
+use crate::encoding::{self, Summary, hash_bytes, mix};
 use crate::machine::StateMachine;
 
 /// The entry that is being applied: its index, version, time and seed, which are the same on all members. It also sets
@@ -120,19 +120,26 @@ impl<S> Context<'_, S> {
         self.effects.timers.remove(name).is_some()
     }
 
-    /// Encodes a value. No command may stop the members, so a failure is only reported.
+    /// Encodes a value, and adds it to the outputs. No command may stop the members, so a failure is only reported.
     fn encode<T: Serialize + DeserializeOwned>(
-        &self,
+        &mut self,
         what: fmt::Arguments<'_>,
+        (output, position): (&str, u64),
         value: &T,
     ) -> Option<bytes::Bytes> {
+        let summary = match &mut self.effects.outputs {
+            Some(outputs) => outputs.add_value(output, position, value),
+            None => Summary::whole(value),
+        };
         let report = |error| {
             let detail = format!("has dropped {what} at entry {}: {error}", self.effects.id.index);
             self.effects
                 .notices
                 .set_trouble(Trouble::Unwritable, Some(detail));
         };
-        let bytes = encoding::encode(value).map_err(|error| report(error.0)).ok()?;
+        let bytes = encoding::encode_summarized(value, &summary)
+            .map_err(|error| report(error.0))
+            .ok()?;
         Some(bytes.into_boxed_slice().into())
     }
 }
@@ -145,14 +152,8 @@ impl<S: HasCommands> Context<'_, S> {
     /// written, no timer is set, and the node's health says so.
     pub fn set_timer(&mut self, name: impl Into<String>, after: Duration, command: S::Timed) {
         let name = name.into();
-        if let Some(bytes) = self.encode(format_args!("the timer {name:?}"), &command) {
-            if let Some(outputs) = &mut self.effects.outputs {
-                outputs.add_value(
-                    "timer",
-                    mix(self.effects.id.index.0, hash_bytes(name.as_bytes())),
-                    &command,
-                );
-            }
+        let position = mix(self.index().0, hash_bytes(name.as_bytes()));
+        if let Some(bytes) = self.encode(format_args!("the timer {name:?}"), ("timer", position), &command) {
             let due = self.effects.time.saturating_add(micros(after));
             self.effects.timers.set(name, due, bytes);
         }
@@ -164,14 +165,12 @@ impl<S: Publishes> Context<'_, S> {
     ///
     /// If it cannot be read back as it was written, it is dropped, and the node's health says so.
     pub fn publish(&mut self, change: S::Change) {
-        if let Some(bytes) = self.encode(format_args!("a change"), &change) {
-            let Effects {
-                id, notices, outputs, ..
-            } = &mut *self.effects;
-            notices.changes().push(bytes, id.index, S::KEPT_BYTES);
-            if let Some(outputs) = outputs {
-                outputs.add_value("change", notices.last_change(), &change);
-            }
+        let position = self.effects.notices.last_change().saturating_add(1);
+        if let Some(bytes) = self.encode(format_args!("a change"), ("change", position), &change) {
+            self.effects
+                .notices
+                .changes()
+                .push(bytes, self.index(), S::KEPT_BYTES);
         }
     }
 }

@@ -82,11 +82,11 @@ struct Recorded {
 
 /// Encodes a command, with a stamp that [`Notices::stamp`] completes.
 pub(crate) fn encode_command<A: Application>(command: &A::Command) -> Result<Bytes, EncodeError> {
-    let (mut bytes, blank) = encoding::encode_with_blank(command)?;
-    let needs = A::introduced_in(command);
+    let summary = Summary::whole(command);
+    let mut bytes = encoding::encode_summarized(command, &summary)?;
     let stamp = Stamp {
-        needs,
-        blank,
+        needs: A::introduced_in(command),
+        blank: summary.blank,
         ..Stamp::default()
     };
     stamp.write(&mut bytes);
