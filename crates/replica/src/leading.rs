@@ -3,7 +3,6 @@
 //! - A node runs one instance at a time: the last one is dropped before the next begins.
 //! - Two nodes can run it at once, because a leader learns late that it was replaced. Their tokens differ.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,15 +20,11 @@ use crate::threads::StopSignal;
 ///
 /// A leader that was paused or cut off may act after its successor has begun. Send the token with each request to
 /// another system, and let that system refuse tokens below the highest that it has seen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct FencingToken(pub u64);
-
-impl fmt::Display for FencingToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 impl<M: Machine> Replica<M> {
     /// Runs a task whenever this node leads, and drops it when the node no longer does.

@@ -122,7 +122,8 @@ fn a_store_that_loses_its_unsynced_writes_loses_no_command_and_repeats_none() {
     let sqlite = Simulation::<Sql<2>>::new(statements).upgrade_from::<Sql>(statements);
     let redb = Simulation::<List>::new(statements);
     for run in [
-        sqlite.queries(|_| ()).seeds(0..3).run_with_sessions(),
+        // With seed 16, a member that needs a copy has the turn to pause.
+        sqlite.queries(|_| ()).seeds(14..17).run_with_sessions(),
         redb.queries(|_| ()).seeds(0..3).run(),
     ] {
         assert!(run.power_cuts >= run.runs && run.snapshots_sent > 0, "{run:?}");

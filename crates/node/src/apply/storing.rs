@@ -9,7 +9,7 @@ use super::{Applier, ApplyFailure, Respond, View};
 use crate::machine::Machine;
 use crate::store::mark::{Mark, memory_of};
 use crate::store::{self, Checkpoint, Copying, Durability, TRANSACTION_BYTES};
-use crate::supervisor::RowsDigest;
+use crate::supervisor::{Pause, RowsDigest};
 
 #[derive(Default, derive_more::Debug)]
 #[debug("Storing {{ .. }}")]
@@ -189,7 +189,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         })
     }
 
-    fn is_copy_due(&self) -> bool {
+    pub(super) fn is_copy_due(&self) -> bool {
         self.snapshots.is_copy_wanted() && self.storing.as_ref().is_some_and(|it| it.retry_in.is_zero())
     }
 
@@ -207,6 +207,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Syncs the store, and begins its snapshot.
     pub(super) fn begin_copying(&mut self) -> Option<Copying> {
+        self.notices().inspect(|it| it.begin_pause(Pause::Snapshot));
         self.commit_store(Durability::Synced);
         let (id, is_wanted) = (self.applied, self.is_copy_due());
         self.with_store(|storing, machine| {

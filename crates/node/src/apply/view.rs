@@ -104,7 +104,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// As [`Self::begin_snapshot`], even if nothing was applied since the last one. Used when the file of the last
     /// one is damaged. A snapshot that must [wait for its turn](Self::awaits_turn) stays due.
     pub fn begin_snapshot_again(&mut self) -> Option<SnapshotMeta> {
-        if self.can_snapshot() && self.machine.supervisor().is_some_and(|it| !it.may_snapshot()) {
+        // The member that needs a copy may have the turn, and learns of that only after the copy.
+        let needs_turn = self.can_snapshot() && !self.is_copy_due();
+        if needs_turn && self.machine.supervisor().is_some_and(|it| !it.may_snapshot()) {
             self.is_owed = true;
             return None;
         }
