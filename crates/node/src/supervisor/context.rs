@@ -132,7 +132,8 @@ impl<S> Context<'_, S> {
             None => Summary::whole(value),
         };
         let report = |error| {
-            let detail = format!("has dropped {what} at entry {}: {error}", self.effects.id.index);
+            let index = self.effects.id.index;
+            let detail = format!("has dropped {what} at entry {index}: {error}. {NOT_COMPARED}");
             self.effects
                 .notices
                 .set_trouble(Trouble::Unwritable, Some(detail));
@@ -174,3 +175,5 @@ impl<S: Publishes> Context<'_, S> {
         }
     }
 }
+
+const NOT_COMPARED: &str = "Its outputs since the last comparison may not be compared";
