@@ -1,7 +1,6 @@
 //! Opening and closing streams, and the states of their watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,8 @@ use crate::reader::IN_MEMORY;
 /// The thread that applies commands calls [`Self::publish`] once for each batch, before the batch's clients get
 /// their responses, and then serves [`Self::next_catch_up`]. The task of a connection opens a stream and creates
 /// watchers. Whenever its waker is called, the task sends what [`Self::poll`] returns.
+#[derive(derive_more::Debug)]
+#[debug("WatchHub {{ revision: {revision:?}, stats: {:?} }}", self.stats())]
 pub struct WatchHub {
     pub(super) config: WatchConfig,
     pub(super) max_previous_bytes: usize,
@@ -353,15 +354,6 @@ impl WatchHub {
             self.catch_up_woken = true;
             (self.catch_up_waker)();
         }
-    }
-}
-
-impl fmt::Debug for WatchHub {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WatchHub")
-            .field("revision", &self.revision)
-            .field("stats", &self.stats())
-            .finish()
     }
 }
 

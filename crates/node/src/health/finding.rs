@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_raft::NodeId;
 
 /// One trouble of a member, or of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", self.describe(|node| node.to_string()))]
 #[non_exhaustive]
 pub struct Finding {
     /// The member that has the trouble. `None` if it is the cluster's.
@@ -208,12 +209,6 @@ impl Finding {
             Some(peer) => format!("{subject} {} {}", self.detail, name(peer)),
             None => format!("{subject} {}", self.detail),
         }
-    }
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe(|node| node.to_string()))
     }
 }
 

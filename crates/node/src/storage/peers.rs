@@ -25,7 +25,8 @@ use super::{StorageError, whole_file};
 use crate::codec::Incarnation;
 
 /// The incarnation that each peer had when it was first seen, as recorded on the disk.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{known:?}")]
 pub struct KnownPeers {
     disk: Arc<dyn Disk>,
     directory: String,
@@ -99,12 +100,6 @@ impl KnownPeers {
         whole_file::replace(self.disk.as_ref(), FILE, &format(&known))?;
         self.known = known;
         Ok(seen)
-    }
-}
-
-impl std::fmt::Debug for KnownPeers {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.known.fmt(f)
     }
 }
 

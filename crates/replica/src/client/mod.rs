@@ -26,7 +26,6 @@ mod members;
 mod port;
 mod wire;
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,6 +174,8 @@ pub enum ClientError {
 ///
 /// It is cheap to clone, and all clones share one connection and one session. It goes on working when members fail, and
 /// after a pause that outlasts its session. See [the module](self) for an example.
+#[derive(derive_more::Debug)]
+#[debug("Client {{ session: {:?}, member: {:?}, .. }}", session.id(), session.link.present_address())]
 pub struct Client<M> {
     session: Arc<Retrying<Arc<Members>>>,
     request_timeout: Duration,
@@ -315,15 +316,6 @@ impl<M> Clone for Client<M> {
             session: Arc::clone(&self.session),
             ..*self
         }
-    }
-}
-
-impl<M> fmt::Debug for Client<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client")
-            .field("session", &self.session.id())
-            .field("member", &self.session.link.present_address())
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,5 @@
 //! The first frames of a connection, by which two nodes tell each other who they are, and their protobuf.
 
-use std::fmt;
-
 use bytes::Bytes;
 use quorate_raft::{Configuration, NodeId};
 
@@ -11,7 +9,8 @@ use crate::codec::start::{StartRecord, WireStart};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
 /// its directory and has a new one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug)]
+#[debug("Incarnation({self})")]
 #[display("{_0:032x}")]
 pub struct Incarnation(pub u128);
 
@@ -323,12 +322,6 @@ fn incarnation(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
         .try_into()
         .map_err(|_| DecodeError::Incarnation(bytes.len()))?;
     Ok(Incarnation(u128::from_be_bytes(bytes)))
-}
-
-impl fmt::Debug for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Incarnation({self})")
-    }
 }
 
 const STREAM_MESSAGES: u32 = 1;
