@@ -6,7 +6,7 @@ quorate=$target/release/quorate
 rig=$target/release/rig
 releases=(5410fcf 8922ebc 172da0d7)
 # The other targets take minutes to build: docs/internals/fuzzing.md.
-fuzz_targets=(peer command wal bbolt snapshot stored segments lab archive)
+fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 
 ## The sources
 

@@ -6,6 +6,8 @@
 
 #![no_main]
 
+mod counter;
+
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate::codec::stored::{
@@ -13,9 +15,8 @@ use quorate::codec::stored::{
     encode_snapshot_meta,
 };
 use quorate::sessions::Command;
-use quorate::{Machine, SessionLimits, Sessions, StateMachine, Typed};
+use quorate::{Machine, SessionLimits, Sessions, Typed};
 use quorate_raft::{EntryId, Index, Term};
-use serde::{Deserialize, Serialize};
 
 fuzz_target!(|data: &[u8]| {
     let [form, rest @ ..] = data else { return };
@@ -47,26 +48,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-#[derive(Default, Serialize, Deserialize)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    type Command = u64;
-    type Response = u64;
-    type Query = ();
-    type Answer = u64;
-
-    fn apply(&mut self, amount: u64) -> u64 {
-        self.0 = self.0.wrapping_add(amount);
-        self.0
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
-}
-
-type Counting = Sessions<Typed<Counter>>;
+type Counting = Sessions<Typed<counter::Counter>>;
 
 fn sessions(data: &[u8]) {
     let [low, high, rest @ ..] = data else { return };

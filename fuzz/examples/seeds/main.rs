@@ -5,6 +5,8 @@
 mod auth;
 mod authority;
 mod backup;
+#[path = "../../targets/counter.rs"]
+mod counter;
 mod gateway;
 mod peer;
 mod request;

@@ -1,13 +1,12 @@
 //! What a replica keeps, of each kind.
 
-use crate::tagged;
+use crate::{counter::Counter, tagged};
 use bytes::{Bytes, BytesMut};
 use quorate::codec::stored::{encode_hard_state, encode_payload, encode_snapshot_meta};
 use quorate::sessions::command::Moment;
 use quorate::sessions::{Command, Seq, SessionId, TimeToLive};
-use quorate::{Machine, SessionLimits, Sessions, StateMachine, Typed};
+use quorate::{Machine, SessionLimits, Sessions, Typed};
 use quorate_raft::{Configuration, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,25 +85,6 @@ fn commands() -> Vec<Command<Bytes>> {
             session: SessionId(9),
         },
     ]
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    type Command = u64;
-    type Response = u64;
-    type Query = ();
-    type Answer = u64;
-
-    fn apply(&mut self, amount: u64) -> u64 {
-        self.0 += amount;
-        self.0
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
 }
 
 /// A table of sessions, and the same commands once more.

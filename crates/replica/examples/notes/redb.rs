@@ -103,7 +103,7 @@ impl Store for Redb {
     }
 
     fn insert(&mut self, Row { table, bytes }: Row) -> io::Result<()> {
-        let pair = (bytes.split_first_chunk())
+        let pair = (bytes.split_first_chunk().filter(|_| !table.is_empty()))
             .and_then(|(length, rest)| rest.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?));
         let (key, value) = pair.ok_or(io::ErrorKind::InvalidData)?;
         self.put(&table, key, value)

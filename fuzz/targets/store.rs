@@ -1,0 +1,44 @@
+//! The copy of a user's store, and its mark without the checksum. A state that was accepted can be copied again.
+
+#![no_main]
+
+#[path = "../../crates/replica/examples/notes/redb.rs"]
+mod redb;
+
+use quorate::{Machine, StateMachine, Typed, storage::RESTORED};
+use quorate_node::store::{Copying, Durability, Store, resume};
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let (mut machine, folder) = (Typed::<Tables>::default(), tempfile::tempdir().unwrap());
+    let store = machine.embedded_store().unwrap();
+    store.open(folder.path()).unwrap();
+    if data.starts_with(b"QUORMRK") {
+        let mark = [data, &crc32c::crc32c(data).to_le_bytes()].concat();
+        store.commit(&mark, Durability::Unsynced).unwrap();
+    }
+    let mut chunks = data.chunks(7).map(|chunk| Ok(chunk.to_vec().into()));
+    if resume(&mut machine, RESTORED, &mut chunks).is_ok() {
+        assert!(Copying::of(&mut machine).unwrap().all(|chunk| chunk.is_ok()));
+    }
+});
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Tables {
+    #[serde(skip)]
+    db: redb::Redb,
+}
+
+impl StateMachine for Tables {
+    type Command = ();
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        Some(&mut self.db)
+    }
+
+    fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
+}
