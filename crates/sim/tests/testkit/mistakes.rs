@@ -93,7 +93,11 @@ machine! { for Reminders: () => ();
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn the_members_themselves_notice_that_they_differ() {
     let result = Simulation::<Reminders>::new(|_, _| ()).steps(20).try_run();
-    check_found(result, 8, &["stops", "differs from the one that"]);
+    check_found(
+        result,
+        8,
+        &["stops", "differs in `(the timers)` from the one that"],
+    );
 }
 
 /// It is written as a tuple of numbers, and read as a text.
