@@ -149,12 +149,12 @@ class BackedCluster(Cluster):
         found = json.loads(result.stdout)["spans"] if result.stdout else []
         return [Span(each["lineage"], each["first"]["revision"], each["last"]["revision"]) for each in found]
 
-    def wait_until_safe(self, lineage: int = 1) -> int:
-        """Waits until that lineage is the newest and has the current revision, and returns the revision."""
+    def wait_until_safe(self, lineage: int | None = 1) -> int:
+        """Waits until that lineage, or any, is the newest and has the current revision, and returns the revision."""
         revision = current_revision(self, self.leader())
 
         def is_safe() -> bool:
-            return any(each.lineage == lineage and each.last >= revision for each in self.spans()[-1:])
+            return any(lineage in (None, each.lineage) and each.last >= revision for each in self.spans()[-1:])
 
         self.wait(f"the revision {revision} to be in the lineage {lineage}", is_safe, every=0.4)
         return revision

@@ -61,7 +61,8 @@ def deleted(trial: Trial) -> None:
     for _ in range(2):
         last = cluster.put("last")
         cluster.wait("a whole backup", lambda: cluster.put("more") and cluster.spans(), every=0.5)
-        cluster.wait_until_safe(lineage=cluster.spans()[-1].lineage)
+        # The member may write one more copy into the old lineage before it begins a new one.
+        cluster.wait_until_safe(lineage=None)
         if restored_revision(cluster) < last:
             raise Failure("the latest state cannot be restored")
         for name in cluster.store.names():
