@@ -66,7 +66,9 @@ impl Window {
                 end += if let Payload::Command(command) = &entry.payload {
                     command_weight(command)
                 } else {
-                    std::hint::cold_path();
+                    #[cold]
+                    fn rare() {}
+                    rare();
                     self.commands_from = entry.id.index.next();
                     entry.weight()
                 };

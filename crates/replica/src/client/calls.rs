@@ -30,14 +30,14 @@ where
     // A little less than the client waits, so that it learns the reason.
     let patience = Duration::from_millis(request.patience_millis.into()) * 9 / 10;
     let deadline = Instant::now() + patience.min(node.shared.request_timeout);
-    match request.call {
-        Call::Overview => encoded(&node.overview()),
-        _ if let Some(pause) = node.pause() => Answer::Later(format!("it {}", pause.describe())),
-        Call::Propose(command) => match typed::<M>(command) {
+    match (request.call, node.pause()) {
+        (Call::Overview, _) => encoded(&node.overview()),
+        (_, Some(pause)) => Answer::Later(format!("it {}", pause.describe())),
+        (Call::Propose(command), None) => match typed::<M>(command) {
             Ok(command) => unless_paused(node, propose(node, command, deadline)).await,
             Err(why) => Answer::Never(why),
         },
-        Call::Query(consistency, query) => match decode("query", &query) {
+        (Call::Query(consistency, query), None) => match decode("query", &query) {
             Ok(query) => unless_paused(node, ask(node, query, consistency, deadline)).await,
             Err(why) => Answer::Never(why),
         },
