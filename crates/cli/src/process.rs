@@ -54,7 +54,7 @@ fn forbid_dumps() -> rustix::io::Result<()> {
 fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
-        current: maximum,
+        current: maximum.or(current.max(Some(OPEN_MAX))),
         maximum,
     };
     if current == maximum {
@@ -64,6 +64,9 @@ fn raise_open_files() {
         tracing::warn!(%error, ?current, "cannot raise the limit of open files (ulimit -n): it limits the number of connections");
     }
 }
+
+/// The hard limit of macOS is "unlimited", which it may refuse as the soft limit. It always takes this one.
+const OPEN_MAX: u64 = 10_240;
 
 #[cfg(test)]
 mod tests {
@@ -79,6 +82,6 @@ mod tests {
             rustix::process::DumpableBehavior::NotDumpable
         );
         let files = getrlimit(Resource::Nofile);
-        assert_eq!(files.current, files.maximum);
+        assert!(files.current == files.maximum || files.maximum.is_none() && files.current >= Some(OPEN_MAX));
     }
 }

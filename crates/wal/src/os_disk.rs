@@ -269,10 +269,15 @@ impl DiskFile for OsFile {
             return self.set_len(0);
         }
         let file = self.0.file(Access::Write)?;
+        // Apple's `F_PREALLOCATE` would add `len` to the space that the file has.
+        if cfg!(target_vendor = "apple") && self.len()? > 0 {
+            return write_zeros(&file, len);
+        }
         match retry_on_intr(|| rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)) {
             // `fallocate` lengthens a file if necessary, but never shortens it.
             Ok(()) => self.set_len(len),
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, len),
+            // The first two are the same number on Linux, and differ on macOS.
+            Err(e) if [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS].contains(&e) => write_zeros(&file, len),
             Err(e) => Err(e.into()),
         }
     }

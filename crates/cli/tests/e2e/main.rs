@@ -1,5 +1,7 @@
 //! End to end: real processes of the built binary, real sockets, real disks, real `kill -9`.
 
+// They need `/proc`, GNU's programs, and all of 127.0.0.0/8 on loopback.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed test says where")]
 
 mod bad_bits;

@@ -392,7 +392,7 @@ impl Connection {
             StreamKind::Messages if !self.has_signals() => Ok(()),
             StreamKind::Signals => Ok(()),
             StreamKind::Messages | StreamKind::Bulk => {
-                SockRef::from(socket_of(&self.stream)).set_tcp_user_timeout(Some(SLOW_READER))
+                set_write_timeout(socket_of(&self.stream), SLOW_READER)
             }
         }
     }
@@ -483,12 +483,23 @@ async fn lost(certificate: &mut Option<CertificateWatch>) -> HandshakeError {
     }
 }
 
+/// Ends the connection when written bytes stay unacknowledged for this long.
+#[cfg(target_os = "linux")]
+fn set_write_timeout(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Other systems have no `TCP_USER_TIMEOUT`.
+#[cfg(not(target_os = "linux"))]
+fn set_write_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
+    Ok(())
+}
+
 fn set_up(socket: &TcpStream, patience: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let socket = SockRef::from(socket);
     // Without this timeout, TCP would notice a cut link only by retransmissions that are minutes apart.
-    socket.set_tcp_user_timeout(Some(patience))?;
-    socket.set_tcp_keepalive(
+    set_write_timeout(socket, patience)?;
+    SockRef::from(socket).set_tcp_keepalive(
         &TcpKeepalive::new()
             .with_time(KEEPALIVE)
             .with_interval(KEEPALIVE)

@@ -297,6 +297,10 @@ fn configs(size: usize, dir: &Scratch) -> Vec<ServerConfig> {
 /// it remains free.
 pub(crate) fn own_host() -> String {
     static CLUSTERS: AtomicU32 = AtomicU32::new(0);
+    // Only Linux has all of 127.0.0.0/8 on loopback.
+    if !cfg!(target_os = "linux") {
+        return "127.0.0.1".to_owned();
+    }
     let (process, cluster) = (
         std::process::id() % 0xffff,
         // The first ones have ended by the time that their addresses come round.
