@@ -90,6 +90,8 @@ pub(crate) struct Resources {
     pub(crate) spare: usize,
     /// The memory of the whole process now, in bytes.
     pub(crate) resident: usize,
+    /// The socket buffers that count against its memory now, in bytes.
+    pub(crate) sockets: usize,
     /// The number of files that the process may open.
     pub(crate) files: usize,
 }
@@ -121,7 +123,8 @@ impl Budget {
             .set_limit(by_memory, resources.files / 8 * 5);
         // The charges are estimates, and the allocator needs more than it hands out. So the real size has a say.
         // A process above its memory is not held to it, as when it runs other things too.
-        let is_short = (resources.memory / 4 * 3..=resources.memory).contains(&resources.resident);
+        let most = (resources.memory / 4 * 3).saturating_sub(resources.sockets);
+        let is_short = (most..=resources.memory).contains(&resources.resident);
         let (part, spare) = if is_short { (part / 2, 0) } else { (part, spare) };
         for share in Share::ALL {
             self.pool(share).set_limit(match share {

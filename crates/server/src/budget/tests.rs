@@ -25,6 +25,7 @@ fn resources(memory: usize, files: usize) -> Resources {
         memory,
         spare: 0,
         resident: 0,
+        sockets: 0,
         files,
     }
 }
@@ -171,12 +172,15 @@ fn beyond_busy_connections_an_address_gets_pages_only_and_another_gets_a_place()
 
 #[test]
 fn a_process_that_is_nearly_out_of_memory_gives_its_clients_half() {
-    let (budget, resident) = (Budget::for_tests(1024), 200 * MIB);
-    budget.resize(Resources {
-        resident,
-        ..resources(256 * MIB, 1024)
-    });
-    assert_eq!(budget.pool(Share::Responses).limit(), 8 * MIB);
+    for (resident, sockets) in [(200 * MIB, 0), (150 * MIB, 50 * MIB), (200 * MIB, 99 * MIB)] {
+        let budget = Budget::for_tests(1024);
+        budget.resize(Resources {
+            resident,
+            sockets,
+            ..resources(256 * MIB, 1024)
+        });
+        assert_eq!(budget.pool(Share::Responses).limit(), 8 * MIB);
+    }
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl Common {
     /// Serves a connection until it ends.
     async fn receive(self: Arc<Common>, stream: TcpStream, entered: ConnectionPermit, connected: Connected) {
         let (account, peer) = (connected.account(), connected.account().address());
-        prepare(&stream, peer);
+        prepare(&stream, peer, self.door.budget.stream_window());
         // A port that serves TLS only need not look at the first byte: whoever speaks plain text fails the
         // handshake.
         let entry = match &self.door.entry {
@@ -256,8 +256,8 @@ async fn revoked(certificate: Option<CertificateWatch>) {
     }
 }
 
-/// Sets the TCP options of a connection.
-fn prepare(stream: &TcpStream, peer: SocketAddr) {
+/// Sets the TCP options of a connection. `window` is the bytes that the budget charges for a request that waits.
+fn prepare(stream: &TcpStream, peer: SocketAddr, window: usize) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "TCP_NODELAY was refused");
     }
@@ -265,6 +265,12 @@ fn prepare(stream: &TcpStream, peer: SocketAddr) {
     #[cfg(target_os = "linux")]
     if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
         tracing::debug!(%peer, %error, "TCP_NOTSENT_LOWAT was refused");
+    }
+    // The same holds for each client that sends quickly. Linux doubles the size that it is given.
+    if window <= SMALL_WINDOW
+        && let Err(error) = SockRef::from(stream).set_recv_buffer_size((window / 2).max(LEAST_RECEIVE_BUFFER))
+    {
+        tracing::debug!(%peer, %error, "SO_RCVBUF was refused");
     }
     // HTTP/1.1 has no pings, so only TCP can notice that a client which listens to a stream has gone.
     let probes = TcpKeepalive::new()
@@ -357,6 +363,10 @@ const CONNECTION_WINDOW: u32 = 1 << 30;
 const SEND_BUFFER: usize = 64 << 10;
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 64 << 10;
+/// The window of a member with 512 MiB. A larger member lets the system size its buffers, which distant clients need.
+const SMALL_WINDOW: usize = 256 << 10;
+/// A new connection has been promised this much already.
+const LEAST_RECEIVE_BUFFER: usize = 64 << 10;
 
 /// The limit on requests that a client cancels before the server has looked at them; exceeding it closes the
 /// connection (CVE-2023-44487). It is generous because a stall of this process makes every request that times out

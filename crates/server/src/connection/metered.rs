@@ -49,7 +49,15 @@ impl ReadFilter for Metered {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, problem)));
         }
         let before = buffer.filled().len();
-        ready!(inner.poll_read(context, buffer))?;
+        if self.patience.is_some() {
+            let mut part =
+                ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(HTTP1_READ_BYTES)));
+            ready!(inner.poll_read(context, &mut part))?;
+            let length = part.filled().len();
+            buffer.advance(length);
+        } else {
+            ready!(inner.poll_read(context, buffer))?;
+        }
         self.account.note_received(buffer.filled().len() - before);
         if let (Some(patience), None) = (self.patience, &self.deadline) {
             self.deadline = Some(Box::pin(tokio::time::sleep(patience)));
@@ -65,3 +73,6 @@ impl ReadFilter for Metered {
         }
     }
 }
+
+/// The library for HTTP/1.1 doubles its buffer whenever a read fills it, up to 400 KiB that no account knows of.
+const HTTP1_READ_BYTES: usize = (16 << 10) - 1;

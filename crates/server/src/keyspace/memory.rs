@@ -11,7 +11,7 @@ use quorate_kv::Storage;
 
 use crate::budget::Resources;
 use crate::config::Limits;
-use crate::metrics::{max_fds, memory_limit, resident_bytes};
+use crate::metrics::{max_fds, memory_limit, resident_bytes, socket_bytes};
 
 /// The memory that a member may use. Clones share it.
 #[derive(Clone, Debug)]
@@ -56,6 +56,7 @@ impl Memory {
             memory: self.part(1),
             spare: fitted(self.index_bytes().saturating_sub(index_bytes)),
             resident: resident_bytes().map_or(0, fitted),
+            sockets: socket_bytes().map_or(0, fitted),
             files: max_fds().map_or(usize::MAX, fitted),
         }
     }

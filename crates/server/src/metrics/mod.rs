@@ -21,7 +21,7 @@ pub(crate) use applied::{Applied, LastCommand, RemovalStep};
 pub(crate) use health::HealthCounts;
 pub(crate) use observer::ReplicaObserver;
 pub(crate) use peers::PeerCounts;
-pub(crate) use process::{max_fds, memory_limit, resident_bytes};
+pub(crate) use process::{max_fds, memory_limit, resident_bytes, socket_bytes};
 pub(crate) use register::{add, counter, disk_histogram, family};
 pub(crate) use text::Format;
 pub(crate) use watch_loop::WatchLoop;

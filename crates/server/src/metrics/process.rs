@@ -141,6 +141,14 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kilobytes << 10)
 }
 
+/// The bytes of socket buffers that count against the process's control group. Version 1 counts none.
+pub(crate) fn socket_bytes() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let group = groups.trim_end().strip_prefix("0::")?;
+    let counts = fs::read_to_string(format!("/sys/fs/cgroup{group}/memory.stat")).ok()?;
+    number(counts.lines().find_map(|line| line.strip_prefix("sock "))?)
+}
+
 fn open_fds() -> Option<f64> {
     let entries = fs::read_dir("/proc/self/fd").ok()?;
     u32::try_from(entries.count()).ok().map(f64::from)
