@@ -20,9 +20,9 @@ use crate::error::StartError;
 pub use crate::host::Host;
 use crate::machine::{StateMachine, Typed};
 use crate::replica::Replica;
-use crate::tls::PeerTls;
 #[cfg(feature = "tls")]
 pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
+use crate::tls::{KeyPairFiles, PeerTls};
 
 /// The settings of a node.
 ///
@@ -71,6 +71,8 @@ pub struct Config {
     /// TLS between peers. Unless set, connections are plain TCP. Nodes of a `LocalNetwork` ignore it. Without the
     /// feature `tls` there is nothing to set.
     pub tls: Option<PeerTls>,
+    /// The certificate that this node shows when it connects to a peer. Unless set, it is the one in `tls`.
+    pub tls_client_pair: Option<KeyPairFiles>,
     /// The continuous backup, if there is one. Without the feature `archive` there is nothing to set.
     pub archive: Option<ArchiveConfig>,
     /// The directory for the node's data. It is created if it does not exist. One process at a time can use it.
@@ -130,6 +132,9 @@ pub struct Config {
     /// True if a list manages the members, so that a lost one comes back by itself.
     #[doc(hidden)]
     pub is_managed: bool,
+    /// True if that list has other members.
+    #[doc(hidden)]
+    pub has_listed_peers: bool,
     /// The id by which clients know a managed cluster, whose own id is random.
     pub(crate) cluster_alias: Option<ClusterId>,
 }
@@ -209,6 +214,7 @@ impl Config {
             listener: None,
             listeners: Vec::new(),
             tls: None,
+            tls_client_pair: None,
             archive: None,
             data_dir: PathBuf::new(),
             tick: DEFAULT_TICK,
@@ -229,6 +235,7 @@ impl Config {
             reconciles: false,
             host: Host::Library,
             is_managed: false,
+            has_listed_peers: false,
             cluster_alias: None,
         }
     }

@@ -169,6 +169,8 @@ pub use {
 };
 
 // For Quorate's server, for simulators, and for programs of earlier releases.
+#[doc(hidden)]
+pub use transport::credentials::PeerCredentials;
 #[cfg(feature = "tls")]
 #[allow(deprecated)]
 #[doc(hidden)]

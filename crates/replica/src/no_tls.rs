@@ -17,6 +17,7 @@ use crate::transport::roster::Roster;
 pub enum NoTls {}
 
 pub(crate) type PeerTls = NoTls;
+pub(crate) type KeyPairFiles = NoTls;
 pub(crate) type PortTls = NoTls;
 pub(crate) type ClientTls = NoTls;
 pub(crate) type PortSecurity = NoTls;
@@ -43,7 +44,7 @@ impl NoTls {
         match *tls {}
     }
 
-    pub(crate) fn open(tls: &Self) -> Result<Self, Self> {
+    pub(crate) fn open(tls: &Self, _: Option<&Self>) -> Result<Self, Self> {
         match *tls {}
     }
 

@@ -1,17 +1,133 @@
-//! A file that keeps etcd from starting in a member's data directory.
+//! The file `member`, which guards a data directory against etcd and against scripts that were written for etcd.
 //!
 //! etcd keeps its data in the folder `member`, and ignores everything beside it. In our directory it would begin an
 //! empty store, and serve that to clients. A plain file of that name makes it end at once.
+//!
+//! Scripts restore or wipe etcd by replacing or deleting `member`, which changes none of our data. So the file ends with
+//! a random token, the file `GUARD` has the same, and a member does not start if they differ (ADR 0069).
+//!
+//! - The token changes at each start and stop, so that an earlier copy of the same file differs too.
+//! - A damaged token proves nothing. Nor does a missing one, because release 0.2.0 removes it.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use quorate::storage::{Disk, OpenMode, OsDisk};
 
-pub(crate) const FILE: &str = "member";
-pub(crate) const TEXT: &str = "\
+use crate::remedy::word;
+use crate::server::StartError;
+
+/// What is found under one of the two names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Nothing,
+    Folder,
+    NoToken,
+    Token(u64),
+}
+
+/// Refuses a directory in which `member` was replaced or deleted. Changes nothing.
+pub(crate) fn check(path: &Path) -> Result<(), StartError> {
+    // The start reports a directory that cannot be opened.
+    let Some(Ok(directory)) = path.is_dir().then(|| OsDisk::open(path)) else {
+        return Ok(());
+    };
+    let has_data = ["IDENTITY", "wal", "set-aside"]
+        .iter()
+        .any(|name| path.join(name).exists());
+    let what = match (read(&directory, FILE), read(&directory, TWIN)) {
+        (Found::Folder, _) if has_data => "is a folder of etcd's, which cannot be read",
+        (Found::Nothing, Found::Token(_)) if has_data => "was deleted",
+        (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
+        (Found::Token(_), Found::Nothing) => "was put here without GUARD",
+        (Found::NoToken, Found::Nothing) if !has_data => "was put here without GUARD",
+        _ => return Ok(()),
+    };
+    let [file, twin] = [FILE, TWIN].map(|name| word(&path.join(name)));
+    Err(StartError::MemberFile(format!(
+        "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
+         wiped. To restore, move the whole directory away on every member, and run `quorate snapshot restore BACKUP --data-dir {}` with \
+         its --name and --initial-advertise-peer-urls, and with all members in --initial-cluster. To wipe, empty the whole \
+         directory. To start with {}, move {file} and {twin} away, so that neither is left",
+        word(path),
+        if has_data {
+            "the data that is here"
+        } else {
+            "no data"
+        },
+    )))
+}
+
+/// The names and the contents of both files, with a new token.
+pub(crate) fn files() -> [(&'static str, String); 2] {
+    let token = getrandom::u64().unwrap_or_default();
+    let line = format!("token {token:016x} {:016x}\n", !token);
+    [(FILE, format!("{TEXT}\n{line}")), (TWIN, line)]
+}
+
+/// Writes both files into a data directory. A member runs without them too, so a failure is only logged.
+pub(crate) fn place(directory: &OsDisk) {
+    // While the twin is empty, any `member` passes. So a crash in between does no harm.
+    let mut steps = [(TWIN, String::new())].into_iter().chain(files());
+    if let Err(error) = steps.try_for_each(|(name, text)| write(directory, name, &text)) {
+        let path = directory.root().join(FILE);
+        tracing::warn!(%error, "{} could not be written: it may not stop etcd, or a script that replaces it", path.display());
+    }
+}
+
+/// Changes the token at a stop, unless a file was touched while the member ran.
+pub(crate) async fn renew(directory: Arc<OsDisk>) {
+    let (done, ended) = tokio::sync::oneshot::channel();
+    // A runtime would wait for ever for its own thread on a disk that hangs.
+    let _ = std::thread::Builder::new().spawn(move || {
+        let found = read(&directory, FILE);
+        if matches!(found, Found::Token(_)) && found == read(&directory, TWIN) {
+            place(&directory);
+        }
+        done.send(())
+    });
+    let _ = tokio::time::timeout(RENEW_TIMEOUT, ended).await;
+}
+
+fn read(directory: &OsDisk, name: &str) -> Found {
+    let (path, mut bytes) = (Path::new(name), [0; 4096]);
+    match directory
+        .open(path, OpenMode::Read)
+        .and_then(|file| file.read_at(0, &mut bytes))
+    {
+        Ok(length) => {
+            token_in(&String::from_utf8_lossy(&bytes[..length])).map_or(Found::NoToken, Found::Token)
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
+        Err(_) if directory.root().join(name).is_dir() => Found::Folder,
+        Err(_) => Found::NoToken,
+    }
+}
+
+/// The second number is the complement of the first, which shows damage.
+fn token_in(text: &str) -> Option<u64> {
+    let (token, complement) = text.lines().last()?.strip_prefix("token ")?.split_once(' ')?;
+    let [token, complement] = [token, complement].map(|hex| u64::from_str_radix(hex, 16).ok());
+    token.filter(|token| Some(!token) == complement)
+}
+
+fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
+    let file = directory.open_or_create(Path::new(name))?;
+    file.write_at(0, text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.sync_data()?;
+    directory.sync_dir(Path::new(""))
+}
+
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+const FILE: &str = "member";
+const TWIN: &str = "GUARD";
+const TEXT: &str = "\
 This is a data directory of Quorate. etcd cannot read it, and would serve an empty store from it.
 This file is here to keep etcd from starting: do not remove it.
+It holds no data. To copy, restore or wipe this member, take the whole directory.
 
 To go back to etcd with all data (docs/migrating.md has the steps for a cluster):
 
@@ -22,34 +138,3 @@ To go back to etcd with all data (docs/migrating.md has the steps for a cluster)
    with the name and the URLs of the member. etcd 3.4 has that command in etcdctl.
 4. Start etcd on the new directory.
 ";
-
-/// Puts the file into a data directory that has its identity. A member runs without it too, so a failure is only
-/// logged.
-pub(crate) fn place(directory: &OsDisk) {
-    let path = directory.root().join(FILE);
-    if path.is_dir() {
-        tracing::warn!(
-            "{} is a folder, so etcd has probably run in this data directory, and would start in it again: what clients \
-             wrote meanwhile is in that folder, and not in this member; move it away",
-            path.display()
-        );
-    } else if let Err(error) = write(directory) {
-        tracing::warn!(%error, "{} could not be written: etcd would serve an empty store from this directory", path.display());
-    }
-}
-
-/// Writes the file, unless it has the text already.
-fn write(directory: &OsDisk) -> io::Result<()> {
-    let (path, mut found) = (Path::new(FILE), vec![0; TEXT.len() + 1]);
-    let read = directory
-        .open(path, OpenMode::Read)
-        .and_then(|file| file.read_at(0, &mut found));
-    if read.is_ok_and(|length| found[..length] == *TEXT.as_bytes()) {
-        return Ok(());
-    }
-    // Even an empty file keeps etcd out, so a crash in between does no harm.
-    let file = directory.open_or_create(path)?;
-    file.set_len(0)?;
-    file.write_at(0, TEXT.as_bytes())?;
-    directory.sync_dir(Path::new(""))
-}

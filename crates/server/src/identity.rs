@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use quorate::managed::Place;
-use quorate::{InquiryError, Introduced, MemberContext, MemberKind, PeerTls, Recognition, Start};
+use quorate::{Introduced, MemberContext, MemberKind, PeerCredentials, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
@@ -34,7 +34,7 @@ pub(crate) struct StartIdentity {
 pub(crate) fn start_identity(
     config: &ServerConfig,
     told: Identity,
-    peer_tls: Option<&PeerTls>,
+    peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
     let owner = quorate::storage::owner(&config.data_dir).map_err(quorate::StartError::from)?;
     match (owner, config.initial_cluster_state) {
@@ -71,7 +71,9 @@ pub(crate) fn start_identity(
             // Asked first, because only this question reveals that the member has lost its data.
             let introduced = match expected_by_cluster(config, peer_tls)? {
                 Some(introduced) => introduced,
-                None => inquire(&others(config), &own_address(config), peer_tls).map_err(StartError::Join)?,
+                None => peer_tls
+                    .inquire(&others(config), &own_address(config))
+                    .map_err(StartError::Join)?,
             };
             Ok(joining(introduced, config))
         }
@@ -84,10 +86,10 @@ pub(crate) fn start_identity(
 /// in place of the existing one.
 fn expected_by_cluster(
     config: &ServerConfig,
-    peer_tls: Option<&PeerTls>,
+    peer_tls: &PeerCredentials,
 ) -> Result<Option<Introduced>, StartError> {
     let (asked, own) = (others(config), own_address(config));
-    match quorate::recognize(&asked, &own, peer_tls).map_err(StartError::Join)? {
+    match peer_tls.recognize(&asked, &own).map_err(StartError::Join)? {
         Recognition::Unknown => Ok(None),
         Recognition::Expected(introduced) => Ok(Some(*introduced)),
         Recognition::Remembered(member) => Err(StartError::DataLost {
@@ -112,19 +114,6 @@ fn others(config: &ServerConfig) -> Vec<String> {
 fn own_address(config: &ServerConfig) -> String {
     // The check of the configuration has made sure that there is at least one URL.
     config.initial_advertise_peer_urls[0].authority()
-}
-
-/// Asks the members at the addresses `asked` for the identity of the one at `address`. Blocks while they do not
-/// answer.
-pub(crate) fn inquire(
-    asked: &[String],
-    address: &str,
-    peer_tls: Option<&PeerTls>,
-) -> Result<Introduced, InquiryError> {
-    match peer_tls {
-        None => quorate::inquire(asked, address),
-        Some(tls) => quorate::inquire_securely(asked, address, tls),
-    }
 }
 
 /// The start of a member that joins the cluster which introduced it.

@@ -107,6 +107,9 @@ impl ManagedServer {
     fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
             self.config().check()?;
+            if self.config.peer_tls.is_none() {
+                self.managed.refuse_https()?;
+            }
             let mut launch = Launch {
                 server: self,
                 probes: JoinSet::new(),
@@ -144,6 +147,7 @@ impl Launcher for Launch<'_> {
     async fn prepare(&mut self) -> Result<quorate::Config, StartError> {
         self.probes.shutdown().await;
         let (server, config) = (self.server, self.server.config());
+        crate::etcd_guard::check(&config.data_dir)?;
         let reuse = config.reuse_port;
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
@@ -158,7 +162,10 @@ impl Launcher for Launch<'_> {
         )?);
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
-        (waiting.tls, waiting.archive) = (Security::open(&config)?.peers, server.options.backup.clone());
+        let client_pair = server.options.peer_client_pair.as_ref();
+        let credentials = Security::open(&config, client_pair, Some(&server.managed))?.peers;
+        (waiting.tls, waiting.tls_client_pair) = (credentials.tls, credentials.client_pair);
+        waiting.archive = server.options.backup.clone();
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
         if server.config.initial_cluster_state == ClusterState::Existing {
             waiting.start = Start::Join;

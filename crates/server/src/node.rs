@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate::{MemberContext, MemberKind, NodeId, PeerTls, Replica, RoleKind, Status as RaftStatus};
+use quorate::{MemberContext, MemberKind, NodeId, PeerCredentials, Replica, RoleKind, Status as RaftStatus};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Alarm, Caller, Command, DeferredReads, Member, Proposal, Reader, Response, Revision};
@@ -37,7 +37,7 @@ pub(crate) struct Node {
     pub(crate) has_joined: bool,
     config: ServerConfig,
     identity: Identity,
-    peer_tls: Option<PeerTls>,
+    peer_tls: PeerCredentials,
     limits: quorate_kv::Limits,
     space: Space,
     turns: Turns,
@@ -65,7 +65,7 @@ pub(crate) struct Parts {
     pub(crate) has_joined: bool,
     pub(crate) config: ServerConfig,
     pub(crate) identity: Identity,
-    pub(crate) peer_tls: Option<PeerTls>,
+    pub(crate) peer_tls: PeerCredentials,
     pub(crate) replica: Replica<KvMachine>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) metrics: Arc<Metrics>,
@@ -394,9 +394,9 @@ impl Node {
         }
     }
 
-    /// The TLS settings for connections to peers; `None` if these use plain TCP.
-    pub(crate) fn peer_tls(&self) -> Option<&PeerTls> {
-        self.peer_tls.as_ref()
+    /// The TLS settings for connections to peers.
+    pub(crate) fn peer_tls(&self) -> &PeerCredentials {
+        &self.peer_tls
     }
 
     /// The limits on transactions.

@@ -308,7 +308,7 @@ fn guessed(peer_url: &str) -> Option<String> {
 }
 
 /// An absolute path, quoted for a shell if necessary.
-fn word(path: &Path) -> String {
+pub(crate) fn word(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     quoted(&path.display().to_string())
 }

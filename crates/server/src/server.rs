@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use quorate::archive::ArchiveConfig;
-use quorate::{NodeId, PeerTls, Replica, SnapshotPolicy, Stopped};
+use quorate::{NodeId, PeerCredentials, Priority, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -69,6 +69,10 @@ pub struct StartOptions {
     /// Whether the member learns from the heartbeats how long its leader may be silent: 0.3 s on a quiet network, and up to
     /// the election timeout on a busy one. Unless this is set, it learns if both timeouts have their defaults.
     pub learn_patience: Option<bool>,
+    /// The certificate that the member shows when it connects to another, if that is not its peer certificate.
+    pub peer_client_pair: Option<quorate::KeyPairFiles>,
+    /// The leadership moves to the voter with the highest priority that can lead.
+    pub leader_priority: u32,
 }
 
 /// An error that kept a member from starting, in one line that says what to do. Nothing has been changed.
@@ -102,6 +106,9 @@ pub enum StartError {
     /// The data directory was taken over by another member or cluster while this member started.
     #[error(transparent)]
     Foreign(quorate::StartError),
+    /// The file `member` in the data directory was replaced or deleted, as scripts do with etcd's data.
+    #[error("{0}")]
+    MemberFile(String),
     /// The data is damaged.
     #[error("{problem}. {way_back}")]
     Damaged {
@@ -205,23 +212,25 @@ impl Server {
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
         // in use".
         quorate::storage::inspect(&config.data_dir).map_err(quorate::StartError::from)?;
+        crate::etcd_guard::check(&config.data_dir)?;
         let reuse = config.reuse_port;
         // Ports are bound before the data is opened, so that a start which fails on a port has changed
         // nothing.
         let clients = bind_all(&config.listen_client_urls, "--listen-client-urls", reuse)?;
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
-        let security = Security::open(&config)?;
+        let security = Security::open(&config, options.peer_client_pair.as_ref(), managed)?;
         let entrance = match given {
             Some(given) => given,
-            None => enter(&config, told, security.peers.as_ref()).await?,
+            None => enter(&config, told, &security.peers).await?,
         };
         let has_joined = joins(&config, &entrance);
         let (methods, shared, metrics) = with_metrics(&config);
         let peer_tls = security.peers.clone();
         let mut settings = replica_config(&config, &entrance, peers.listen()?, &metrics, &shared.announced);
-        (settings.tls, settings.archive) = (security.peers, options.backup);
-        settings.is_managed = managed.is_some();
+        (settings.tls, settings.tls_client_pair) = (security.peers.tls, security.peers.client_pair);
+        (settings.is_managed, settings.archive) = (managed.is_some(), options.backup);
+        settings.has_listed_peers = managed.is_some_and(|it| it.has_peers());
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         if let Some(managed) = managed {
@@ -268,7 +277,7 @@ impl Server {
             &Arc::new(own_pages),
             security.clients,
         );
-        server.start_background_tasks(ready, leaderless);
+        server.start_background_tasks(ready, leaderless, Priority(options.leader_priority));
         server.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
     }
@@ -337,6 +346,9 @@ impl Server {
         self.node.replica().step_down().await;
         self.stop.send_replace(true);
         while self.tasks.join_next().await.is_some() {}
+        if let Some(directory) = self.node.replica().directory() {
+            crate::etcd_guard::renew(directory).await;
+        }
         // The replica stops last, because running requests still need it.
         self.node.replica().shutdown().await;
     }
@@ -408,7 +420,12 @@ impl Server {
         self.tasks.spawn(run_until(self.node.stop(), task));
     }
 
-    fn start_background_tasks(&mut self, ready: watch::Sender<bool>, leaderless: watch::Sender<bool>) {
+    fn start_background_tasks(
+        &mut self,
+        ready: watch::Sender<bool>,
+        leaderless: watch::Sender<bool>,
+        priority: Priority,
+    ) {
         let node = Arc::clone(&self.node);
         let node = || Arc::clone(&node);
         let own = readiness::own_member(&self.node, self.advertised());
@@ -421,6 +438,7 @@ impl Server {
         }
         self.spawn(readiness::prepare(node(), own, ready));
         self.spawn(tasks::follow_leader(node(), leaderless));
+        self.spawn(crate::background::priority::keep(node(), priority));
         self.spawn(tasks::remove_compacted(node()));
         self.spawn(catch_up::catch_up_watchers(node()));
         self.spawn(corruption::hash_states(node()));
@@ -481,11 +499,10 @@ fn listen_advice(source: &io::Error, flag: &str) -> String {
 async fn enter(
     config: &ServerConfig,
     told: Identity,
-    peer_tls: Option<&PeerTls>,
+    peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
-    let (config, peer_tls) = (config.clone(), peer_tls.cloned());
-    let entering =
-        tokio::task::spawn_blocking(move || start_identity(&config, told, peer_tls.as_ref())).await;
+    let (config, peer_tls) = (config.clone(), peer_tls.clone());
+    let entering = tokio::task::spawn_blocking(move || start_identity(&config, told, &peer_tls)).await;
     entering.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 

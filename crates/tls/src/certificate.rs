@@ -92,6 +92,14 @@ pub(crate) fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     verify_server_name(&parsed, &name).is_ok()
 }
 
+/// False if the certificate lists its purposes, and client authentication is not among them.
+pub(crate) fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return true;
+    };
+    !matches!(parsed.extended_key_usage(), Ok(Some(purposes)) if !purposes.value.client_auth)
+}
+
 /// Fails if the bytes are not a certificate.
 pub(crate) fn check_readable(file: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsError> {
     match X509Certificate::from_der(certificate) {
@@ -121,8 +129,9 @@ pub(crate) fn warn_of_expiry(file: &Path, certificate: &CertificateDer<'_>) {
     };
     let validity = parsed.validity();
     let (file, not_before, not_after) = (file.display(), validity.not_before, validity.not_after);
+    let life = not_after.timestamp() - not_before.timestamp();
     match validity.time_to_expiration() {
-        Some(left) if left.whole_days() < SOON_DAYS => {
+        Some(left) if left.whole_days() < SOON_DAYS && left.whole_seconds() < life / 10 => {
             tracing::warn!(%file, %not_after, "a certificate of this node expires soon");
         }
         Some(_) => {}

@@ -89,6 +89,12 @@ impl Connector {
         Reloaded::open(files, protocols, make).map(|settings| Connector(Arc::new(settings)))
     }
 
+    /// The dates of the certificates in use. `None` if this end shows none.
+    #[must_use]
+    pub fn validity(&self) -> Option<crate::Validity> {
+        self.0.validity()
+    }
+
     /// Reads the files again, and blocks as long as that takes. Returns true if new contents are in use.
     ///
     /// An invalid file is logged and changes nothing.

@@ -37,6 +37,15 @@ impl KeyPairFiles {
         let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
         Ok(certificate::is_for(&chain[0], host))
     }
+
+    /// True if the certificate may be shown by the end that connects.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or has no certificate.
+    pub fn is_for_clients(&self) -> Result<bool, TlsError> {
+        let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
+        Ok(certificate::is_for_clients(&chain[0]))
+    }
 }
 
 /// The reason why a certificate, a key or an authority cannot be used.

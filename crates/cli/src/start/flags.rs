@@ -129,6 +129,10 @@ pub(super) struct RaftFlags {
         value_parser = duration
     )]
     pub(super) leader_patience: Duration,
+    /// Priority of this member as the leader. The leadership moves to the voter with the highest one that can lead,
+    /// also after move-leader
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    pub(super) leader_priority: u32,
 }
 
 #[derive(Args)]

@@ -289,6 +289,8 @@ impl Options {
                 .or(self.pace.election_timeout)
                 .is_none(),
         );
+        options.peer_client_pair = self.security.peer_client_pair()?;
+        options.leader_priority = self.pace.leader_priority;
         options.dashboard = self.connections.dashboard();
         options.backup = self.backup.archive(is_managed, self.member.data_dir.as_deref())?;
         Ok(options)

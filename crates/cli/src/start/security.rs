@@ -46,13 +46,19 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     client_cert_allowed_hostname: List<String>,
-    /// Certificate that this member presents to the other members, in PEM form. It must allow both client and
-    /// server authentication, and be valid for the host at which the others reach this member
+    /// Certificate that this member presents to the other members, in PEM form. It must be valid for the host at
+    /// which they reach this member. Without --peer-client-cert-file it must allow client authentication too
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
     /// Key of --peer-cert-file, in PEM form
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
+    /// Certificate that this member presents when it connects to another member, instead of --peer-cert-file
+    #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
+    peer_client_cert_file: Option<PathBuf>,
+    /// Key of --peer-client-cert-file, in PEM form
+    #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
+    peer_client_key_file: Option<PathBuf>,
     /// Certificate authorities for the members' certificates, in PEM form. They should differ from those for
     /// clients
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
@@ -229,6 +235,13 @@ impl Flags {
                 Ok(self.peer_auto_tls.then_some(MemberTls::Automatic(protocol)))
             }
         }
+    }
+
+    pub(super) fn peer_client_pair(&self) -> anyhow::Result<Option<KeyPairFiles>> {
+        pair(
+            ("--peer-client-cert-file", &self.peer_client_cert_file),
+            ("--peer-client-key-file", &self.peer_client_key_file),
+        )
     }
 
     fn allowed_peers(&self) -> anyhow::Result<AllowedPeers> {

@@ -17,6 +17,7 @@ const OWN: &[&str] = &[
     "backup-retention",
     "backup-url",
     "initial-witnesses",
+    "leader-priority",
     "max-connections-per-address",
     "max-failed-logins",
     "max-handshakes",

@@ -166,16 +166,21 @@ pub(super) const GROUPS: &[Group] = &[
     ),
     noted(
         "it changes details of etcd's code that Quorate does not have",
-        &[
-            "experimental-memory-mlock",
-            "experimental-set-member-localaddr",
-            "experimental-txn-mode-write-with-shared-buffer",
-            "memory-mlock",
-        ],
+        &["experimental-txn-mode-write-with-shared-buffer"],
         &[],
     ),
     noted(
-        "Quorate always checks that the certificate of a connecting member is valid for that member",
+        "Quorate does not lock its memory: to keep it out of swap, set MemorySwapMax=0 in its systemd unit",
+        &["experimental-memory-mlock", "memory-mlock"],
+        &[],
+    ),
+    noted(
+        "the routing table chooses the source address of connections between members: if a firewall needs another, set it with `ip route ... src ADDRESS`",
+        &["experimental-set-member-localaddr"],
+        &[],
+    ),
+    noted(
+        "Quorate compares the certificate of a connecting member with its peer URL, and never with its source address; --peer-cert-allowed-cn replaces that check",
         &[
             "experimental-peer-skip-client-san-verification",
             "peer-skip-client-san-verification",
@@ -221,11 +226,6 @@ pub(super) const GROUPS: &[Group] = &[
         "Quorate always serves all metrics, including those of etcd's setting extensive",
         &[],
         &["metrics"],
-    ),
-    noted(
-        "a member shows the certificate in --peer-cert-file at both ends of a connection",
-        &[],
-        &["peer-client-cert-file", "peer-client-key-file"],
     ),
     noted("pre-vote is always on", &["pre-vote"], &[]),
     refused("Quorate has no proxy mode", &[], &["proxy"]),

@@ -297,6 +297,7 @@ async fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() -> anyhow::R
         cluster.terminate(0)?;
         ensure!(fs::read_to_string(&file)?.contains("etcdutl snapshot restore"));
         fs::remove_file(&file)?;
+        fs::remove_file(file.with_file_name("GUARD"))?;
         cluster.restart(0)?;
     }
     Ok(())

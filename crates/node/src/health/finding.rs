@@ -181,13 +181,14 @@ impl Finding {
         effect: Effect,
     ) -> Option<Self> {
         let until = |time: &i64| Span(Duration::from_secs(time.abs_diff(now)));
+        let life = Duration::from_secs(valid.end().abs_diff(*valid.start()));
         let (cause, effect, when) = if now > *valid.end() {
             let when = format!("ended {} ago", until(valid.end()));
             (Cause::CertificateInvalid, effect, when)
         } else if now < *valid.start() {
             let when = format!("is not valid for another {}", until(valid.start()));
             (Cause::CertificateInvalid, effect, when)
-        } else if until(valid.end()).0 < ENDS_SOON {
+        } else if until(valid.end()).0 < ENDS_SOON.min(life / 10) {
             let when = format!("ends in {}", until(valid.end()));
             (Cause::CertificateEnding, Effect::Warning, when)
         } else {

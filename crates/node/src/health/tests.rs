@@ -441,7 +441,7 @@ fn an_election_is_doubt_and_a_long_one_a_failure() {
 fn a_certificate_is_named_everywhere_and_an_outdated_alarm_nowhere_else() {
     let of =
         |now| Finding::of_certificate(NodeId(2), "certificate", 0..=30 * 86_400, now, Effect::NotServing);
-    assert_eq!(of(86_400), None);
+    assert_eq!(of(27 * 86_400), None);
     assert_eq!(
         of(30 * 86_400 + 20).unwrap().to_string(),
         "n2 has a certificate that ended 20 s ago"

@@ -27,6 +27,9 @@ fn a_list_is_read_as_people_save_it() {
         ("c", "[::1]:3", MemberKind::Witness),
     ];
     assert_eq!(members, expected);
+    for text in ["a = h:1", "a=http://h:1/", "\"a=h:1\"", "'a' =\t'h:1'"] {
+        assert_eq!(text.parse::<Wanted>().unwrap(), "a=h:1".parse().unwrap());
+    }
     let recovery = wanted.recovery().unwrap();
     assert_eq!(recovery.to_string(), "recover b 00000000000000ff 12@3");
 }

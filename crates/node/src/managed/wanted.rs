@@ -26,6 +26,7 @@ pub struct Wanted {
     /// In the order of their names.
     members: Vec<WantedMember>,
     recovery: Option<Recovery>,
+    has_https: bool,
 }
 
 /// One member of the list.
@@ -94,6 +95,12 @@ impl Wanted {
         self.recovery.as_ref()
     }
 
+    /// True if an address was written with `https://`.
+    #[must_use]
+    pub fn has_https(&self) -> bool {
+        self.has_https
+    }
+
     /// A checksum of the members, by which processes see that they have the same list.
     pub(super) fn digest(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
@@ -104,6 +111,11 @@ impl Wanted {
     }
 
     fn add(&mut self, item: &str) -> Result<(), String> {
+        let item = &match item.split_once('=') {
+            Some((name, rest)) => format!("{}={}", name.trim_end(), rest.trim_start()),
+            None => item.to_owned(),
+        };
+        self.has_https |= item.contains("https://");
         match *item.split_whitespace().collect::<Vec<_>>() {
             [] => {}
             ["recover", ..] if self.recovery.is_some() => return Err("only one survivor can be named".into()),
@@ -112,7 +124,7 @@ impl Wanted {
             }
             ["recover", ..] => return Err(RECOVER.into()),
             [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
-            [member, "witness"] => self
+            [member, kind] if kind.trim_matches(QUOTES) == "witness" => self
                 .members
                 .push(WantedMember::parse(member, MemberKind::Witness)?),
             _ => return Err(MEMBER.into()),
@@ -162,8 +174,12 @@ impl FromStr for Wanted {
     type Err = WantedError;
 
     fn from_str(text: &str) -> Result<Self, WantedError> {
-        let (members, recovery) = (Vec::new(), None);
-        let mut wanted = Self { members, recovery };
+        let (members, recovery, has_https) = (Vec::new(), None, false);
+        let mut wanted = Self {
+            members,
+            recovery,
+            has_https,
+        };
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
             let items = line.split_once('#').map_or(line, |(items, _comment)| items);
             // The line is not quoted, because a wrong path may have led to a file with a secret.
@@ -199,10 +215,13 @@ impl Recovery {
 impl WantedMember {
     fn parse(text: &str, kind: MemberKind) -> Result<Self, &'static str> {
         let (name, address) = text.split_once('=').ok_or(MEMBER)?;
-        if address.contains("://") {
-            return Err(
-                "write the address as HOST:PORT, without http:// or https://; the settings for TLS decide that",
-            );
+        let (name, address) = (name.trim_matches(QUOTES), address.trim_matches(QUOTES));
+        let url = address
+            .strip_prefix("http://")
+            .or(address.strip_prefix("https://"));
+        let address = url.map_or(address, |url| url.trim_end_matches('/'));
+        if address.contains(['/', '@']) {
+            return Err("write the address as HOST:PORT, or as an http:// or https:// URL with nothing else");
         }
         let (host, port) = address.rsplit_once(':').ok_or(PORT)?;
         let is_name = |host: &str| {
@@ -235,6 +254,7 @@ impl WantedMember {
     }
 }
 
+const QUOTES: [char; 2] = ['"', '\''];
 const MEMBER: &str =
     "write each member as NAME=HOST:PORT, with the word witness after it if it keeps no data";
 const PORT: &str = "end the address with the peer port, from 1 to 65535, as in a=10.0.0.1:2380";

@@ -230,12 +230,13 @@ const OWN: [&str; 5] = [
     super::peers::FILE,
 ];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
-/// interrupted. The server puts a file named `member` beside its data, which keeps etcd out.
-const HARMLESS: [&str; 6] = [
+/// interrupted. The server puts the files `member` and `GUARD` beside its data, which keep etcd out.
+const HARMLESS: [&str; 7] = [
     TEMPORARY,
     super::room::RESERVE,
     "LOCK",
     "lost+found",
     "tls",
     "member",
+    "GUARD",
 ];

@@ -10,6 +10,7 @@ use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
 use super::{Managed, Shared, blocking};
+use crate::PeerCredentials;
 use crate::codec::MemberContext;
 use crate::driver::DriverInput;
 use crate::error::Stopped;
@@ -19,7 +20,6 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::Snapshots;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::tls::PeerTls;
 use crate::transport::{Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
@@ -39,7 +39,7 @@ struct Keeping<M: Machine> {
 impl Managed {
     /// Looks after the members for as long as this node runs.
     #[doc(hidden)]
-    pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, tls: Option<PeerTls>) {
+    pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
         let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
         let Some((lifecycle, examined)) = slot.as_mut() else {
             return;
@@ -94,7 +94,7 @@ impl Managed {
             .local
             .get()
             .inspect(|it| it.answer(Some(node.node), &answering));
-        let rounds = Arc::new(keeping).run(Questioner::new(tls, local.cloned()));
+        let rounds = Arc::new(keeping).run(Questioner::new(tls.into(), local.cloned()));
         tokio::spawn(async move { (rounds.await, drop(answering)) });
     }
 }

@@ -10,6 +10,7 @@ use quorate_node::managed::{Directory, Next, Place};
 use quorate_raft::{MemberKind, NodeId};
 
 use super::{Managed, blocking};
+use crate::PeerCredentials;
 use crate::archive::ArchiveConfig;
 use crate::backup::{Succession, read_stopped};
 use crate::codec::MemberContext;
@@ -106,7 +107,7 @@ impl Managed {
             return launcher.launch(None).await;
         }
         let config = launcher.prepare().await?;
-        let questioner = Questioner::new(config.tls.clone(), self.shared.local.get().cloned());
+        let questioner = Questioner::new(PeerCredentials::of(&config), self.shared.local.get().cloned());
         let archive = config.archive.clone();
         // The node needs the peer port next, so `config` ends here.
         let next = self.wait(next, config, &questioner).await?;
@@ -188,6 +189,7 @@ impl<F> Library<'_, F> {
         }
         (config.peers, config.names, config.witnesses) = Default::default();
         (config.is_managed, config.cluster_alias) = (true, Some(config.cluster));
+        config.has_listed_peers = self.managed.has_peers();
         Ok(config)
     }
 
@@ -229,7 +231,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         }
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
-        self.managed.start_keeper(&replica, self.config.tls.clone());
+        self.managed
+            .start_keeper(&replica, PeerCredentials::of(&self.config));
         Ok(Some(replica))
     }
 

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ pub(super) struct List {
     file: Option<PathBuf>,
     /// The last reading of the file.
     last_read: Mutex<Option<Wanted>>,
+    /// True once it is known that this process has no TLS between peers.
+    is_plain: AtomicBool,
     readings: LogThrottle<()>,
     complaints: LogThrottle<String>,
 }
@@ -27,6 +30,7 @@ impl List {
             wanted: Mutex::new(Arc::new(wanted)),
             file,
             last_read: Mutex::new(None),
+            is_plain: AtomicBool::new(false),
             readings: LogThrottle::once_a_second(),
             complaints: LogThrottle::once_in(Duration::from_secs(60)),
         }
@@ -36,7 +40,25 @@ impl List {
         Arc::clone(&self.wanted.lock())
     }
 
+    /// Refuses this list and all later ones if they promise TLS.
+    pub(super) fn refuse_https(&self) -> Result<(), String> {
+        self.is_plain.store(true, Ordering::Relaxed);
+        match self.get().has_https() {
+            true => Err(NO_TLS.to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    fn complain(&self, problem: &str) {
+        if self.complaints.is_due(problem.to_owned(), Instant::now()) {
+            tracing::warn!("the list of members stays as it was: {problem}");
+        }
+    }
+
     pub(super) fn set(&self, wanted: Wanted) {
+        if wanted.has_https() && self.is_plain.load(Ordering::Relaxed) {
+            return self.complain(NO_TLS);
+        }
         let mut present = self.wanted.lock();
         if **present != wanted {
             let members = wanted
@@ -62,10 +84,7 @@ impl List {
                         self.set(wanted);
                     }
                 }
-                Err(problem) if self.complaints.is_due(problem.clone(), Instant::now()) => {
-                    tracing::warn!("the list of members stays as it was: {problem}");
-                }
-                Err(_) => {}
+                Err(problem) => self.complain(&problem),
             }
         }
         self.get()
@@ -79,11 +98,21 @@ pub(super) fn read(path: &Path) -> Result<Wanted, String> {
     let wanted = match read {
         Err(error) => Err(format!("{error}; name a file that this process can read")),
         Ok(length) if length as u64 > MAX_BYTES => Err("it is too long for a list of members".to_owned()),
-        Ok(_) => String::from_utf8_lossy(&bytes)
-            .parse()
-            .map_err(|error| format!("{error}")),
+        Ok(_) => text_of(&bytes).parse().map_err(|error| format!("{error}")),
     };
     wanted.map_err(|problem| format!("{}: {problem}", path.display()))
 }
 
+/// Windows saves text as UTF-16, which its first two bytes show.
+fn text_of(bytes: &[u8]) -> String {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    String::from_utf16_lossy(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit)))
+}
+
+const NO_TLS: &str =
+    "it has https://, and this member has no TLS between peers: set that up, or write HOST:PORT";
 const MAX_BYTES: u64 = 1 << 20;

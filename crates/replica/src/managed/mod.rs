@@ -116,6 +116,20 @@ impl Managed {
         self.shared.list.set(wanted);
     }
 
+    /// True if the list has other members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        !self.wanted().others(&self.shared.name).is_empty()
+    }
+
+    /// Notes that this process has no TLS between peers. Fails if the list has `https://`.
+    #[doc(hidden)]
+    pub fn refuse_https(&self) -> Result<(), StartError> {
+        let setting = "the list of members";
+        (self.shared.list.refuse_https()).map_err(|problem| StartError::Config { setting, problem })
+    }
+
     /// The sentence that says why [`Self::start`] waits and what to do, while it waits.
     #[must_use]
     pub fn waiting(&self) -> Option<Arc<str>> {
@@ -137,6 +151,9 @@ impl Managed {
         match self.shared.local.get() {
             Some(_) => config.check_local()?,
             None => config.check()?,
+        }
+        if config.tls.is_none() && self.shared.local.get().is_none() {
+            self.refuse_https()?;
         }
         let mut library = launch::Library {
             managed: self,

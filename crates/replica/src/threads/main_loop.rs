@@ -46,10 +46,8 @@ impl<M: Machine> MainLoop<M> {
         apply: &Arc<Queue<ApplyWork<M>>>,
         status: watch::Sender<Arc<Status>>,
     ) -> Self {
-        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
-        let may_hurry = config.leases.is_none() && driver.status().term.0 > 0;
         Self {
-            head_start: may_hurry.then_some(config.election_ticks / 2),
+            head_start: head_start(config, &driver.status()),
             ticker: Ticker::new(config.tick, driver.ports().origin(), Instant::now()),
             driver,
             inbox,
@@ -131,7 +129,7 @@ impl<M: Machine> MainLoop<M> {
         }
     }
 
-    /// If all members were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
+    /// If this node is alone, or all were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
     fn shorten_first_timeout(&mut self) {
         // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
         let Some(ticks) = self
@@ -140,8 +138,12 @@ impl<M: Machine> MainLoop<M> {
         else {
             return;
         };
-        if self.driver.status().leader.is_none() {
-            (0..ticks).for_each(|_| self.driver.handle(DriverInput::Tick));
+        for _ in 0..ticks {
+            let status = self.driver.status();
+            if status.leader.is_some() || status.role != RoleKind::Follower {
+                return;
+            }
+            self.driver.handle(DriverInput::Tick);
         }
     }
 
@@ -172,6 +174,20 @@ impl<M: Machine> MainLoop<M> {
                 differs
             });
         }
+    }
+}
+
+/// The ticks by which a node may shorten its first election timeout.
+fn head_start(config: &Config, status: &Status) -> Option<u32> {
+    // The log may be an old copy from before the others joined. They need the time to say so.
+    let expects_peers = config.peers.len() > 1 || config.has_listed_peers;
+    if config.leases.is_some() {
+        // A promise for a leader's lease may date from before the start, and needs the whole timeout.
+        None
+    } else if !expects_peers && status.configuration.members().into_iter().eq([config.node]) {
+        Some(config.election_ticks.saturating_mul(2))
+    } else {
+        (status.term.0 > 0).then_some(config.election_ticks / 2)
     }
 }
 

@@ -86,7 +86,7 @@ pub fn inquire_securely(
     address: &str,
     tls: &PeerTls,
 ) -> Result<Introduced, InquiryError> {
-    inquire_of(members, address, Some(&Security::open(tls)?))
+    inquire_of(members, address, Some(&Security::open(tls, None)?))
 }
 
 /// The socket of a stream.

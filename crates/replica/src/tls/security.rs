@@ -16,7 +16,7 @@ use quorate_tls::{
 };
 use tokio::net::TcpStream;
 
-use super::{AllowedPeers, PeerTls, TlsPolicy};
+use super::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy};
 use crate::codec::Refusal;
 use crate::transport::roster::{Roster, host_of};
 
@@ -29,7 +29,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    pub(crate) fn open(tls: &PeerTls) -> Result<Self, TlsError> {
+    pub(crate) fn open(tls: &PeerTls, client_pair: Option<&KeyPairFiles>) -> Result<Self, TlsError> {
         let (pair, authority, allowed, terms) = match tls {
             PeerTls::Mutual {
                 pair,
@@ -56,7 +56,7 @@ impl Security {
         let trust = authority.map_or(Trust::Anyone, Trust::CertifiedBy);
         Ok(Self {
             acceptor: Acceptor::open_with(pair.clone(), &clients, terms.clone(), &[])?,
-            connector: Connector::open_with(Some(pair.clone()), &trust, terms, &[])?,
+            connector: Connector::open_with(Some(client_pair.unwrap_or(pair).clone()), &trust, terms, &[])?,
             allowed,
         })
     }
@@ -159,8 +159,14 @@ impl Security {
         let authority = validity
             .authority
             .map(|dates| ("certificate authority for peers", dates));
+        let client = self
+            .connector
+            .validity()
+            .map(|it| it.certificate)
+            .filter(|it| *it != validity.certificate);
         [("peer certificate", validity.certificate)]
             .into_iter()
+            .chain(client.map(|dates| ("peer client certificate", dates)))
             .chain(authority)
             .collect()
     }

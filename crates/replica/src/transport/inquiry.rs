@@ -16,6 +16,7 @@ use quorate_raft::{Configuration, MemberKind, NodeId};
 use super::connection::ConnectionError;
 use super::roster::host_of;
 use super::{TransportContext, reach};
+use crate::PeerCredentials;
 use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
 use crate::codec::{DecodeError, Frame, Inquiry, Introduction, MemberContext, Refusal};
 use crate::config::Config;
@@ -110,7 +111,7 @@ pub fn recognize(
     Ok(recognition(ask_all(members, address, tls)?))
 }
 
-fn recognition(answers: Vec<(String, Introduction)>) -> Recognition {
+pub(super) fn recognition(answers: Vec<(String, Introduction)>) -> Recognition {
     // A member that lags behind may still have the former node at this address, under another id.
     let is_remembered = |node| {
         let mut remembering = answers.iter().filter(|(_, answer)| answer.was_here);
@@ -137,7 +138,7 @@ fn ask_all(
     address: &str,
     tls: Option<&PeerTls>,
 ) -> Result<Vec<(String, Introduction)>, InquiryError> {
-    let security = tls.map(Security::open).transpose()?;
+    let security = PeerCredentials::from(tls.cloned()).open()?;
     Ok(ask_each(members, address, security.as_ref()))
 }
 
@@ -162,7 +163,7 @@ pub(super) fn ask_each(
 
 /// The id of the cluster according to the first of the other nodes in `config` that answers.
 pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
-    let security = Arc::new(config.tls.as_ref().map(Security::open).transpose().ok()?);
+    let security = Arc::new(PeerCredentials::of(config).open().ok()?);
     let (answers, first) = mpsc::channel();
     for (_, member) in config.peers.iter().filter(|(node, _)| **node != config.node) {
         let (member, security, answers) = (member.clone(), Arc::clone(&security), answers.clone());

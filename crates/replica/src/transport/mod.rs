@@ -23,6 +23,7 @@
 mod accept;
 mod bulk;
 mod connection;
+pub(crate) mod credentials;
 mod dial;
 pub(crate) mod inquiry;
 mod later_members;
@@ -336,7 +337,7 @@ pub(crate) struct PeerListener {
 /// Opens the listening sockets and reads the certificates. This comes before anything on the disk is touched, so
 /// that a port in use or a wrong certificate changes nothing.
 pub(crate) fn listen(config: &Config) -> Result<PeerListener, StartError> {
-    let security = config.tls.as_ref().map(Security::open).transpose()?;
+    let security = crate::PeerCredentials::of(config).open()?;
     let own = config.peers.get(&config.node);
     let address = config.listen.as_ref().or(own).cloned().unwrap_or_default();
     let given = config.listener.iter().chain(&config.listeners);

@@ -18,22 +18,23 @@ use super::PeerListener;
 use super::connection::ConnectionError;
 use super::reach::Hosts;
 use super::roster::host_of;
+use crate::PeerCredentials;
 use crate::codec::frame::{self, ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
-use crate::tls::{CertificateWatch, PeerTls, Security, Stream};
+use crate::tls::{CertificateWatch, Security, Stream};
 use quorate_connections::LogThrottle;
 
 /// Asks other processes for their standing.
 #[derive(Clone)]
 pub(crate) struct Questioner {
-    tls: Option<PeerTls>,
+    tls: PeerCredentials,
     local: Option<LocalProcess>,
     complaints: Arc<LogThrottle<String>>,
 }
 
 impl Questioner {
-    pub(crate) fn new(tls: Option<PeerTls>, local: Option<LocalProcess>) -> Self {
+    pub(crate) fn new(tls: PeerCredentials, local: Option<LocalProcess>) -> Self {
         let complaints = Arc::new(LogThrottle::once_in(Duration::from_secs(60)));
         Self {
             tls,
@@ -52,7 +53,7 @@ impl Questioner {
             return answers;
         }
         // Read anew for each round, because the files may have changed.
-        let security = match self.tls.as_ref().map(Security::open).transpose() {
+        let security = match self.tls.open() {
             Ok(security) => Arc::new(security),
             Err(error) => {
                 self.complain("the other members", &error);

@@ -7,6 +7,7 @@ pub(crate) mod compaction;
 pub(crate) mod features;
 pub(crate) mod leases;
 pub(crate) mod lost_keys;
+pub(crate) mod priority;
 pub(crate) mod readiness;
 pub(crate) mod renewals;
 pub(crate) mod space;

@@ -11,7 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate::{PeerTls, TlsPolicy, TlsProtocol};
+use quorate::managed::Managed;
+use quorate::{AllowedPeers, PeerCredentials, PeerTls, TlsPolicy, TlsProtocol};
 use quorate_connections::LogThrottle;
 use quorate_tls::{
     Acceptor, CertificateWatch, Clients, HandshakeError, KeyPairFiles, PeerCertificate, Stream, TlsError,
@@ -143,12 +144,16 @@ pub(crate) struct Security {
     /// For listeners with `https://` client URLs.
     pub(crate) clients: Option<Arc<ClientTlsAcceptor>>,
     /// For the replica's connections to peers.
-    pub(crate) peers: Option<PeerTls>,
+    pub(crate) peers: PeerCredentials,
 }
 
 impl Security {
     /// Loads the certificates, and creates the self-signed ones.
-    pub(crate) fn open(config: &ServerConfig) -> Result<Security, TlsError> {
+    pub(crate) fn open(
+        config: &ServerConfig,
+        client_pair: Option<&KeyPairFiles>,
+        managed: Option<&Managed>,
+    ) -> Result<Security, TlsError> {
         let directory = config.data_dir.join(DIRECTORY);
         let clients = match &config.client_tls {
             None => None,
@@ -169,7 +174,8 @@ impl Security {
         let acceptor =
             clients.map(|(pair, clients, terms)| Acceptor::open_with(pair, &clients, terms, &PROTOCOLS));
         warn_of_other_hosts(config);
-        let peers = match &config.peer_tls {
+        let client_pair = peer_client_pair(config, client_pair, managed)?;
+        let tls = match &config.peer_tls {
             None => None,
             Some(MemberTls::Certificates(tls)) => Some(tls.clone()),
             Some(MemberTls::Automatic(protocol)) => {
@@ -186,9 +192,41 @@ impl Security {
         let entry = |acceptor| Arc::new(ClientTlsAcceptor::new(acceptor, HANDSHAKE));
         Ok(Security {
             clients: acceptor.transpose()?.map(entry),
-            peers,
+            peers: PeerCredentials { tls, client_pair },
         })
     }
+}
+
+/// The certificate for connecting to peers, if it is a separate one. Fails if the other members would refuse this one.
+fn peer_client_pair(
+    config: &ServerConfig,
+    given: Option<&KeyPairFiles>,
+    managed: Option<&Managed>,
+) -> Result<Option<KeyPairFiles>, TlsError> {
+    let Some(MemberTls::Certificates(PeerTls::Mutual { pair, allowed, .. })) = &config.peer_tls else {
+        return Ok(None);
+    };
+    let (shown, urls) = (given.unwrap_or(pair), &config.initial_advertise_peer_urls);
+    let problem = if !shown.is_for_clients()? {
+        "it is not for client authentication: give one that is with --peer-client-cert-file and --peer-client-key-file"
+    } else if given.is_some()
+        && *allowed == AllowedPeers::MemberHost
+        && refused_urls(shown, urls).len() == urls.len()
+    {
+        "it does not name this member's host: use one that does, or list the common names of all peer certificates in \
+         --peer-cert-allowed-cn on each member"
+    } else {
+        return Ok(given.cloned());
+    };
+    let file = shown.cert_file.clone();
+    let problem = format!("other members refuse this certificate, because {problem}");
+    let has_peers = config.initial_cluster.iter().count() > 1 || managed.is_some_and(Managed::has_peers);
+    // The member can run if its other certificate will do, or if it connects to nobody.
+    if pair.is_for_clients()? || !has_peers {
+        tracing::warn!(file = %file.display(), "{problem}. Until then this member shows --peer-cert-file");
+        return Ok(None);
+    }
+    Err(TlsError::Malformed { file, problem })
 }
 
 /// Warns the operator if clients will refuse the member's certificate at a URL that it advertises.

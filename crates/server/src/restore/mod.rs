@@ -188,10 +188,8 @@ fn begin_cluster(
         ..member.clone()
     };
     let (salt, predecessor) = (salt.to_file(), predecessor.map(|it| it.format()));
-    let mut files = vec![
-        (salt::FILE, &salt[..]),
-        (crate::etcd_guard::FILE, crate::etcd_guard::TEXT.as_bytes()),
-    ];
+    let (mut files, guard) = (vec![(salt::FILE, &salt[..])], crate::etcd_guard::files());
+    files.extend(guard.iter().map(|(name, text)| (*name, text.as_bytes())));
     files.extend(
         predecessor
             .iter()

@@ -20,7 +20,6 @@ use quorate::{Configuration, MemberContext, MemberKind, NodeId, RoleKind, Status
 use quorate_etcd_api::EtcdError;
 use tonic::Status;
 
-use crate::identity::inquire;
 use crate::node::Node;
 
 /// The state of all current and future voters at one moment.
@@ -165,8 +164,8 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
 /// A question to one address of a voter: is this voter there, and in the same cluster? True if the right member
 /// answers in time.
 async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
-    let (cluster, tls) = (node.identity().cluster_id, node.peer_tls().cloned());
-    let ask = move || inquire(std::slice::from_ref(&address), &address, tls.as_ref());
+    let (cluster, tls) = (node.identity().cluster_id, node.peer_tls().clone());
+    let ask = move || tls.inquire(std::slice::from_ref(&address), &address);
     let answered = tokio::time::timeout(PATIENCE, tokio::task::spawn_blocking(ask)).await;
     matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)
 }

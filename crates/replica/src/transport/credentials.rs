@@ -1,0 +1,50 @@
+//! All that a node needs to secure its connections to peers.
+
+use super::inquiry::{InquiryError, Introduced, Recognition, ask_each, inquire_of, recognition};
+use crate::config::Config;
+use crate::tls::{KeyPairFiles, PeerTls, Security, TlsError};
+
+/// A node's settings for TLS between peers.
+#[derive(Clone, Debug, Default)]
+pub struct PeerCredentials {
+    /// As [`Config::tls`](field@Config::tls).
+    pub tls: Option<PeerTls>,
+    /// As [`Config::tls_client_pair`].
+    pub client_pair: Option<KeyPairFiles>,
+}
+
+impl PeerCredentials {
+    pub(crate) fn of(config: &Config) -> Self {
+        let (tls, client_pair) = (config.tls.clone(), config.tls_client_pair.clone());
+        Self { tls, client_pair }
+    }
+
+    /// Reads the files. `None` without TLS.
+    pub(crate) fn open(&self) -> Result<Option<Security>, TlsError> {
+        let open = |tls| Security::open(tls, self.client_pair.as_ref());
+        self.tls.as_ref().map(open).transpose()
+    }
+
+    /// As [`crate::inquire`].
+    ///
+    /// # Errors
+    /// If no member knows the address, or the certificates cannot be used.
+    pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
+        inquire_of(members, address, self.open()?.as_ref())
+    }
+
+    /// As [`crate::recognize`].
+    ///
+    /// # Errors
+    /// If the certificates cannot be used.
+    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
+        Ok(recognition(ask_each(members, address, self.open()?.as_ref())))
+    }
+}
+
+impl From<Option<PeerTls>> for PeerCredentials {
+    fn from(tls: Option<PeerTls>) -> Self {
+        let client_pair = None;
+        Self { tls, client_pair }
+    }
+}

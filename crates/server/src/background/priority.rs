@@ -1,0 +1,45 @@
+//! Keeps this member's `--leader-priority` in the cluster's configuration, from which the core reads it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::{Configuration, MemberInfo, Precondition, Priority, Target};
+
+use crate::node::Node;
+
+/// Asks for a change whenever the configuration has another priority. It waits for other changes, and replaces none.
+pub(crate) async fn keep(node: Arc<Node>, priority: Priority) {
+    let (replica, own) = (node.replica(), node.replica().node());
+    let differs = |members: &Configuration| {
+        members.is_voter(own) && members.pending().is_none() && members.priority(own) != priority
+    };
+    let mut status = replica.watch_status();
+    loop {
+        let found = status.wait_for(|it| it.leader.is_some() && differs(&it.configuration));
+        let Ok(members) = found.await.map(|it| Configuration::clone(&it.configuration)) else {
+            return;
+        };
+        let info = MemberInfo {
+            priority,
+            ..members.info(own)
+        };
+        let target = Target::of(&members)
+            .with_voter(own, info)
+            .expect("the voters stay the same");
+        match replica
+            .reconfigure(target, Precondition::Current(Box::new(members)))
+            .await
+        {
+            Ok(()) => tracing::info!(
+                priority = priority.0,
+                "the cluster has this member's new --leader-priority"
+            ),
+            Err(error) => {
+                tracing::debug!(%error, "the cluster does not have this member's --leader-priority yet")
+            }
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
