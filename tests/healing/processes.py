@@ -87,7 +87,7 @@ class Node:
 
     def request(self, port: int, path: str, body: Json | None, timeout: float) -> tuple[int, bytes]:
         try:
-            with closing(http.client.HTTPConnection(self.host, port, timeout=timeout)) as connection:
+            with closing(http.client.HTTPConnection(self.host.strip("[]"), port, timeout=timeout)) as connection:
                 connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body).encode())))
                 response = connection.getresponse()
                 return response.status, response.read()
