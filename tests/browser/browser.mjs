@@ -1,14 +1,15 @@
-// Shared by the browser tests: starts Chromium, opens pages, and counts checks.
+// Shared by the browser tests: starts a browser, opens pages, and counts checks.
 
 import { existsSync, mkdirSync } from "node:fs";
 import { delimiter, join } from "node:path";
-import { chromium } from "playwright-core";
+import { chromium, firefox } from "playwright-core";
 
 export const DESKTOP = { width: 1280, height: 800 };
 export const PHONE = { width: 390, height: 844 };
 
-/** Starts headless Chromium: the program in $CHROMIUM, or else the one on PATH. */
+/** Starts headless Chromium: the program in $CHROMIUM, or else the one on PATH. With $FIREFOX it starts that program. */
 export function launch() {
+  if (process.env.FIREFOX) return firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
   const directories = (process.env.PATH ?? "").split(delimiter);
   const names = ["chromium", "chromium-browser", "google-chrome"];
   const candidates = names.flatMap((name) => directories.map((directory) => join(directory, name)));
@@ -24,7 +25,9 @@ export async function newPage(browser, options = {}) {
   const page = await context.newPage();
   page.setDefaultTimeout(15_000);
   page.errors = [];
-  page.on("pageerror", (error) => page.errors.push(error.stack ?? String(error)));
+  // Firefox reports a request to a server that is down like an exception, even if the page has handled it.
+  const isRefusedRequest = (error) => String(error).includes("CORS request did not succeed");
+  page.on("pageerror", (error) => isRefusedRequest(error) || page.errors.push(error.stack ?? String(error)));
   return page;
 }
 

@@ -1,6 +1,8 @@
 // Uses the laboratory as a reader does, in Chromium and in a terminal: tests/browser/run.sh lab QUORATE
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -295,6 +297,25 @@ await check("the export equals what is served, and overwrites no other site", as
   }
   assert.equal((await fetch(`${server.address}missing`)).status, 404);
   assert.match(quorate(["lab", "--listen", new URL(server.address).host]).stderr, /choose another address/);
+});
+
+await check("the export plays from a subfolder of a plain web server", async () => {
+  const folder = mkdtempSync(join(tmpdir(), "quorate-site-"));
+  quorate(["lab", "--export", join(folder, "any folder/lab")]);
+  const words = ["-u", "-m", "http.server", "--bind", "127.0.81.2", "--directory", folder, "0"];
+  const site = spawn("python3", words, { stdio: ["ignore", "pipe", "ignore"] });
+  try {
+    const address = String(await once(site.stdout, "data")).match(/http:[^)]+/)[0];
+    page = await newPage(browser);
+    page.setDefaultTimeout(120_000);
+    await page.goto(`${address}any folder/lab/${LED}`);
+    await see(".node", "leader");
+    assert.deepEqual(page.errors, []);
+    await page.context().close();
+  } finally {
+    site.kill();
+    rmSync(folder, { recursive: true });
+  }
 });
 
 await visit("the page loads again after its server has ended", "#lesson=election", {}, async () => {
