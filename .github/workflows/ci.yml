@@ -42,10 +42,27 @@ jobs:
       - if: github.ref_type != 'tag'
         run: .ci/run
       - if: github.ref_type == 'tag'
-        run: NO_SKIPS=1 .ci/run full
+        # The first needs control groups of version 1, which runners lack. The second depends on Debian unstable.
+        run: NO_SKIPS=1 MAY_SKIP='chart-heals|kubernetes-exam' .ci/run full
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: for host in 2 3 4; do sudo ifconfig lo0 alias 127.0.0.$host; done
+      - run: ulimit -n 10240 && cargo test --no-fail-fast
 
   packages:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     container:
       image: rust:1.95-bookworm
@@ -64,9 +81,14 @@ jobs:
           test "$(target/packages/quorate --version)" = "quorate $version"
           awk -v heading="## $version" '/^## / { within = $0 == heading; next } within' CHANGELOG.md >target/packages/NOTES.md
           test -s target/packages/NOTES.md
+      - name: The files of both processors get different names
+        working-directory: target/packages
+        run: |
+          mv quorate quorate_linux_${{ matrix.architecture }}
+          for image in *_image.tar; do mv "$image" "${image%_image.tar}_${{ matrix.architecture }}_image.tar"; done
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ matrix.architecture }}
           path: |
             target/packages/quorate*
             target/packages/NOTES.md
@@ -81,7 +103,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: packages
+          pattern: packages-*
+          merge-multiple: true
       - env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
