@@ -87,10 +87,11 @@ check() {
 }
 
 summary() {
-    awk -v strict="${NO_SKIPS:+1}" '{ name = $0; sub(/^[0-9]+ [0-9]+ [0-9]+ /, "", name); passed += $1; failed += $2; skipped += $3 }
-         $3 { print "SKIPPED: " name }
+    awk -v strict="${NO_SKIPS:+1}" -v excused="^(${MAY_SKIP:-}):" '
+         { name = $0; sub(/^[0-9]+ [0-9]+ [0-9]+ /, "", name); passed += $1; failed += $2; skipped += $3 }
+         $3 { print "SKIPPED: " name; missed += name !~ excused }
          $2 { failures = failures "FAILED: " name "\n" }
-         END { printf "%s%d passed, %d failed, %d skipped\n", failures, passed, failed, skipped; exit (failed || strict && skipped) }' "$tally"
+         END { printf "%s%d passed, %d failed, %d skipped\n", failures, passed, failed, skipped; exit (failed || strict && missed) }' "$tally"
 }
 
 # debian PACKAGE...: installs packages, if this is root on Debian.
@@ -118,6 +119,19 @@ needs_conda() {
     have "$program" || { have micromamba && micromamba create -q -y -p "$folder" -c conda-forge "$1" >/dev/null; } ||
         skip "$program is not installed; micromamba would install it"
 }
+
+# needs_target TRIPLE VERSION: makes cargo build for that target. If Rust lacks it, it takes that Rust from conda-forge.
+needs_target() {
+    local folder=$target/programs/rust-$1-$2
+    export CARGO_BUILD_TARGET=$1 CARGO_TARGET_DIR=$target/cross
+    [ ! -d "$(rustc --print target-libdir --target "$1")" ] || return 0
+    [ -x "$folder/bin/rustc" ] || { have micromamba && micromamba create -q -y --no-deps -p "$folder" -c conda-forge \
+        {rust,"rust-std-$1","rust-std-$(rustc --print host-tuple)"}"=$2" >/dev/null; } ||
+        skip "it needs 'rustup target add $1', or micromamba" || return
+    export RUSTC=$folder/bin/rustc
+}
+
+needs_namespaces() { unshare --net --mount --pid --fork --mount-proc true 2>/dev/null || skip "namespaces need root"; }
 
 # needs_python NAME PIP-ARGUMENT...: makes $venv, an environment with these packages alone.
 needs_python() {

@@ -38,13 +38,13 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup benches/stores)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup tests/exams tests/systems benches/stores)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
-        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{migration,page}.sh tests/{kubernetes,released}/*.sh \
-            tests/kubernetes/machine packaging/kubernetes/generate
+        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,migration,page,publish}.sh tests/{exams,kubernetes,released,systems}/*.sh \
+            tests/exams/sid tests/systems/vm tests/kubernetes/machine packaging/{publish,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"
@@ -179,6 +179,9 @@ step_healing() { build_release && check "managed members" timeout 900 tests/heal
 # TLS, with certificates that openssl has made.
 step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 
+# Scripts and settings that were made for etcd work, or fail with the cure.
+step_habits() { needs curl openssl && build_release && script habits; }
+
 # Backups go from etcd to Quorate and back, and so does a running cluster.
 step_backups() {
     needs etcdctl:etcd-client etcd:etcd-server && build_release || return
@@ -268,8 +271,7 @@ step_crowd() { build_release && check "a small member in a crowd" timeout 600 "$
 step_torture() {
     build_release || return
     local cuts=3
-    { unshare --net --mount --pid --fork --mount-proc true 2>/dev/null || skip "network cuts need root"; } &&
-        needs ip:iproute2 iptables || cuts=0
+    needs_namespaces && needs ip:iproute2 iptables || cuts=0
     check "kills and network cuts" timeout 600 "$rig" torture --kills 4 --cuts "$cuts"
 }
 
@@ -350,14 +352,106 @@ step_packages() {
         check "packages are used" env MOST_BYTES=35000000 timeout 600 tests/e2e/packages.sh "$target/packages"
 }
 
+# The crates build from their archives, and a registry takes the chart and the images of both processors.
+step_publishing() {
+    check "the crates" cargo package --quiet --locked --allow-dirty
+    needs_namespaces && needs buildah docker-registry curl ip:iproute2 && needs_helm && pack_for_arm64 && packaging/build release &&
+        check "images and chart" timeout 600 tests/e2e/publish.sh "$target"/{,cross/}packages/*_image.tar
+}
+
+needs_helm() { have helm || needs_conda kubernetes-helm=4.2.0; }
+
 # The Helm chart renders and refuses bad values, and the plain manifests are current.
-step_chart() { { have helm || needs_conda kubernetes-helm=4.2.0; } && check "the chart" tests/kubernetes/chart_render.sh; }
+step_chart() { needs_helm && check "the chart" tests/kubernetes/chart_render.sh; }
 
 # On a real Kubernetes, the chart survives a lost volume, a killed leader and the loss of all volumes, and grows.
 step_chart_heals() {
     needs ip:iproute2 openssl || return
     { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes" || return
     needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
+}
+
+## Other people's tests: docs/exams.md
+
+# Kubernetes' own tests of its storage layer.
+step_kubernetes_exam() {
+    needs_namespaces && needs ip:iproute2 && build_release &&
+        check "kubernetes-exam" tests/exams/kubernetes.sh "$quorate" "$target/programs/sid"
+}
+
+porcupine() { cargo "$1" --quiet --manifest-path tests/exams/porcupine/Cargo.toml "${@:2}"; }
+
+# soak NAME [ARGUMENT...]
+soak() {
+    needs_namespaces && needs ip:iproute2 && needs_python etcd3 -r tests/e2e/requirements.txt || return
+    build_release && porcupine build --target-dir "$target/porcupine" &&
+        check "$1" "$venv/bin/python" tests/exams/soak.py "$quorate" "$target/porcupine/debug/quorate-porcupine" "${@:2}"
+}
+
+# Porcupine accepts what clients see of real processes under faults, and rejects a planted stale read.
+step_linearizability() {
+    check "format of the checker" porcupine fmt --check
+    check "lints of the checker" porcupine clippy --target-dir "$target/porcupine" -- -D warnings
+    soak "linearizability"
+}
+
+## Other systems: docs/systems.md
+
+# Members that have no IPv4 address, under load and faults.
+step_ipv6() { soak "IPv6 alone" --ipv6; }
+
+# Members on XFS and on btrfs, under load and faults.
+step_file_systems() {
+    needs mkfs.xfs:xfsprogs && soak "XFS" --file-system xfs
+    needs mkfs.btrfs:btrfs-progs && soak "btrfs" --file-system btrfs
+}
+
+# The dashboard and the laboratory in Firefox.
+step_firefox() {
+    local page
+    needs firefox-esr npm:nodejs,npm && build_release || return
+    for page in dashboard lab; do
+        FIREFOX=$(command -v firefox-esr) check "$page in Firefox" timeout 900 tests/browser/run.sh "$page" "$quorate"
+    done
+}
+
+# The shipped crates and their tests pass `cargo check` for macOS.
+step_macos() {
+    # The C code of dependencies needs Apple's headers, and a check links nothing. So it is not compiled.
+    needs_target aarch64-apple-darwin 1.96.0 &&
+        TARGET_CC=true TARGET_AR=true CRATE_CC_NO_DEFAULTS=1 check "macOS" cargo check --quiet --all-targets
+}
+
+# The packages for arm64 build. Emulated, the core's tests pass, and members of both processors share a cluster and files.
+step_arm64() {
+    for_arm64 check "the core on arm64" cargo test --ignore-rust-version --quiet --no-fail-fast --profile long-tests --tests \
+        --package=quorate-{raft,wal,segments,kv}
+    pack_for_arm64 && soak "x86-64 beside arm64" --other "qemu-aarch64 -cpu neoverse-n1 $target/cross/packages/quorate"
+}
+
+pack_for_arm64() { for_arm64 check "packages for arm64" packaging/build release --ignore-rust-version; }
+
+# for_arm64 COMMAND...
+for_arm64() (
+    needs aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu,libc6-dev-arm64-cross qemu-aarch64:qemu-user || exit
+    needs_target aarch64-unknown-linux-gnu 1.94.0 || exit
+    export EMULATOR="qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu"
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_{LINKER=aarch64-linux-gnu-gcc,RUNNER="$EMULATOR"}
+    "$@"
+)
+
+# The Debian package under a real systemd with control groups of version 2, in an emulated machine.
+step_systemd() {
+    local old=$scratch/${releases[2]} files=$scratch/vm
+    needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs || return
+    step_build_releases && build_release && packaging/build release && mkdir "$files" || return
+    # The last release's own script packs the program that is built already.
+    # shellcheck disable=SC2016  # that script expands it
+    sed -i 's|^program$|strip -o "$out/quorate" quorate|' "$old/packaging/build"
+    CARGO_TARGET_DIR=$old/target "$old/packaging/build" || return
+    cp "$old"/target/packages/*.deb "$files/old.deb" && cp "$target"/packages/*.deb "$files/new.deb" &&
+        cp "$rig" tests/systems/burst.py tests/e2e/lib.sh "$files" &&
+        check "systemd" tests/systems/vm "$files" tests/systems/systemd.sh
 }
 
 ## Fuzzing
@@ -382,6 +476,9 @@ step_many_seeds() {
 
 # A lone member serves again after each of a few hundred flipped bits.
 step_flipped_bits() { QUORATE_BAD_BITS=10 check "flipped bits" cargo test --test e2e bad_bits::; }
+
+# Two hours of load with a fault or a mistake every minute, in which nothing grows.
+step_long_run() { soak "two hours" --minutes 120; }
 
 # Ten minutes among clients that misbehave, and ten among ten times as many.
 step_long_crowd() {
