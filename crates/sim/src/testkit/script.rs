@@ -101,7 +101,8 @@ fn fault(kind: u64, members: &[NodeId], rng: &mut Rng) -> Action {
         1 => Action::Restart(*rng.pick(&[Death::Killed, Death::PowerLost])),
         2 if rng.coin() => Action::PowerCut,
         3 if members.len() > 1 => {
-            Action::Partition(rng.pick(&[Cut::halves, Cut::isolate, Cut::one_way])(members, rng))
+            let cuts = [Cut::halves, Cut::isolate, Cut::one_way];
+            Action::Partition(rng.pick(&cuts)(members, rng))
         }
         4 => Action::SkipTime(Duration::from_secs(*rng.pick(&[1, 10, 60, 3_600, 86_400]))),
         5 if members.len() > 2 && rng.coin() => {
