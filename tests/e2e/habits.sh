@@ -6,6 +6,7 @@ set -uo pipefail
 quorate=$(realpath "${1:?usage: $0 QUORATE}")
 # shellcheck source=tests/e2e/lib.sh
 . "$(dirname "$0")/lib.sh"
+golden=$(realpath "$(dirname "$0")/../../crates/server/tests/golden/guard-v1.txt")
 cd "$scratch" || exit 2
 net=127.0.93
 scheme=http
@@ -77,6 +78,8 @@ restores() {
     sed -i '/^token/d' 1.data/member
     serves "release 0.2.0 has run in between" new "$@"
     finish n1 KILL
+    cp "$golden" 1.data/GUARD
+    refuses "a token in the first format is read" "was replaced" "$@"
     sed -i 's/^token [^ ]*/token 1/' 1.data/GUARD
     serves "a damaged token" new "$@"
     finish n1 KILL
