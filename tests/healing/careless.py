@@ -130,6 +130,8 @@ def two_put_back(trial: Trial) -> None:
     put(leader, "second history", 1)
     keeper.send(signal.SIGCONT)
     wait_for_log(trial, keeper, "Both histories are kept")
+    # The log says so before the disk has it.
+    cluster.wait("the record of that", lambda: "disputed" in (keeper.data / "PROGRESS").read_text())
     keeper.kill()
     put(leader, "second history", 300)
     cluster.start(keeper)
