@@ -270,13 +270,8 @@ impl Server {
             stop,
             tasks: JoinSet::new(),
         };
-        server.open(
-            clients,
-            &Arc::new(surface),
-            pages,
-            &Arc::new(own_pages),
-            security.clients,
-        );
+        let (surface, own_pages) = (Arc::new(surface), Arc::new(own_pages));
+        server.open(clients, &surface, pages, &own_pages, security.clients);
         server.start_background_tasks(ready, leaderless, Priority(options.leader_priority));
         server.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)

@@ -232,7 +232,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed
-            .start_keeper(&replica, PeerCredentials::of(&self.config));
+            .start_keeper(&replica, PeerCredentials::of(self.config));
         Ok(Some(replica))
     }
 
