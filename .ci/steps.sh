@@ -44,7 +44,7 @@ step_scripts() {
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,migration,page,publish}.sh tests/{exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/vm tests/kubernetes/machine packaging/{publish,kubernetes/generate}
+            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"
@@ -435,7 +435,7 @@ pack_for_arm64() { for_arm64 check "packages for arm64" packaging/build release 
 for_arm64() (
     needs aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu,libc6-dev-arm64-cross qemu-aarch64:qemu-user || exit
     needs_target aarch64-unknown-linux-gnu 1.94.0 || exit
-    export EMULATOR="qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu"
+    export EMULATOR=$PWD/tests/systems/arm64
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_{LINKER=aarch64-linux-gnu-gcc,RUNNER="$EMULATOR"}
     "$@"
 )
