@@ -121,6 +121,7 @@ def sample(site: Site) -> Sample:
         "descriptors": len(os.listdir(f"/proc/{process.pid}/fd")),
         "threads": int(status["Threads"]),
         "its disk (MiB)": mebibytes_in(site.listed[0].data),
+        "its log (MiB)": mebibytes_in(site.listed[0].data / "wal"),
         "the others' disks (MiB)": sum(mebibytes_in(node.data) for node in site.listed[1:]),
         "backup (MiB)": mebibytes_in(site.backup),
     }

@@ -192,6 +192,7 @@ impl SegmentDir {
     /// Takes segments out of use, lowest first. Nothing in them may still be needed. A crash may undo some of the
     /// renames. That leaves a gap in the numbers, which [`Listing::split_at_gap`] handles.
     pub(crate) fn retire(&mut self, segments: &[SegmentId]) -> Result<(), DiskError> {
+        let unused = self.spares.len();
         for segment in segments {
             let from = self.file_of(*segment);
             let to = self.path.join(name(*segment, SPARE_PREFIX));
@@ -200,7 +201,10 @@ impl SegmentDir {
                 .while_trying(Operation::Rename, &from)?;
             self.keep_spare(to)?;
         }
-        self.drop_surplus(self.max_spares)?;
+        // If several spares were not needed, one goes, so that the space of a burst comes back. The number never falls
+        // here, because they may be reserved.
+        let kept = (self.spares.len() - usize::from(unused > 1)).max(unused);
+        self.drop_surplus(kept.min(self.max_spares))?;
         self.sync()
     }
 

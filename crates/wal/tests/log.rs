@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::common::*;
-use quorate_wal::{Disk, LogId, MemDisk, OpenError, ReadError, Record, WalError};
+use quorate_wal::{Disk, LogId, MemDisk, OpenError, Options, ReadError, Record, WalError};
 
 #[test]
 fn what_was_synced_is_found_again() {
@@ -198,6 +198,25 @@ fn a_log_that_is_compacted_for_long_stays_small() {
     drop(wal);
     disk.lose_unsynced();
     assert_eq!(recover(&disk).unwrap().0, Model::of(&records));
+}
+
+#[test]
+fn the_spare_files_of_a_burst_are_deleted_and_those_of_a_steady_load_are_kept() {
+    let options = Options {
+        spare_segments: 4,
+        ..options()
+    };
+    let (mut wal, _) = open_with(&MemDisk::new(), options).unwrap();
+    let mut index = 0;
+    let spares = [4, 4, 4, 1, 1, 1, 1].map(|filled| {
+        while wal.stats().segments <= filled {
+            index += 1;
+            durably(&mut wal, &[entry(index, 1, body(index, 300))]);
+        }
+        durably(&mut wal, &[compact(index, 1)]);
+        wal.stats().spares
+    });
+    assert_eq!(spares, [4, 4, 4, 3, 2, 2, 2]);
 }
 
 #[test]
