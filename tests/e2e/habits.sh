@@ -75,9 +75,16 @@ restores() {
     rm -r 1.data && mv whole.data 1.data
     serves "a copy of the whole directory" new "$@"
     finish n1 KILL
-    sed -i '/^token/d' 1.data/member
+    sed '/^token/d' restored.data/member >1.data/member
+    tar -C 1.data -cf released.tar member
     serves "release 0.2.0 has run in between" new "$@"
+    tar -C 1.data -cf member.tar member
     finish n1 KILL
+    tar -C 1.data -xf member.tar
+    refuses "member comes from a tar of the run that crashed" "was replaced" "$@"
+    tar -C 1.data -xf released.tar
+    refuses "member comes from a tar of release 0.2.0" "was replaced" "$@"
+    tar -C 1.data -xf member.tar
     cp "$golden" 1.data/GUARD
     refuses "a token in the first format is read" "was replaced" "$@"
     sed -i 's/^token [^ ]*/token 1/' 1.data/GUARD

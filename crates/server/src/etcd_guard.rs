@@ -7,12 +7,13 @@
 //! a random token, the file `GUARD` has the same, and a member does not start if they differ (ADR 0069).
 //!
 //! - The token changes at each start and stop, so that an earlier copy of the same file differs too.
+//! - `GUARD` also has the times at which both files were created. They show a copy with the same token, or with none.
 //! - A damaged token proves nothing. Nor does a missing one, because release 0.2.0 removes it.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate::storage::{Disk, OpenMode, OsDisk};
 
@@ -41,6 +42,7 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
         (Found::Folder, _) if has_data => "is a folder of etcd's, which cannot be read",
         (Found::Nothing, Found::Token(_)) if has_data => "was deleted",
         (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
+        _ if is_created_again(&directory) => "was replaced",
         (Found::Token(_), Found::Nothing) => "was put here without GUARD",
         (Found::NoToken, Found::Nothing) if !has_data => "was put here without GUARD",
         _ => return Ok(()),
@@ -62,16 +64,23 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
 
 /// The names and the contents of both files, with a new token.
 pub(crate) fn files() -> [(&'static str, String); 2] {
-    let token = getrandom::u64().unwrap_or_default();
-    let line = format!("token {token:016x} {:016x}\n", !token);
+    let line = line(TOKEN, getrandom::u64().unwrap_or_default());
     [(FILE, format!("{TEXT}\n{line}")), (TWIN, line)]
 }
 
 /// Writes both files into a data directory. A member runs without them too, so a failure is only logged.
 pub(crate) fn place(directory: &OsDisk) {
     // While the twin is empty, any `member` passes. So a crash in between does no harm.
-    let mut steps = [(TWIN, String::new())].into_iter().chain(files());
-    if let Err(error) = steps.try_for_each(|(name, text)| write(directory, name, &text)) {
+    let [(_, text), (_, token)] = files();
+    let time = |name| {
+        created(directory, name)
+            .map(|time| line(name, time))
+            .unwrap_or_default()
+    };
+    let written = write(directory, TWIN, "")
+        .and_then(|()| write(directory, FILE, &text))
+        .and_then(|()| write(directory, TWIN, &[time(FILE), time(TWIN), token].concat()));
+    if let Err(error) = written {
         let path = directory.root().join(FILE);
         tracing::warn!(%error, "{} could not be written: it may not stop etcd, or a script that replaces it", path.display());
     }
@@ -83,7 +92,10 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
     // A runtime would wait for ever for its own thread on a disk that hangs.
     let _ = std::thread::Builder::new().spawn(move || {
         let found = read(&directory, FILE);
-        if matches!(found, Found::Token(_)) && found == read(&directory, TWIN) {
+        if matches!(found, Found::Token(_))
+            && found == read(&directory, TWIN)
+            && !is_created_again(&directory)
+        {
             place(&directory);
         }
         done.send(())
@@ -91,26 +103,46 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
     let _ = tokio::time::timeout(RENEW_TIMEOUT, ended).await;
 }
 
+/// True if `member` is another file than it was, while `GUARD` is the same. In a copy of the directory both are new.
+fn is_created_again(directory: &OsDisk) -> bool {
+    let recorded = text_of(directory, TWIN).unwrap_or_default();
+    let is_same = |name| Some(number_in(&recorded, name)? == created(directory, name)?);
+    is_same(TWIN) == Some(true) && is_same(FILE) == Some(false)
+}
+
+/// The time of a file's creation in nanoseconds, if the file system keeps it.
+fn created(directory: &OsDisk, name: &str) -> Option<u64> {
+    let time = directory.root().join(name).metadata().ok()?.created().ok()?;
+    time.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+}
+
 fn read(directory: &OsDisk, name: &str) -> Found {
-    let (path, mut bytes) = (Path::new(name), [0; 4096]);
-    match directory
-        .open(path, OpenMode::Read)
-        .and_then(|file| file.read_at(0, &mut bytes))
-    {
-        Ok(length) => {
-            token_in(&String::from_utf8_lossy(&bytes[..length])).map_or(Found::NoToken, Found::Token)
-        }
+    match text_of(directory, name) {
+        Ok(text) => number_in(&text, TOKEN).map_or(Found::NoToken, Found::Token),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
         Err(_) if directory.root().join(name).is_dir() => Found::Folder,
         Err(_) => Found::NoToken,
     }
 }
 
-/// The second number is the complement of the first, which shows damage.
-fn token_in(text: &str) -> Option<u64> {
-    let (token, complement) = text.lines().last()?.strip_prefix("token ")?.split_once(' ')?;
-    let [token, complement] = [token, complement].map(|hex| u64::from_str_radix(hex, 16).ok());
-    token.filter(|token| Some(!token) == complement)
+fn text_of(directory: &OsDisk, name: &str) -> io::Result<String> {
+    let mut bytes = [0; 4096];
+    let length = directory
+        .open(Path::new(name), OpenMode::Read)?
+        .read_at(0, &mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes[..length]).into_owned())
+}
+
+/// The number is followed by its complement, which shows damage.
+fn line(label: &str, number: u64) -> String {
+    format!("{label} {number:016x} {:016x}\n", !number)
+}
+
+fn number_in(text: &str, label: &str) -> Option<u64> {
+    let numbers = text.lines().find_map(|line| line.strip_prefix(label))?;
+    let (number, complement) = numbers.strip_prefix(' ')?.split_once(' ')?;
+    let [number, complement] = [number, complement].map(|hex| u64::from_str_radix(hex, 16).ok());
+    number.filter(|number| Some(!number) == complement)
 }
 
 fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
@@ -122,6 +154,7 @@ fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
 }
 
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+const TOKEN: &str = "token";
 const FILE: &str = "member";
 const TWIN: &str = "GUARD";
 const TEXT: &str = "\
