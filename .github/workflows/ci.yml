@@ -26,7 +26,14 @@ jobs:
       # As root on Debian, .ci/run installs what it needs. Its tests of network cuts and packages need namespaces.
       image: rust:1.95-bookworm
       options: --privileged --init
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/local/.ghcup:/unused/haskell
+        - /usr/share/dotnet:/unused/dotnet
     steps:
+      - if: github.ref_type == 'tag' && runner.environment == 'github-hosted'
+        name: Make room for the long checks, because a runner promises only 14 GB
+        run: find /unused -mindepth 2 -delete && df -h .
       - uses: actions/checkout@v5
         with:
           # The test of upgrades builds an earlier release.
