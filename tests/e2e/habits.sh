@@ -95,6 +95,19 @@ restores() {
     finish n1 KILL
 }
 
+# Scripts raise NOSPACE to stop writes, also right after a start.
+alarm_by_hand() {
+    local id
+    serves "a member without an alarm" old
+    id=$(ctl 1 get key -w fields | sed -n 's/^"MemberID" : //p')
+    curl -so /dev/null "$net.1:2379/v3/maintenance/alarm" -d "{\"action\": \"ACTIVATE\", \"alarm\": \"NOSPACE\", \"memberID\": \"$id\"}"
+    # The member looks at its space once a second.
+    sleep 2
+    check_like "an alarm that was raised by hand stays" NOSPACE "$(ctl 1 alarm list)"
+    ctl 1 alarm disarm >/dev/null
+    finish n1 TERM
+}
+
 members_files() {
     local encoding
     for encoding in UTF-8 UTF-16LE UTF-16BE; do
@@ -169,6 +182,7 @@ finish n1 KILL
 restores
 echo "n1=$net.1:2380" >members
 restores --members-file members
+alarm_by_hand
 members_files
 certificates
 summary

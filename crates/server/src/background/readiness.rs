@@ -19,7 +19,7 @@ use quorate::{Configuration, Index, MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
 
-use crate::background::features;
+use crate::background::{features, space};
 use crate::config::InitialCluster;
 use crate::corruption;
 use crate::node::Node;
@@ -75,7 +75,10 @@ async fn publish(node: &Node, own: &Member) {
     // A witness that joins learns from the log what it is, so this is asked before each attempt.
     while !node.is_witness() {
         match features::publish(node, own).await {
-            Ok(()) => return corruption::check_start(node, own).await,
+            Ok(()) => {
+                space::adopt_alarm(node).await;
+                return corruption::check_start(node, own).await;
+            }
             Err(status) => tracing::debug!(%status, "this member is not published yet"),
         }
         tokio::time::sleep(PAUSE).await;

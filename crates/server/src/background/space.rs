@@ -16,7 +16,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate::health::Effect;
@@ -43,6 +43,9 @@ pub(crate) struct Space {
     /// The free bytes of the disk, as of the last look.
     free_disk: AtomicU64,
     refused: Notify,
+    /// True if this member raised the active alarm itself, or found it at its start. An alarm that an operator
+    /// raises later is left alone.
+    owns_alarm: AtomicBool,
 }
 
 impl Space {
@@ -53,6 +56,7 @@ impl Space {
             by_disk: AtomicU64::new(u64::MAX),
             free_disk: AtomicU64::new(u64::MAX),
             refused: Notify::new(),
+            owns_alarm: AtomicBool::new(false),
         }
     }
 
@@ -134,6 +138,23 @@ impl Quota {
     }
 }
 
+/// Takes an alarm from before the start for this member's own. The state must be current, and clients must still
+/// wait, so that none of their alarms is mistaken for it.
+pub(crate) async fn adopt_alarm(node: &Node) {
+    let is_absent = node
+        .alarms()
+        .await
+        .is_ok_and(|alarms| !alarms.contains(&own_alarm(node)));
+    node.space().owns_alarm.fetch_or(!is_absent, Ordering::Relaxed);
+}
+
+fn own_alarm(node: &Node) -> Alarm {
+    Alarm {
+        member: MemberId(node.identity().member_id),
+        kind: AlarmKind::NoSpace,
+    }
+}
+
 /// Checks the free space regularly, and raises and lifts the alarm, until the server stops.
 pub(crate) async fn watch(node: Arc<Node>) {
     tracing::info!(
@@ -141,11 +162,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
         size(node.space().index.bytes())
     );
     let mut watch = Watch {
-        own: Alarm {
-            member: MemberId(node.identity().member_id),
-            kind: AlarmKind::NoSpace,
-        },
-        is_ours: true,
+        own: own_alarm(&node),
         is_new: node.has_joined,
         node: Arc::clone(&node),
     };
@@ -170,9 +187,6 @@ pub(crate) async fn watch(node: Arc<Node>) {
 struct Watch {
     node: Arc<Node>,
     own: Alarm,
-    /// True if this member raised the active alarm itself, perhaps before a restart. An alarm that an
-    /// operator raised is left alone.
-    is_ours: bool,
     /// True from its joining until it has had room for the whole state as a voter.
     is_new: bool,
 }
@@ -193,6 +207,7 @@ impl Watch {
             .is_voter(self.node.replica().node());
         let shortage = self.shortage(is_raised).await;
         self.is_new = !is_voter || self.is_new && (shortage.is_some() || !is_current);
+        let owns_alarm = &self.node.space().owns_alarm;
         match shortage.filter(|_| is_voter && !(self.is_new && self.others_are_majority())) {
             Some(shortage) if !is_raised => {
                 self.propose(Command::ReportShortage {
@@ -200,10 +215,10 @@ impl Watch {
                     resource: shortage.resource(),
                 })
                 .await?;
-                self.is_ours = true;
+                owns_alarm.store(true, Ordering::Relaxed);
                 tracing::warn!("{shortage}");
             }
-            None if is_raised && self.is_ours => {
+            None if is_raised && owns_alarm.load(Ordering::Relaxed) => {
                 self.propose(Command::Alarm {
                     action: AlarmAction::Deactivate,
                     alarm: self.own,
@@ -211,9 +226,8 @@ impl Watch {
                 .await?;
                 tracing::info!("there is enough space again: this member has lifted its alarm NOSPACE");
             }
-            // An alarm from before a restart is known once the state is current. If there is none then, any
-            // later one is somebody else's.
-            None if !is_raised && is_current => self.is_ours = false,
+            // A later alarm is somebody else's.
+            None if !is_raised && is_current => owns_alarm.store(false, Ordering::Relaxed),
             Some(_) | None => {}
         }
         Ok(())
