@@ -49,7 +49,7 @@ while b"READY=1" not in told.recv(4096).split(b"\n"):
 print("ready")
 run = lambda *words: subprocess.run(words, capture_output=True, text=True).stdout.strip()
 print(run("quorate", "ctl", "put", "a", "b"), run("quorate", "ctl", "get", "a", "--print-value-only"))
-print(oct(os.stat(state).st_mode & 0o777), sorted(os.listdir(state))[0], os.path.exists("/srv/data/IDENTITY"))
+print(oct(os.stat(state).st_mode & 0o777), *({"IDENTITY"} & set(os.listdir(state))), os.path.exists("/srv/data/IDENTITY"))
 node.terminate()
 while b"STOPPING=1" not in told.recv(4096).split(b"\n"):
     pass
