@@ -371,7 +371,7 @@ step_chart_heals() {
     needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
 }
 
-## Other people's tests: docs/exams.md
+## Other people's tests: docs/1-start/exams.md
 
 # Kubernetes' own tests of its storage layer.
 step_kubernetes_exam() {
@@ -395,7 +395,7 @@ step_linearizability() {
     soak "linearizability"
 }
 
-## Other systems: docs/systems.md
+## Other systems: docs/1-start/systems.md
 
 # Members that have no IPv4 address, under load and faults.
 step_ipv6() { soak "IPv6 alone" --ipv6; }

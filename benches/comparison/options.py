@@ -56,7 +56,7 @@ def define():
         metavar="S",
         help="ZooKeeper's warm-up (default: %(default)s)",
     )
-    add("--headline", action="store_true", help="measure and print only the first table of docs/performance.md")
+    add("--headline", action="store_true", help="measure and print only the first table of docs/6-reference/performance.md")
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
     add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")

@@ -31,7 +31,7 @@ def describe_runs(results):
 
 
 def headline(results):
-    """The first table of docs/performance.md."""
+    """The first table of docs/6-reference/performance.md."""
     systems = results.systems()
     rows = []
     for name, title in HEADLINE.items():

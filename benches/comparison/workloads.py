@@ -200,7 +200,7 @@ WORKLOADS = {
     "outage": Workload("kill -9, clients wait", "faults", STORES, partial(outage, timeout="20s")),
     "outage-retry": Workload("kill -9, clients wait 250 ms", "faults", STORES, partial(outage, timeout="250ms")),
 }
-# The workloads of --headline, with the titles of their rows in docs/performance.md.
+# The workloads of --headline, with the titles of their rows in docs/6-reference/performance.md.
 HEADLINE = {
     "put-1": "puts a second, 1 client",
     "put-100": "puts a second, 100 clients",

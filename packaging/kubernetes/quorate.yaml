@@ -1,4 +1,4 @@
-# Three members of Quorate in the namespace quorate. See "Without Helm" in docs/kubernetes.md.
+# Three members of Quorate in the namespace quorate. See "Without Helm" in docs/3-run/helm.md.
 # packaging/kubernetes/generate makes this file from the Helm chart.
 ---
 apiVersion: networking.k8s.io/v1

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the links of all Markdown files, and that the README's figures are those of docs/performance.md.
+"""Checks the links of all Markdown files, and that the README's figures are those of docs/6-reference/performance.md.
 
 With --update, it first copies the figures of the README's table from that page.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
-PERFORMANCE = ROOT / "docs/performance.md"
+PERFORMANCE = ROOT / "docs/6-reference/performance.md"
 FENCED_CODE = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`]*`")
 LINK = re.compile(r'\]\(([^)\s]+)\)|(?:href|src)="([^"]+)"')
@@ -63,7 +63,7 @@ def unsupported_figures() -> Iterator[str]:
     for block in re.split(r"\n\n|\n- ", HEADLINE_TABLE.sub("", prose(README))):
         linked = " ".join(measured.get(anchor, "") for anchor in re.findall(r"performance\.md#([\w-]+)", block))
         for figure in sorted(figures(CODE.sub("", block)) - figures(linked)):
-            yield f"{figure!r} is not in a section of docs/performance.md that its paragraph links to"
+            yield f"{figure!r} is not in a section of docs/6-reference/performance.md that its paragraph links to"
 
 
 def headline_rows(page: Path) -> dict[str, str]:
@@ -78,7 +78,7 @@ def differing_rows() -> Iterator[str]:
     measured = headline_rows(PERFORMANCE)
     for name, row in headline_rows(README).items():
         if row != measured.get(name):
-            yield f"{row!r} is {measured.get(name, 'missing')!r} in docs/performance.md (--update copies it)"
+            yield f"{row!r} is {measured.get(name, 'missing')!r} in docs/6-reference/performance.md (--update copies it)"
 
 
 def update_headline() -> None:
@@ -89,7 +89,7 @@ def update_headline() -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--update", action="store_true", help="copy the README's table from docs/performance.md")
+    parser.add_argument("--update", action="store_true", help="copy the README's table from docs/6-reference/performance.md")
     if parser.parse_args().update:
         update_headline()
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/migrating.md with a real etcd: three members and a client that writes all the time move to Quorate and
+# Follows docs/3-run/migrating.md with a real etcd: three members and a client that writes all the time move to Quorate and
 # back. Then the same for an etcd that was killed. It uses the etcd, etcdctl and etcdutl on the path.
 #
 #   tests/e2e/migration.sh target/release/quorate
@@ -75,7 +75,7 @@ on() {
 
 follow() {
     local step machine
-    blocks docs/migrating.md "$1" sh "$scratch/$1"
+    blocks docs/3-run/migrating.md "$1" sh "$scratch/$1"
     for step in "$scratch/$1"/?; do
         case $(head -1 "$step") in
         "# On every member"*) for machine in 1 2 3; do on "$machine" "$step"; done ;;
@@ -104,7 +104,7 @@ version_of() { "$@" --version | sed -n 's/^etcd Version: //p'; }
 
 there_and_back() {
     local machine url
-    blocks docs/migrating.md "Before you begin" sh "$scratch/shell"
+    blocks docs/3-run/migrating.md "Before you begin" sh "$scratch/shell"
     for machine in 1 2 3; do
         url=http://$net$machine
         mkdir -p "$scratch/$machine"/{etc/default,var/lib/etcd}

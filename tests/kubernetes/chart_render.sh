@@ -96,7 +96,7 @@ check "the values of a release from before these keys still render" "$(part stat
 check "the dashboard is JSON with all panels" "$(grep -c '^- title' $chart/panels.yaml)" \
     "$(part dashboard.yaml "$monitoring" | sed '1,/\.json: |$/d' | python3 -c 'import json, sys; print(len(json.load(sys.stdin)["panels"]))')"
 while read -r metric; do
-    check "docs/metrics.md has $metric" 1 "$(grep -c "^| \`${metric%_bucket}\` |" docs/metrics.md)"
+    check "docs/6-reference/metrics.md has $metric" 1 "$(grep -c "^| \`${metric%_bucket}\` |" docs/6-reference/metrics.md)"
 done < <(grep -ohE '[a-z]+_[a-z_]+\{' $chart/{panels.yaml,templates/alerts.yaml} | tr -d '{' | sort -u)
 
 check "the chart has the version of the program" "$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)" \

@@ -16,7 +16,7 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 CHART = "packaging/helm/quorate"
-PAGE = Path("docs/kubernetes.md")
+PAGE = Path("docs/3-run/helm.md")
 PATIENCE_SECONDS = 300
 # The token of root, by the id of the container that has issued it.
 TOKENS: dict[str, str] = {}

@@ -110,7 +110,7 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   if (isAboutKeys({ cause, text }))
     return { ...finding, advice: freeing(status), commands: [compaction(status)], isAboutSpace: true };
   if (cause === "no_majority")
-    return { ...finding, advice: `${advice} If most are lost, follow “A lost majority” in docs/operating.md.` };
+    return { ...finding, advice: `${advice} If most are lost, follow “A lost majority” in docs/3-run/machines.md.` };
   if (cause !== "down" || !member) return finding;
   if (status.managed) return finding;
   if (!member.voter && member.urls.length === 0)

@@ -47,7 +47,7 @@ impl Txn {
     pub(crate) fn may_put(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Put(_) => true,
-            // etcd overlooks these, and carries them out without space (`docs/compatibility.md`).
+            // etcd overlooks these, and carries them out without space (`docs/6-reference/compatibility.md`).
             Op::Txn(nested) => nested.may_put(),
             Op::Range(_) | Op::DeleteRange(_) => false,
         })

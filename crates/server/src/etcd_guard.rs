@@ -162,7 +162,7 @@ This is a data directory of Quorate. etcd cannot read it, and would serve an emp
 This file is here to keep etcd from starting: do not remove it.
 It holds no data. To copy, restore or wipe this member, take the whole directory.
 
-To go back to etcd with all data (docs/migrating.md has the steps for a cluster):
+To go back to etcd with all data (docs/3-run/migrating.md has the steps for a cluster):
 
 1. Stop the clients that write.
 2. Save a backup:  quorate snapshot save backup.db --endpoints URL

@@ -1,5 +1,5 @@
 //! The differences that are known and intended. Each is described here, printed at the end of a run, and explained
-//! to users in `docs/compatibility.md`.
+//! to users in `docs/6-reference/compatibility.md`.
 
 use crate::call::{AuthCall, Call, Compare, RoleCall};
 use crate::outcome::Outcome;

@@ -265,7 +265,7 @@ fn etcds_flags() -> impl Iterator<Item = (&'static str, &'static str)> {
     flags.map(|line| line.split_once(' ').expect(line))
 }
 
-/// The flags with which a node refuses to start. `docs/configuration.md` says why.
+/// The flags with which a node refuses to start. `docs/6-reference/configuration.md` says why.
 const REFUSED: [&str; 6] = [
     "discovery",
     "discovery-endpoints",
@@ -345,7 +345,7 @@ fn blocks_of_a_file_are_flags() {
 
 #[test]
 fn every_flag_of_etcds_is_in_the_documentation() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/6-reference/configuration.md");
     let text = std::fs::read_to_string(file).unwrap();
     for (flag, _) in etcds_flags() {
         assert!(text.contains(&format!("`--{flag}`")), "--{flag}");

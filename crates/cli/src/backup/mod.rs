@@ -30,7 +30,7 @@ Examples:
   quorate backup restore s3://bucket/folder --data-dir /var/lib/quorate
 
 `quorate start --backup-url URL` writes such a backup. Credentials come from the environment, such as \
-AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/backups.md has the details.")]
+AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/3-run/backups.md has the details.")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,

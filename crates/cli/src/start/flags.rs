@@ -1,6 +1,6 @@
 //! The flags of `quorate start`, by subject. Those about certificates are in [`super::security`].
 //!
-//! Names and meanings are etcd's, except some, which docs/configuration.md marks.
+//! Names and meanings are etcd's, except some, which docs/6-reference/configuration.md marks.
 
 use super::values::{self, bytes, duration, duration_or_off, or_default, streams};
 use super::{DEFAULT_TOKEN, State};

@@ -53,7 +53,7 @@ Examples:
 Every flag can be given as an environment variable too: --data-dir as QUORATE_DATA_DIR or
 ETCD_DATA_DIR. A flag overrides QUORATE_, which overrides ETCD_. With --config-file, only the file
 is read. Flags of etcd that have no effect in Quorate are accepted, with a note in the log. Those that
-would be harmful to ignore are refused. docs/configuration.md lists them all.";
+would be harmful to ignore are refused. docs/6-reference/configuration.md lists them all.";
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -393,7 +393,7 @@ fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
     ensure!(
         ours.exists() || !Path::new(&etcds).join("member").exists(),
         "there is data in {etcds}, and none in {}, the default of Quorate: name the directory with --data-dir; \
-         docs/migrating.md says how to bring etcd's data along",
+         docs/3-run/migrating.md says how to bring etcd's data along",
         ours.display()
     );
     Ok(ours)

@@ -1,4 +1,4 @@
-//! Tests that the tables in `docs/configuration.md` match the flags.
+//! Tests that the tables in `docs/6-reference/configuration.md` match the flags.
 //!
 //! `QUORATE_WRITE_DOCS=1 cargo test -p quorate-cli tables` writes them.
 
@@ -104,7 +104,7 @@ fn with_table(text: &str, name: &str, table: &str) -> String {
 
 #[test]
 fn the_tables_of_flags_are_those_in_the_docs() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/6-reference/configuration.md");
     let written = std::fs::read_to_string(&file).unwrap();
     let mut text = with_table(&written, "effective", &effective());
     text = with_table(&text, "without effect", &unserved(Handling::Noted));
@@ -115,7 +115,7 @@ fn the_tables_of_flags_are_those_in_the_docs() {
     }
     assert!(
         text == written,
-        "docs/configuration.md is not up to date: run QUORATE_WRITE_DOCS=1 cargo test -p quorate-cli tables"
+        "docs/6-reference/configuration.md is not up to date: run QUORATE_WRITE_DOCS=1 cargo test -p quorate-cli tables"
     );
 }
 

@@ -16,7 +16,7 @@
 //! # }
 //! ```
 //!
-//! `docs/backups.md` explains the credentials, the retention and the lineages.
+//! `docs/3-run/backups.md` explains the credentials, the retention and the lineages.
 
 mod archiving;
 mod restore;

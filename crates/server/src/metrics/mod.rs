@@ -1,7 +1,7 @@
 //! The metrics of a member. They have etcd's names, so that existing dashboards and alerts work.
 //!
 //! - Counters are updated when something happens. Gauges are set when the metrics page is requested.
-//! - A metric of etcd that this member cannot measure is omitted. docs/metrics.md lists all metrics, and a
+//! - A metric of etcd that this member cannot measure is omitted. docs/6-reference/metrics.md lists all metrics, and a
 //!   test compares it with the page.
 //! - The encoder appends `_total` to the names of counters. Gauges of etcd with such names are registered
 //!   under their full name.

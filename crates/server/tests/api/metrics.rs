@@ -1,4 +1,4 @@
-//! The metrics of members, and their list in docs/metrics.md.
+//! The metrics of members, and their list in docs/6-reference/metrics.md.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -284,7 +284,7 @@ async fn open_metrics_is_given_to_those_who_take_nothing_else() {
     }
 }
 
-/// A metric in docs/metrics.md, with its type and labels.
+/// A metric in docs/6-reference/metrics.md, with its type and labels.
 type Listed = BTreeMap<String, (String, String)>;
 
 fn listed(docs: &str) -> Listed {
@@ -312,16 +312,20 @@ async fn the_docs_list_what_there_is() {
         let labels = family.labels().into_iter().collect::<Vec<_>>().join(", ");
         printed.insert(name, (family.kind, labels));
     }
-    let docs = include_str!("../../../../docs/metrics.md");
+    let docs = include_str!("../../../../docs/6-reference/metrics.md");
     let listed = listed(docs);
     for (name, about) in &printed {
-        assert_eq!(listed.get(name), Some(about), "{name} in docs/metrics.md");
+        assert_eq!(
+            listed.get(name),
+            Some(about),
+            "{name} in docs/6-reference/metrics.md"
+        );
     }
     // This cluster has no continuous backup. `tests/backup` reads the metric of one that has.
     for name in listed.keys().filter(|name| *name != "quorate_backup_lag_seconds") {
         assert!(
             printed.contains_key(name),
-            "{name} is in docs/metrics.md, and not on the page"
+            "{name} is in docs/6-reference/metrics.md, and not on the page"
         );
     }
 }
