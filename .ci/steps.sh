@@ -43,7 +43,7 @@ step_scripts() {
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
-        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,migration,page,publish}.sh tests/{exams,kubernetes,released,systems}/*.sh \
+        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{exams,kubernetes,released,systems}/*.sh \
             tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
@@ -181,6 +181,9 @@ step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 
 # Scripts and settings that were made for etcd work, or fail with the cure.
 step_habits() { needs curl openssl && build_release && script habits; }
+
+# The commands of docs/3-run/recovery.md bring clusters back.
+step_recovery() { build_release && script recovery; }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
 step_backups() {

@@ -4,26 +4,15 @@
 #
 #   tests/e2e/migration.sh target/release/quorate
 #
-# A machine is a folder and a loopback address. systemctl, scp and the owners of files are stood in for.
 # Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 set -uo pipefail
 
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.." || exit
-# shellcheck source=tests/e2e/lib.sh
-. tests/e2e/lib.sh
-# shellcheck source=tests/e2e/page.sh
-. tests/e2e/page.sh
-unset "${!ETCD@}"
-export ETCDCTL_API=3
-net=${NET:-127.83.$((1 + $$ % 250)).}
-names=("" a b c)
-all=${net}1:2379,${net}2:2379,${net}3:2379
-mkdir "$scratch/bin"
-ln -s "$program" "$scratch/bin/quorate"
+# shellcheck source=tests/e2e/machines.sh
+. tests/e2e/machines.sh
 command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etcdutl"
-PATH=$scratch/bin:$PATH
 
 # my_service: writes one key after the other, and notes those that were acknowledged.
 my_service() {
@@ -33,44 +22,6 @@ my_service() {
         key=written/$(date +%s%N)
         etcdctl --endpoints "$all" put "$key" yes >/dev/null && echo "$key" >>"$scratch/acknowledged"
     done
-}
-
-# unit NAME: runs as the packages' units do on the machine $machine.
-unit() {
-    local command=(etcd) data=etcd/default
-    [ "$1" = etcd ] || command=(quorate start) data=quorate
-    # shellcheck disable=SC2046  # one word a variable
-    exec env -i PATH="$PATH" ETCD_DATA_DIR="$scratch/$machine/var/lib/$data" $(cat "$scratch/$machine/etc/default/$1") "${command[@]}"
-}
-
-systemctl() {
-    case "$1 ${*: -1}" in
-    "start my-service") touch "$scratch/go" && launch my-service my_service ;;
-    "stop my-service") rm "$scratch/go" && { finish my-service || true; } ;;
-    enable*) launch "${*: -1}$machine" unit "${*: -1}" ;;
-    disable*) finish "${*: -1}$machine" TERM || true ;;
-    *) return 1 ;;
-    esac
-}
-scp() { cp "$1" "$scratch/$(tr -d : <<<"${2##*.}")/"; }
-install() { mkdir -p "${*: -1}"; }
-chown() { [ -d "${*: -1}" ]; }
-# The page waits for as long as it takes, and a test must not.
-sleep() { [ "$SECONDS" -lt 240 ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }
-
-# on MACHINE FILE: runs a block of the page in the shell of a machine. Every command in it must succeed.
-on() {
-    local machine=$1 text errors=0
-    text=$(sed "s/^NAME=a HOST=10.0.0.1/NAME=${names[$machine]} HOST=10.0.0.$machine/; s/10\.0\.0\./$net/g
-        s#/var/lib/\|/etc/default/#$scratch/$machine&#g" "$scratch/shell/1" "$2")
-    cd "$scratch/$machine" || exit
-    trap 'errors=$((errors + 1))' ERR
-    eval "$text" >"$scratch/step.log" 2>&1
-    trap - ERR
-    cd - >/dev/null || exit
-    unset ETCDCTL_ENDPOINTS
-    check "on ${names[$machine]}: $(cat "$2")" 0 "$errors"
-    [ "$errors" -eq 0 ] || tail "$scratch/step.log" >&2
 }
 
 follow() {

@@ -18,7 +18,7 @@ check "the program has at most $most_bytes bytes, not $bytes" yes "$([ "$bytes" 
 check_like "the program needs no libraries" "not a dynamic executable|statically linked" "$(ldd "$program" 2>&1)"
 image=$(tar -xOf "$packages"/quorate_*_image.tar manifest.json | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["RepoTags"][0])')
 check "the pages name the image as it is called" "$image" \
-    "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/3-run/helm.md packaging/{README.md,Containerfile} | sort -u)"
+    "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/3-run/control-plane.md packaging/{README.md,Containerfile} | sort -u)"
 
 # apart SCRIPT WORD...: runs it by bash as root of namespaces of its own. What it starts ends with it.
 apart() { unshare --mount --net --pid --uts --ipc --fork --kill-child --mount-proc bash -c "$@"; }

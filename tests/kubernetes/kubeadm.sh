@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/3-run/helm.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
+# Follows docs/3-run/control-plane.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
 # Quorate and back. Then a new control plane begins on Quorate.
 #
 #   tests/kubernetes/kubeadm.sh target/release/quorate
@@ -18,7 +18,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/kubernetes/node.sh
 # shellcheck source=tests/e2e/page.sh
 . tests/e2e/page.sh
-page=docs/3-run/helm.md
+page=docs/3-run/control-plane.md
 etcds_version=$(etcd --version | sed -n 's/^etcd Version: //p')
 our_version=$("$program" start --version | sed -n 's/^etcd Version: //p')
 mkdir "$scratch/bin"

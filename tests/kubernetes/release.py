@@ -16,7 +16,7 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 CHART = "packaging/helm/quorate"
-PAGE = Path("docs/3-run/helm.md")
+PAGES = [Path("docs/3-run/helm.md"), Path("docs/3-run/recovery.md")]
 PATIENCE_SECONDS = 300
 # The token of root, by the id of the container that has issued it.
 TOKENS: dict[str, str] = {}
@@ -58,9 +58,10 @@ def expect(what: str, is_true: object, found: object = "") -> None:
 
 def follow(heading: str, *variables: str) -> None:
     """Runs the first shell commands below a heading of the manual, in an empty folder."""
-    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+    manual = "".join(page.read_text(encoding="utf-8") for page in PAGES)
+    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", manual, re.MULTILINE | re.DOTALL)
     if not commands:
-        sys.exit(f"{PAGE} has no commands below {heading!r}")
+        sys.exit(f"the manual has no commands below {heading!r}")
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "packaging").symlink_to(Path("packaging").resolve())
         run("env", "--chdir", folder, *variables, "timeout", "600", "bash", "-ec", commands[1])

@@ -1,0 +1,117 @@
+#!/usr/bin/env bash
+# Has the accidents of docs/3-run/recovery.md, in a managed cluster and in another one, and follows that page's commands:
+#
+#   tests/e2e/recovery.sh target/release/quorate
+set -uo pipefail
+program=$(realpath "${1:?usage: $0 QUORATE}")
+cd "$(dirname "$0")/../.." || exit
+# shellcheck source=tests/e2e/machines.sh
+. tests/e2e/machines.sh
+
+for section in "shell:Before you begin" "one:One member is lost" "majority:A lost majority" "restore:Restoring a backup" \
+    "only:The only member is damaged" "space:No space is left"; do
+    blocks docs/3-run/recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
+done
+# The page describes these two variants in its text.
+# shellcheck disable=SC2016  # the machine's shell expands it
+sed '1a CLUSTER=$NAME=http://$HOST:2380' "$scratch/restore/2" >"$scratch/restore/alone"
+sed "s#snapshot restore backup.db#backup restore $scratch/backups#" "$scratch/restore/alone" >"$scratch/restore/continuous"
+
+ctl() { quorate ctl --endpoints "$net$1:2379" "${@:2}" 2>&1; }
+on_all() { for machine in "${machines[@]}"; do on "$machine" "$scratch/$1"; done; }
+voters() { ctl "$1" member list | grep -c ', started, .*false$'; }
+is_archived() { quorate backup list "$scratch/backups" 2>/dev/null | grep -q " to $1 "; }
+revision() { ctl 1 get any -w fields | sed -n 's/^"Revision" : //p'; }
+
+lose() {
+    for machine; do
+        [ ! -v "running[quorate$machine]" ] || finish "quorate$machine" KILL
+        rm -rf "$scratch/$machine/var/lib/quorate"
+    done
+}
+
+# begin SIZE SETTING...: starts a new cluster. @ in a setting stands for the machine's folder.
+begin() {
+    lose 1 2 3
+    SECONDS=0 written=
+    mapfile -t machines < <(seq "$1")
+    for machine in "${machines[@]}"; do
+        mkdir -p "$scratch/$machine"/{etc/{default,quorate},var/lib}
+        printf %s "$cluster" >"$scratch/$machine/etc/quorate/members"
+        printf 'QUORATE_%s\n' "NAME=${names[$machine]}" "LISTEN_CLIENT_URLS=http://$net$machine:2379" \
+            "LISTEN_PEER_URLS=http://$net$machine:2380" "${@:2}" | sed "s#@#$scratch/$machine#" >"$scratch/$machine/etc/default/quorate"
+        systemctl start quorate
+    done
+    is_well "a new cluster"
+}
+
+# is_well NAME: all members vote, and have the last write. Then it makes the next one, and waits until all have that.
+is_well() {
+    for machine in "${machines[@]}"; do
+        until [ "$(voters "$machine")" = ${#machines[@]} ] && ctl "$machine" endpoint health >/dev/null; do sleep 1; done
+        check "$1: ${names[$machine]} has the last write" "$written" "$(ctl "$machine" get key --print-value-only)"
+    done
+    written=$1
+    check "$1: a write" OK "$(ctl 1 put key "$written")"
+    for machine in "${machines[@]}"; do await "$written" ctl "$machine" get key --print-value-only; done
+}
+
+by_hand() {
+    begin 3 "INITIAL_CLUSTER=$cluster" QUOTA_BACKEND_BYTES=1000000
+    finish quorate3 KILL
+    (on 3 "$scratch/one/2" && [ "$failed" -eq 0 ]) &
+    running[replace]=$!
+    until grep -qs "waits for the new node" "$scratch/step.log"; do sleep 1; done
+    machine=3 && systemctl start quorate
+    is_well "one member is lost"
+    finish replace
+    check "the replacement ends" 0 $?
+
+    for _ in $(seq 20); do answer=$(ctl 1 put large "$(printf '%0100000d' 0)"); done
+    check_like "the history fills the quota" "database space exceeded" "$answer"
+    on 1 "$scratch/space/1"
+    is_well "no space is left"
+
+    lose 2 3
+    on 1 "$scratch/majority/2"
+    check_like "the survivor's last entry is shown" "term [0-9]+, entry [0-9]+" "$(cat "$scratch/step.log")"
+    on 1 "$scratch/majority/3"
+    for machine in 2 3; do cp "$scratch/1/backup.db" "$scratch/$machine"; done
+    for step in 1 2 3; do on_all restore/$step; done
+    is_well "a lost majority"
+    check "the revision has jumped" 1 $(($(revision) > 1000000000))
+    check "the old data is kept" 1 "$(find "$scratch"/1/var/lib/quorate.old.* -name IDENTITY | wc -l)"
+}
+
+managed() {
+    mkdir "$scratch/backups"
+    begin 3 MEMBERS_FILE=@/etc/quorate/members "BACKUP_URL=$scratch/backups"
+    on 3 "$scratch/one/1"
+    is_well "one managed member is lost"
+
+    until is_archived "$(revision)"; do sleep 1; done
+    lose 1 2 3
+    on_all restore/1
+    on 1 "$scratch/restore/continuous"
+    on_all restore/3
+    is_well "a continuous backup is restored"
+
+    lose 2 3
+    until LINE=$(grep -om1 'recover a [0-9a-f]* [0-9]*@[0-9]*' "$scratch/quorate1.err"); do sleep 1; done
+    LINE=$LINE on_all majority/1
+    is_well "a managed majority is lost"
+}
+
+alone() {
+    begin 1
+    finish quorate1 KILL
+    echo damaged >"$scratch/1/var/lib/quorate/IDENTITY"
+    for step in only/1 restore/{1,alone,3}; do on_all "$step"; done
+    is_well "the only member is damaged"
+}
+
+cluster=a=http://${net}1:2380,b=http://${net}2:2380,c=http://${net}3:2380
+by_hand
+managed
+alone
+summary
