@@ -109,8 +109,6 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   const finding = { text: `${member ? text : text[0].toUpperCase() + text.slice(1)}.`, advice };
   if (isAboutKeys({ cause, text }))
     return { ...finding, advice: freeing(status), commands: [compaction(status)], isAboutSpace: true };
-  if (cause === "no_majority")
-    return { ...finding, advice: `${advice} If most are lost, follow “A lost majority” in docs/3-run/machines.md.` };
   if (cause !== "down" || !member) return finding;
   if (status.managed) return finding;
   if (!member.voter && member.urls.length === 0)
