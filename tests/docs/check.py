@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Checks the links of all Markdown files, and that the README's figures are those of docs/6-reference/performance.md.
+"""Checks the links to the manual, also from source files, the README's figures, and the changelog's versions of formats.
 
-With --update, it first copies the figures of the README's table from that page.
+With --update, it first copies the figures of the README's table from docs/6-reference/performance.md.
 """
 
 import argparse
@@ -20,6 +20,8 @@ LINK = re.compile(r'\]\(([^)\s]+)\)|(?:href|src)="([^"]+)"')
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 FIGURE = re.compile(r"(?<![\w.,])\d[\d.,]* (?:[mµ]?s|seconds|bytes|[KMG]i?B|times|%)(?!\w)")
 HEADLINE_TABLE = re.compile(r"^\| measure \|.*\n(?:\|.*\n)+", re.MULTILINE)
+PAGE_IN_SOURCE = r"docs/([0-9a-z-]+/)*[0-9A-Za-z-]+\.md(#[0-9a-z-]+)?"
+VERSION = re.compile(r"const (?:FORMAT\w*|VERSION): u\d+ = (\d+);")
 
 
 def prose(page: Path) -> str:
@@ -40,9 +42,16 @@ def sections(page: Path) -> dict[str, str]:
     return found
 
 
-def broken_links(page: Path) -> Iterator[str]:
-    for inline, html in LINK.findall(CODE.sub("", prose(page))):
-        link = inline or html
+def git(*words: str) -> list[str]:
+    return subprocess.run(["git", *words], cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
+
+
+def links_in(page: Path) -> list[str]:
+    return [inline or html for inline, html in LINK.findall(CODE.sub("", prose(page)))]
+
+
+def broken_links(page: Path, links: list[str]) -> Iterator[str]:
+    for link in links:
         if re.match(r"[a-z]+:", link):
             continue
         path, _, anchor = link.partition("#")
@@ -81,6 +90,17 @@ def differing_rows() -> Iterator[str]:
             yield f"{row!r} is {measured.get(name, 'missing')!r} in docs/6-reference/performance.md (--update copies it)"
 
 
+def wrong_versions() -> Iterator[str]:
+    """Each row of the table of formats links to a source file. Its first number is the highest version in that file."""
+    rows = re.findall(r"^\| \[(.*?)\]\((crates/.*?)\) \| (\d+) \|", prose(ROOT / "CHANGELOG.md"), re.MULTILINE)
+    if not rows:
+        yield "it has no table of formats"
+    for name, source, stated in rows:
+        newest = max(VERSION.findall((ROOT / source).read_text(encoding="utf-8")), key=int, default="none")
+        if newest != stated:
+            yield f"the version of {name} is {stated}, but {source} has {newest}"
+
+
 def update_headline() -> None:
     measured = headline_rows(PERFORMANCE)
     table = "".join(f"{measured.get(name, row)}\n" for name, row in headline_rows(README).items())
@@ -92,9 +112,10 @@ def main() -> int:
     parser.add_argument("--update", action="store_true", help="copy the README's table from docs/6-reference/performance.md")
     if parser.parse_args().update:
         update_headline()
-    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
-    names = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
-    problems = {name: list(broken_links(ROOT / name)) for name in names if (ROOT / name).exists()}
+    names = git("ls-files", "--cached", "--others", "--exclude-standard", "*.md")
+    problems = {name: list(broken_links(ROOT / name, links_in(ROOT / name))) for name in names if (ROOT / name).exists()}
+    problems["source files"] = list(broken_links(README, git("grep", "-IhoE", PAGE_IN_SOURCE, "--", ":!*.md")))
+    problems["CHANGELOG.md"] += wrong_versions()
     problems["README.md"] += [*differing_rows(), *unsupported_figures()]
     for name, found in problems.items():
         for problem in found:
