@@ -12,10 +12,6 @@ for section in "shell:Before you begin" "one:One member is lost" "majority:A los
     "only:The only member is damaged" "space:No space is left"; do
     blocks docs/3-run/recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
 done
-# The page describes these two variants in its text.
-# shellcheck disable=SC2016  # the machine's shell expands it
-sed '1a CLUSTER=$NAME=http://$HOST:2380' "$scratch/restore/2" >"$scratch/restore/alone"
-sed "s#snapshot restore backup.db#backup restore $scratch/backups#" "$scratch/restore/alone" >"$scratch/restore/continuous"
 
 ctl() { quorate ctl --endpoints "$net$1:2379" "${@:2}" 2>&1; }
 on_all() { for machine in "${machines[@]}"; do on "$machine" "$scratch/$1"; done; }
@@ -56,11 +52,22 @@ is_well() {
     for machine in "${machines[@]}"; do await "$written" ctl "$machine" get key --print-value-only; done
 }
 
+# restore_from WORDS BLOCK MACHINE...: restores that backup, by that block of the page on these machines.
+restore_from() {
+    sed "s#snapshot restore backup.db#$1#" "$scratch/restore/1" >"$scratch/restore/named"
+    on_all restore/named
+    on 1 "$scratch/restore/2"
+    on_all restore/3
+    for machine in "${@:3}"; do on "$machine" "$scratch/restore/$2"; done
+    on_all restore/6
+}
+
 by_hand() {
     begin 3 "INITIAL_CLUSTER=$cluster" QUOTA_BACKEND_BYTES=1000000
     finish quorate3 KILL
-    (on 3 "$scratch/one/2" && [ "$failed" -eq 0 ]) &
-    running[replace]=$!
+    # The command takes the place of its shell, so that `cleanup` can end it.
+    sed -i 's/quorate member/exec &/' "$scratch/one/2"
+    launch replace on 3 "$scratch/one/2"
     until grep -qs "waits for the new node" "$scratch/step.log"; do sleep 1; done
     machine=3 && systemctl start quorate
     is_well "one member is lost"
@@ -76,8 +83,7 @@ by_hand() {
     on 1 "$scratch/majority/2"
     check_like "the survivor's last entry is shown" "term [0-9]+, entry [0-9]+" "$(cat "$scratch/step.log")"
     on 1 "$scratch/majority/3"
-    for machine in 2 3; do cp "$scratch/1/backup.db" "$scratch/$machine"; done
-    for step in 1 2 3; do on_all restore/$step; done
+    restore_from "snapshot restore $scratch/1/survivor.db" 5 1 2 3
     is_well "a lost majority"
     check "the revision has jumped" 1 $(($(revision) > 1000000000))
     check "the old data is kept" 1 "$(find "$scratch"/1/var/lib/quorate.old.* -name IDENTITY | wc -l)"
@@ -91,9 +97,7 @@ managed() {
 
     until is_archived "$(revision)"; do sleep 1; done
     lose 1 2 3
-    on_all restore/1
-    on 1 "$scratch/restore/continuous"
-    on_all restore/3
+    restore_from "backup restore $scratch/backups" 4 1
     is_well "a continuous backup is restored"
 
     lose 2 3
@@ -106,7 +110,8 @@ alone() {
     begin 1
     finish quorate1 KILL
     echo damaged >"$scratch/1/var/lib/quorate/IDENTITY"
-    for step in only/1 restore/{1,alone,3}; do on_all "$step"; done
+    on_all only/1
+    restore_from "snapshot restore partial.db" 4 1
     is_well "the only member is damaged"
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows docs/3-run/control-plane.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
-# Quorate and back. Then a new control plane begins on Quorate.
+# Quorate, are restored as docs/3-run/recovery.md says, and move back. Then a new control plane begins on Quorate.
 #
 #   tests/kubernetes/kubeadm.sh target/release/quorate
 #
@@ -64,6 +64,10 @@ blocks $page "A new control plane" yaml "$scratch/new"
 blocks $page "Flags, probes and memory" yaml "$scratch/memory"
 blocks $page "Moving a control plane" sh "$scratch/there"
 blocks $page "Moving it back" sh "$scratch/back"
+blocks docs/3-run/recovery.md "Before you begin" sh "$scratch/shell"
+blocks docs/3-run/recovery.md "A control plane" sh "$scratch/node"
+blocks docs/3-run/recovery.md "Restoring a backup" sh "$scratch/restore"
+sed 's/,b=.*//' "$scratch"/{shell/1,there/1,node/1,restore/{1,2,3,5,6}} >"$scratch/restore/all"
 make_credentials
 start_node
 echo "etcd: {local: {imageTag: $etcds_version}}" >>"$LOGS/cluster.yaml"
@@ -74,6 +78,10 @@ serves etcd "$etcds_version"
 
 follow image/1 there/{2,3,4,5,6}
 serves quorate "$our_version"
+follow there/3
+must "a write after the backup" kubectl create secret generic later
+follow there/2 restore/all there/6
+serves restored "$our_version"
 follow there/{2,3} back/1 there/6
 serves etcd-again "$etcds_version"
 
