@@ -48,12 +48,12 @@ class Client:
     def interrupt(self):
         self.process.send_signal(signal.SIGINT)
 
-    def figures(self, patience=60):
+    def figures(self, exit_timeout=60):
         """Waits for the end. Returns the client's report, with the resources that were used."""
-        self.reader.join(patience)
+        self.reader.join(exit_timeout)
         self.cluster.check_running()
         if self.reader.is_alive():
-            raise Failure(f"the client did not end within {patience:.0f} s")
+            raise Failure(f"the client did not end within {exit_timeout:.0f} s")
         report = json.loads(self.process.stdout.read() or "{}")
         if not report.get("answered") or "error" in (report["watch"] or {}):
             raise Failure(self.complaint or "no request was answered")
@@ -93,16 +93,16 @@ class Client:
 
 def measure(cluster, workload, seconds, **flags):
     with Client(cluster, workload, duration=f"{seconds:f}s", **flags) as client:
-        figures = client.figures(patience=90 + seconds)
+        figures = client.figures(exit_timeout=90 + seconds)
         if figures["failed"]:
             raise Failure(client.complaint)
         return figures
 
 
-def write(cluster, workload, patience=90, **flags):
+def write(cluster, workload, exit_timeout=90, **flags):
     """Writes the data that a measurement needs. No request may fail."""
     with Client(cluster, workload, **flags) as client:
-        figures = client.figures(patience)
+        figures = client.figures(exit_timeout)
         if figures["failed"]:
             raise Failure(client.complaint)
         return figures
@@ -111,7 +111,7 @@ def write(cluster, workload, patience=90, **flags):
 def fill(cluster, keys, **flags):
     if isinstance(cluster, ZooKeeperCluster):
         flags["total"] = math.ceil(keys / 100)
-    write(cluster, "fill", patience=90 + keys / 30_000, clients=16, conns=1, key_space=keys, **flags)
+    write(cluster, "fill", exit_timeout=90 + keys / 30_000, clients=16, conns=1, key_space=keys, **flags)
 
 
 def prime(cluster, keys):

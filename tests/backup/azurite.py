@@ -14,7 +14,7 @@ from pathlib import Path
 from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
 
-from seaweed import BUCKET, PATIENCE_SECONDS
+from seaweed import BUCKET, TIMEOUT_SECONDS
 
 ACCOUNT = "quorate"
 PORT = 26390
@@ -58,7 +58,7 @@ class Azurite:
         environment = {"HOME": str(self.folder), "PATH": os.environ["PATH"], "AZURITE_ACCOUNTS": accounts}
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while self.process.poll() is None and time.monotonic() < deadline:
             with suppress(AzuriteError):
                 self.request("PUT", "", query={"restype": "container"})

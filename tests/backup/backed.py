@@ -15,7 +15,7 @@ from typing import NamedTuple
 from history import current_revision
 from processes import (
     CLIENT_PORT,
-    PATIENCE_SECONDS,
+    TIMEOUT_SECONDS,
     PEER_PORT,
     PROBE_PORT,
     Cluster,
@@ -38,7 +38,7 @@ def run(command: list[str], environment: dict[str, str]) -> subprocess.Completed
     """Runs a program without the caller's variables, so that it has no proxy and no credentials of a real cloud."""
     try:
         return subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
+            command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
         )
     except subprocess.TimeoutExpired as error:
         raise Failure(f"{' '.join(command)} does not end") from error

@@ -18,7 +18,7 @@ from xml.etree import ElementTree
 
 BUCKET = "backups"
 REGION = "us-east-1"
-PATIENCE_SECONDS = 180
+TIMEOUT_SECONDS = 180
 PORT_FLAGS = [f"-{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
 
 
@@ -67,7 +67,7 @@ class Seaweed:
         environment = {"HOME": str(self.folder), "PATH": os.defpath}
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(command, cwd=self.folder, env=environment, stdout=log, stderr=log)
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not self.stores_objects():
             if self.process.poll() is not None or time.monotonic() > deadline:
                 log_end = (self.folder / "log").read_text(errors="replace")[-3000:]

@@ -31,7 +31,7 @@ HERE = Path(__file__).parent
 # The least that Patroni takes.
 TTL_SECONDS = 20
 LEADER_KILLS = 5
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 NAMES = ("db1", "db2")
 
 
@@ -48,9 +48,9 @@ def free_port():
 
 
 def await_true(what, get):
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (found := get()):
-        assert time.monotonic() < deadline, f"waited {PATIENCE_SECONDS} s for this: {what}"
+        assert time.monotonic() < deadline, f"waited {TIMEOUT_SECONDS} s for this: {what}"
         time.sleep(0.2)
     return found
 
@@ -300,7 +300,7 @@ def a_switchover_loses_nothing(setup):
         done = subprocess.run(
             [Path(sys.executable).parent / "patronictl", "-c", old.config, "switchover", "accounts", "--force",
              "--primary", old.name, "--candidate", new.name],
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=PATIENCE_SECONDS,
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=TIMEOUT_SECONDS,
         )
         assert done.returncode == 0, done.stdout.decode()
         await_true("the new primary", new.leads)

@@ -15,7 +15,7 @@ import traceback
 
 import etcd3
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 PREFIX = f"python/{os.getpid()}"
 
 
@@ -93,7 +93,7 @@ def watch_from_a_revision(etcd):
     etcd.put(f"{prefix}b", "2")
     seen, stop = watched(etcd, prefix, start_revision=start)
     etcd.delete(f"{prefix}a")
-    events = [seen.get(timeout=PATIENCE_SECONDS) for _ in range(3)]
+    events = [seen.get(timeout=TIMEOUT_SECONDS) for _ in range(3)]
     stop()
     kinds = [type(event).__name__ for event in events]
     assert kinds == ["PutEvent", "PutEvent", "DeleteEvent"], kinds
@@ -106,7 +106,7 @@ def watch_what_comes(etcd):
     seen, stop = watched(etcd, prefix, prev_kv=True)
     for number in range(100):
         etcd.put(f"{prefix}key", str(number))
-    events = [seen.get(timeout=PATIENCE_SECONDS) for _ in range(100)]
+    events = [seen.get(timeout=TIMEOUT_SECONDS) for _ in range(100)]
     stop()
     assert [event.value for event in events] == [str(n).encode() for n in range(100)]
     assert [event.prev_value for event in events][1:] == [str(n).encode() for n in range(99)]
@@ -130,7 +130,7 @@ def a_lease_expires(etcd):
     key = f"{PREFIX}/expires"
     seen, stop = watched(etcd, key)
     etcd.put(key, "x", lease=etcd.lease(1))
-    kinds = [type(seen.get(timeout=PATIENCE_SECONDS)).__name__ for _ in range(2)]
+    kinds = [type(seen.get(timeout=TIMEOUT_SECONDS)).__name__ for _ in range(2)]
     stop()
     assert kinds == ["PutEvent", "DeleteEvent"], kinds
     assert etcd.get(key) == (None, None)
@@ -139,9 +139,9 @@ def a_lease_expires(etcd):
 def locks(etcd):
     mine = etcd.lock(f"{PREFIX}-lock", ttl=600)
     other = etcd.lock(f"{PREFIX}-lock", ttl=600)
-    assert mine.acquire(timeout=PATIENCE_SECONDS) and mine.is_acquired()
+    assert mine.acquire(timeout=TIMEOUT_SECONDS) and mine.is_acquired()
     assert other.acquire(timeout=1) is False
-    assert mine.release() and other.acquire(timeout=PATIENCE_SECONDS)
+    assert mine.release() and other.acquire(timeout=TIMEOUT_SECONDS)
     assert other.release()
 
 
@@ -197,7 +197,7 @@ def main():
     if len(sys.argv) != 2:
         sys.exit(f"usage: {sys.argv[0]} HOST:PORT[,HOST:PORT...]")
     endpoints = [endpoint.rsplit(":", 1) for endpoint in sys.argv[1].split(",")]
-    clients = [etcd3.client(host, int(port), timeout=PATIENCE_SECONDS) for host, port in endpoints]
+    clients = [etcd3.client(host, int(port), timeout=TIMEOUT_SECONDS) for host, port in endpoints]
     checks = [put_get_delete, ranges, old_revisions, transactions, watch_from_a_revision]
     checks += [watch_what_comes, leases, a_lease_expires, locks, errors]
     runs = [(check.__name__, lambda check=check: check(clients[0])) for check in checks]

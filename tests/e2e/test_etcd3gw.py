@@ -18,7 +18,7 @@ import traceback
 import etcd3gw
 from etcd3gw import exceptions
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 PREFIX = f"etcd3gw/{os.getpid()}"
 
 
@@ -97,7 +97,7 @@ def leases(etcd, others):
     assert etcd.get(key) == []
     short = etcd.lease(ttl=1)
     etcd.put(key, "2", lease=short)
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while etcd.get(key):
         assert time.monotonic() < deadline, "the lease has not ended"
         time.sleep(0.1)
@@ -119,7 +119,7 @@ def watches(etcd, others):
     events, cancel = others[-1].watch(key)
     happened = queue.Queue()
     threading.Thread(target=lambda: [happened.put(event) for event in events], daemon=True).start()
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     # The client does not say when it has begun to watch.
     while happened.empty():
         assert time.monotonic() < deadline, "nothing was heard of any put"
@@ -129,7 +129,7 @@ def watches(etcd, others):
     etcd.delete(key)
     values = []
     while True:
-        event = happened.get(timeout=PATIENCE_SECONDS)
+        event = happened.get(timeout=TIMEOUT_SECONDS)
         assert event["kv"]["key"] == key.encode(), event
         if event.get("type") == "DELETE":
             break
@@ -151,7 +151,7 @@ def watch_of_one_event(etcd, others):
     writer.start()
     try:
         # Its method for prefixes encodes the end of the range twice.
-        event = etcd.watch_once(key, range_end=f"{key}0", timeout=PATIENCE_SECONDS)
+        event = etcd.watch_once(key, range_end=f"{key}0", timeout=TIMEOUT_SECONDS)
     finally:
         heard.set()
         writer.join()
@@ -179,7 +179,7 @@ def main():
     clients = []
     for endpoint in sys.argv[1].split(","):
         host, port = endpoint.rsplit(":", 1)
-        clients.append(etcd3gw.client(host=host, port=int(port), timeout=PATIENCE_SECONDS, api_path="/v3/"))
+        clients.append(etcd3gw.client(host=host, port=int(port), timeout=TIMEOUT_SECONDS, api_path="/v3/"))
     tests = [
         members,
         put_get_delete,

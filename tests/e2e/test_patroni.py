@@ -17,7 +17,7 @@ import traceback
 
 from patroni.dcs import get_dcs
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 SCOPE = f"scope-{os.getpid()}"
 # What a node that has died keeps the others waiting for.
 TTL_SECONDS = 20
@@ -43,7 +43,7 @@ def leader(dcs):
 
 
 def await_equal(expected, get):
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while (found := get()) != expected:
         assert time.monotonic() < deadline, f"{found} instead of {expected}"
         time.sleep(0.1)
@@ -96,7 +96,7 @@ def a_dead_leader_is_replaced(first, _):
     started = time.monotonic()
     while not first.attempt_to_acquire_leader():
         touch(first, "replica")
-        assert time.monotonic() - started < TTL_SECONDS + PATIENCE_SECONDS, "the dead leader's lease has not ended"
+        assert time.monotonic() - started < TTL_SECONDS + TIMEOUT_SECONDS, "the dead leader's lease has not ended"
         time.sleep(1)
     assert time.monotonic() - started > TTL_SECONDS / 2, "it was replaced while its lease ran"
     await_equal("first", lambda: leader(first))

@@ -23,7 +23,7 @@ NAMES = ["a", "b", "c"]
 HOSTS = {name: f"127.0.31.{number}" for number, name in enumerate(NAMES, 1)}
 CLUSTER = ",".join(f"{name}=http://{host}:2380" for name, host in HOSTS.items())
 WRITES_BETWEEN = 300
-PATIENCE = 120
+TIMEOUT = 120
 
 scratch = tempfile.TemporaryDirectory(prefix="quorate-upgrade-")
 folder = pathlib.Path(scratch.name)
@@ -67,7 +67,7 @@ def start(name, program):
 
 
 def wait_for(what, condition):
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     while time.monotonic() < until:
         try:
             if condition():
@@ -75,7 +75,7 @@ def wait_for(what, condition):
         except (OSError, ValueError, KeyError, http.client.HTTPException):
             pass
         time.sleep(0.1)
-    check(what, False, f"not within {PATIENCE} s")
+    check(what, False, f"not within {TIMEOUT} s")
     finish()
 
 

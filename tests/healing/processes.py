@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 # The ports are below those that Linux gives to outgoing connections.
 CLIENT_PORT, PEER_PORT, PROBE_PORT, RELAY_PORT, CLAIM_PORT = range(26379, 26384)
-PATIENCE_SECONDS = 180
+TIMEOUT_SECONDS = 180
 
 # Set when the run must end early. Every wait then fails, so that each trial removes its processes and files.
 interrupted = threading.Event()
@@ -214,7 +214,7 @@ class Cluster:
 
     def wait(self, goal: str, attempt: Callable[[], T | None], every: float = 0.1) -> T:
         """Repeats an attempt until it is answered and returns something true."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         reason = ""
         while time.monotonic() < deadline:
             try:

@@ -20,7 +20,7 @@ from typing import Any
 Json = dict[str, Any]
 
 CONFIG_MAPS = 300
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 KINDS = "all,configmaps,secrets,serviceaccounts,rolebindings,endpointslices,controllerrevisions,carts"
 # The keys that Kubernetes writes by itself meanwhile.
 BUSY = re.compile(r"/registry/(events|ipaddresses|leases|masterleases|minions|ranges)/|compact_rev_key")
@@ -35,10 +35,10 @@ def run(*words: str, text: str | None = None) -> str:
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         if time.monotonic() > end:
-            sys.exit(f"not within {PATIENCE_SECONDS} s: {what}")
+            sys.exit(f"not within {TIMEOUT_SECONDS} s: {what}")
         time.sleep(0.5)
 
 
@@ -77,7 +77,7 @@ def fill() -> None:
     spec = {"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]}
     definition = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec}
     create({**definition, "metadata": {"name": "carts.example.com"}})
-    run("kubectl", "wait", "--for=condition=Established", "crd/carts.example.com", f"--timeout={PATIENCE_SECONDS}s")
+    run("kubectl", "wait", "--for=condition=Established", "crd/carts.example.com", f"--timeout={TIMEOUT_SECONDS}s")
     for command in [
         "create namespace shop",
         "create namespace shop2",

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 CHART = "packaging/helm/quorate"
 PAGES = [Path("docs/3-run/helm.md"), Path("docs/3-run/recovery.md")]
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 # The token of root, by the id of the container that has issued it.
 TOKENS: dict[str, str] = {}
 
@@ -39,7 +39,7 @@ def run(*words: str) -> str:
 
 def wait_for(what: str, look: Callable[[], T | None]) -> T:
     """Returns the first result that is true."""
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < end:
         try:
             if found := look():
@@ -47,7 +47,7 @@ def wait_for(what: str, look: Callable[[], T | None]) -> T:
         except CallFailed:
             pass
         time.sleep(1)
-    sys.exit(f"FAIL  not within {PATIENCE_SECONDS} s: {what}")
+    sys.exit(f"FAIL  not within {TIMEOUT_SECONDS} s: {what}")
 
 
 def expect(what: str, is_true: object, found: object = "") -> None:

@@ -21,7 +21,7 @@ Json = dict[str, Any]
 HOST = "127.0.0.1"
 # The peer addresses are part of the stored data, so they cannot be chosen. Each peer port follows its client port.
 CLIENT_PORTS = {"a": 25900, "b": 25902, "c": 25904, "d": 25906, "restored": 25908}
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 
 class Failure(Exception):
@@ -67,7 +67,7 @@ class Cluster:
         return self.processes[-1]
 
     def run(self, command: str) -> None:
-        if self.spawn("command", command).wait(PATIENCE_SECONDS) != 0:
+        if self.spawn("command", command).wait(TIMEOUT_SECONDS) != 0:
             raise Failure(f"{command} has failed: {self.log('command')}")
 
     def start(self, name: str, command: str) -> None:
@@ -76,14 +76,14 @@ class Cluster:
     def stop(self, name: str, how: signal.Signals = signal.SIGTERM) -> None:
         node = self.nodes.pop(name)
         node.send_signal(how)
-        node.wait(PATIENCE_SECONDS)
+        node.wait(TIMEOUT_SECONDS)
 
     def log(self, name: str) -> str:
         return (self.folder / f"{name}.log").read_text(errors="replace")
 
     def attempts(self, goal: str) -> Iterator[None]:
         """Yields ten times a second. Fails when a node has ended, or after a minute."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             for name, node in self.nodes.items():
                 if node.poll() is not None:

@@ -107,7 +107,7 @@ impl Store {
         bytes: u64,
         request: impl AsyncFn() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
-        let timeout = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
+        let timeout = TIMEOUT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
         let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
         loop {
             let error = match self.within(timeout, request()).await.flatten() {
@@ -201,11 +201,11 @@ impl Store {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some),
         });
-        let Some(found) = self.within(PATIENCE, found).await?? else {
+        let Some(found) = self.within(TIMEOUT, found).await?? else {
             return Ok(None);
         };
         let (mut pieces, mut bytes) = (found.into_stream(), Vec::new());
-        while let Some(piece) = self.within(PATIENCE, pieces.next()).await? {
+        while let Some(piece) = self.within(TIMEOUT, pieces.next()).await? {
             bytes.extend_from_slice(&piece.map_err(|error| problem::of_call(&self.location, &error))?);
         }
         Ok(Some(bytes.into()))
@@ -321,7 +321,7 @@ impl std::fmt::Debug for Store {
 }
 
 /// The time that a call without bytes may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// A slower transfer counts as hung.
 const LEAST_BYTES_A_SECOND: u64 = 64 << 10;
 const LONGEST: Duration = Duration::from_secs(3600);

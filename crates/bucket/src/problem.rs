@@ -34,14 +34,14 @@ pub(crate) fn of_settings(location: &Location, cloud: Cloud) -> BucketError {
     ))
 }
 
-pub(crate) fn of_silence(location: &Location, patience: Duration) -> BucketError {
+pub(crate) fn of_silence(location: &Location, timeout: Duration) -> BucketError {
     let advice = match location.place {
         Place::Folder(_) => "its file system",
         Place::Bucket(..) => "the service, the network to it, and that there are credentials",
     };
     passing(format!(
         "{location} has not answered within {} s: check {advice}",
-        patience.as_secs()
+        timeout.as_secs()
     ))
 }
 

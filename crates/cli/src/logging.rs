@@ -130,7 +130,7 @@ pub(crate) fn start_to(
 /// Waits until all log lines are written, but gives up outputs that accept nothing for a second. True if all
 /// are written.
 pub(crate) fn finish() -> bool {
-    STARTED.get().is_none_or(|queue| queue.finish(PATIENCE))
+    STARTED.get().is_none_or(|queue| queue.finish(TIMEOUT))
 }
 
 /// Logs a panic. The usual hook would write to standard error and wait there, if that is a pipe that nobody
@@ -149,7 +149,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 static STARTED: OnceLock<Arc<Queue>> = OnceLock::new();
 /// Enough for some ten thousand lines.
 const MAX_WAITING_BYTES: usize = 4 << 20;
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outputs, opened.
 struct Outputs(Vec<Opened>);

@@ -21,7 +21,7 @@ pub(crate) struct SystemdNotifier {
     socket: Option<UnixDatagram>,
     /// The longest time between two signs of life, if the supervisor wants any. It ends the process after
     /// that.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     /// True once the process has been ready. From then on the supervisor expects signs of life.
     was_ready: Cell<bool>,
 }
@@ -36,7 +36,7 @@ impl SystemdNotifier {
             connected.map_err(warn).ok()
         });
         let variable = |name| env::var(name).ok();
-        let patience = patience(
+        let timeout = timeout(
             variable("WATCHDOG_USEC"),
             variable("WATCHDOG_PID"),
             std::process::id(),
@@ -44,7 +44,7 @@ impl SystemdNotifier {
         let was_ready = Cell::new(false);
         Self {
             socket,
-            patience,
+            timeout,
             was_ready,
         }
     }
@@ -84,12 +84,12 @@ impl SystemdNotifier {
             if let Some(reason) = reason() {
                 self.tell(&format!("STATUS={reason}")).await;
             }
-            if self.patience.is_some() && self.was_ready.get() {
+            if self.timeout.is_some() && self.was_ready.get() {
                 self.tell("WATCHDOG=1").await;
             }
             tokio::time::sleep(
-                self.patience
-                    .map_or(LOOK_EVERY, |patience| LOOK_EVERY.min(patience / 3)),
+                self.timeout
+                    .map_or(LOOK_EVERY, |timeout| LOOK_EVERY.min(timeout / 3)),
             )
             .await;
         }
@@ -99,13 +99,13 @@ impl SystemdNotifier {
     /// that a node that hangs sends none.
     pub(crate) async fn send_watchdog_pings(&self, server: &Server) -> Infallible {
         self.was_ready.set(true);
-        let (Some(_), Some(patience)) = (&self.socket, self.patience) else {
+        let (Some(_), Some(timeout)) = (&self.socket, self.timeout) else {
             return pending().await;
         };
         loop {
             server.turn().await;
             self.tell("WATCHDOG=1").await;
-            tokio::time::sleep(patience / 3).await;
+            tokio::time::sleep(timeout / 3).await;
         }
     }
 }
@@ -140,7 +140,7 @@ fn abstract_address(_: &[u8]) -> std::io::Result<SocketAddr> {
 }
 
 /// The longest time between two signs of life of the process `own`, or `None` if none are wanted of it.
-fn patience(micros: Option<String>, of: Option<String>, own: u32) -> Option<Duration> {
+fn timeout(micros: Option<String>, of: Option<String>, own: u32) -> Option<Duration> {
     let is_ours = of.is_none_or(|of| of.parse() == Ok(own));
     let micros = micros?.parse().ok().filter(|micros| *micros > 0 && is_ours)?;
     Some(Duration::from_micros(micros))
@@ -155,14 +155,14 @@ mod tests {
 
     #[test]
     fn only_the_process_that_is_watched_shows_that_it_lives() {
-        let patience = |micros: &str, of: Option<&str>| {
-            patience(Some(micros.to_owned()), of.map(str::to_owned), 7).map(|patience| patience.as_secs())
+        let timeout = |micros: &str, of: Option<&str>| {
+            timeout(Some(micros.to_owned()), of.map(str::to_owned), 7).map(|timeout| timeout.as_secs())
         };
-        assert_eq!(patience("3000000", None), Some(3));
-        assert_eq!(patience("3000000", Some("7")), Some(3));
-        assert_eq!(patience("3000000", Some("8")), None);
-        assert_eq!(patience("0", None), None);
-        assert_eq!(patience("soon", None), None);
+        assert_eq!(timeout("3000000", None), Some(3));
+        assert_eq!(timeout("3000000", Some("7")), Some(3));
+        assert_eq!(timeout("3000000", Some("8")), None);
+        assert_eq!(timeout("0", None), None);
+        assert_eq!(timeout("soon", None), None);
     }
 
     #[test]

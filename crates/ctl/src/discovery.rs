@@ -60,7 +60,7 @@ async fn look_up(name: &str, servers: &[SocketAddr]) -> Result<Vec<Record>, Stri
     let query = query([id[0], id[1]], name).ok_or("it is no name of a domain")?;
     let mut problem = String::new();
     for server in servers {
-        let answer = timeout(PATIENCE, ask(&query, *server)).await;
+        let answer = timeout(TIMEOUT, ask(&query, *server)).await;
         match answer.unwrap_or_else(|_| Err(format!("{server} does not answer"))) {
             Ok(answer) => {
                 let mut records = records(&query, &answer)?;
@@ -215,7 +215,7 @@ fn servers(text: &str) -> Vec<SocketAddr> {
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const HEADER_BYTES: usize = 12;
 const MAX_BYTES: usize = 4096;
 const MAX_LABELS: usize = 256;

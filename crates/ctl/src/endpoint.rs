@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::service_fn;
@@ -187,7 +187,7 @@ impl Target {
     /// only. `None` if it does not answer, or nothing is wrong.
     pub async fn diagnose(&self) -> Option<String> {
         let address = self.address();
-        let plain = timeout(PROBE, page_bytes(&address, None, "/"));
+        let plain = time::timeout(PROBE, page_bytes(&address, None, "/"));
         let (plain, refusal) = tokio::join!(plain, self.tls_refusal());
         let answer = plain.ok().and_then(Result::ok);
         answer.and_then(|answer| self.explain(&answer)).or(refusal)
@@ -225,7 +225,7 @@ impl Target {
             // In TLS 1.3, a server refuses a client's certificate only after the handshake.
             stream.read_u8().await
         };
-        let error = timeout(PROBE, asked).await.ok()?.err()?;
+        let error = time::timeout(PROBE, asked).await.ok()?.err()?;
         let found = HandshakeError::found_in(&error);
         let error = match &found {
             Some(error) => error,
@@ -249,17 +249,17 @@ impl Target {
     ///
     /// # Errors
     ///
-    /// If it does not within `patience`, or cannot be used: the reason, for the user.
+    /// If it does not within `timeout`, or cannot be used: the reason, for the user.
     #[inline(never)]
-    pub fn connect_served(&self, patience: Duration) -> BoxFuture<'_, anyhow::Result<Channel>> {
+    pub fn connect_served(&self, timeout: Duration) -> BoxFuture<'_, anyhow::Result<Channel>> {
         // Boxed, so that tonic's client is compiled once, and not again in each crate that awaits this.
-        Box::pin(self.connect_and_wait(patience))
+        Box::pin(self.connect_and_wait(timeout))
     }
 
-    async fn connect_and_wait(&self, patience: Duration) -> anyhow::Result<Channel> {
+    async fn connect_and_wait(&self, timeout: Duration) -> anyhow::Result<Channel> {
         let address = self.address();
         let reason = match self.connect().await {
-            Ok(channel) => match timeout(patience, wait_until_served(&channel)).await {
+            Ok(channel) => match time::timeout(timeout, wait_until_served(&channel)).await {
                 Ok(Ok(())) => return Ok(channel),
                 Ok(Err(status)) => reason(&status),
                 Err(_) => bail!("{address} does not serve yet: its log says what it waits for"),

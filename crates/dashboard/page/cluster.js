@@ -3,9 +3,9 @@
 import { call, needsLogin, session, sleep } from "./api.js";
 
 const POLL_MILLIS = 2000;
-const PATIENCE_MILLIS = 4000;
+const TIMEOUT_MILLIS = 4000;
 /** `quorate dashboard` has shorter limits of its own, and then says which endpoint has failed. */
-const LOCAL_PATIENCE_MILLIS = 30_000;
+const LOCAL_TIMEOUT_MILLIS = 30_000;
 
 /**
  * `status` is the report of the member in use, and `reports` are those of all members that answer.
@@ -70,7 +70,7 @@ async function askMemberInUse() {
 
 /** The report of the member at an origin. */
 async function askAt(origin, isNew = false) {
-  const options = { origin, signal: AbortSignal.timeout(session.local ? LOCAL_PATIENCE_MILLIS : PATIENCE_MILLIS) };
+  const options = { origin, signal: AbortSignal.timeout(session.local ? LOCAL_TIMEOUT_MILLIS : TIMEOUT_MILLIS) };
   if (!cluster.status || cluster.error || isNew) {
     // From the browser, a member's address may lead to another server. That one must not get the token.
     const hello = await call("hello", {}, { ...options, token: null });
@@ -107,7 +107,7 @@ async function askElsewhere(needsLeader) {
 async function askThrough(member) {
   asked.add(member);
   try {
-    note(await call("status", { brief: true }, { member, signal: AbortSignal.timeout(2 * PATIENCE_MILLIS) }));
+    note(await call("status", { brief: true }, { member, signal: AbortSignal.timeout(2 * TIMEOUT_MILLIS) }));
   } catch (error) {
     cluster.silent.set(member, error.message);
     reports.delete(member);

@@ -13,7 +13,7 @@ const SCOPES = {
   pattern: { title: "Keys that begin like", hint: "/registry/*/shop/" },
   namespace: { title: "The Kubernetes namespace", hint: "shop" },
 };
-const PATIENCE_MILLIS = 120_000;
+const TIMEOUT_MILLIS = 120_000;
 
 /** The unticked keys, on their way to the view of another question about the same keys. */
 let handedOver = null;
@@ -110,7 +110,7 @@ const EndedLeases = ({ keys, detach, onChange }) => html`<div class="note stack"
 </div>`;
 
 async function previewOf(request, to, canceled) {
-  const signal = AbortSignal.any([canceled, AbortSignal.timeout(PATIENCE_MILLIS)]);
+  const signal = AbortSignal.any([canceled, AbortSignal.timeout(TIMEOUT_MILLIS)]);
   return call("undo/preview", { ...request, target: to ? await revisionOf(to) : 0 }, { signal });
 }
 

@@ -113,7 +113,7 @@ impl Run {
     /// Lets time run until the present step is done. Returns false if that takes too long, or becomes impossible.
     pub fn finish_step(&mut self) -> bool {
         let done = self.steps_done();
-        self.advance_until_change(self.now() + PATIENCE, Self::milestones);
+        self.advance_until_change(self.now() + TIMEOUT, Self::milestones);
         self.steps_done() > done
     }
 
@@ -231,7 +231,7 @@ impl Run {
             .filter(|step| step.kind != StepKind::Challenge)
             .map(|_| begun));
         self.step().is_some()
-            && (self.progress.has_strayed || since.is_some_and(|since| self.now() >= since + PATIENCE))
+            && (self.progress.has_strayed || since.is_some_and(|since| self.now() >= since + TIMEOUT))
     }
 
     /// Gives the commands of the present step if it is a scene.
@@ -262,4 +262,4 @@ impl Run {
 }
 
 /// The time within which every step is done, once its commands are given.
-const PATIENCE: Millis = 6000;
+const TIMEOUT: Millis = 6000;

@@ -18,18 +18,18 @@ pub struct Backlog {
     received: u64,
     /// Ticks since any of these bytes arrived.
     still_ticks: u32,
-    patience: u32,
+    timeout: u32,
 }
 
 impl Backlog {
-    /// The backlog of a new stream. It counts as moving for `patience` ticks after bytes have arrived.
+    /// The backlog of a new stream. It counts as moving for `timeout` ticks after bytes have arrived.
     #[must_use]
-    pub fn new(patience: u32) -> Self {
+    pub fn new(timeout: u32) -> Self {
         Self {
             sent: 0,
             received: 0,
             still_ticks: 0,
-            patience,
+            timeout,
         }
     }
 
@@ -57,7 +57,7 @@ impl Backlog {
     #[must_use]
     pub fn lets_overtake(&self, message: &Message, queued: u64) -> bool {
         self.sent - self.received + queued > LARGE_BYTES
-            && self.still_ticks < self.patience
+            && self.still_ticks < self.timeout
             && is_urgent(message)
     }
 
@@ -70,14 +70,14 @@ impl Backlog {
     /// True if bytes are under way and some have arrived lately.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.received < self.sent && self.still_ticks < self.patience
+        self.received < self.sent && self.still_ticks < self.timeout
     }
 
     /// True if nothing has arrived for so long that the stream is to be replaced. By then no message has overtaken
-    /// for `patience` ticks.
+    /// for `timeout` ticks.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        self.still_ticks >= self.patience.saturating_mul(2)
+        self.still_ticks >= self.timeout.saturating_mul(2)
     }
 }
 

@@ -44,8 +44,8 @@ pub struct Settings {
     pub is_managed: bool,
     /// True if the member is to get past the differences between the members' states.
     pub reconciles: bool,
-    /// See [`Node::with_learned_patience`].
-    pub learns_patience: bool,
+    /// See [`Node::with_learned_timeout`].
+    pub learns_timeout: bool,
     /// The amount of log after which a snapshot is made.
     pub snapshots: SnapshotPolicy,
     /// The room for the log. `None` if nothing is to be given up when the disk is short of room.
@@ -63,7 +63,7 @@ impl Settings {
             core,
             is_managed: false,
             reconciles: false,
-            learns_patience: false,
+            learns_timeout: false,
             snapshots: SnapshotPolicy::default(),
             allowance: None,
             hold: None,
@@ -145,8 +145,8 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         };
         let progress = storage.progress_file();
         Ok(Self {
-            node: if settings.learns_patience {
-                node.with_learned_patience()
+            node: if settings.learns_timeout {
+                node.with_learned_timeout()
             } else {
                 node
             },

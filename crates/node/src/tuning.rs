@@ -255,7 +255,7 @@ pub const EXPIRE_TRANSFERS_EVERY: Duration = Duration::from_secs(60);
 /// The pause between two rounds of requests for a snapshot.
 pub const SNAPSHOT_SEARCH_PAUSE: Duration = Duration::from_millis(200);
 /// The time in which all members together must have sent the copy of a record.
-pub const COPY_PATIENCE: Duration = Duration::from_secs(10);
+pub const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which one member may be silent when it is asked for a copy.
 pub const COPY_SILENCE: Duration = Duration::from_secs(3);
 /// The time in which a member that lacks a record may still apply it.
@@ -271,7 +271,7 @@ pub(crate) const LONGEST_REPAIR_PAUSE: Duration = Duration::from_secs(30);
 const _: () =
     assert!(FIRST_TRANSFER_PAUSE.as_millis() << MOST_BROKEN_STREAMS < EXPIRE_TRANSFERS_EVERY.as_millis());
 // In a cluster of five, two silent members leave time to ask one that lags.
-const _: () = assert!(2 * COPY_SILENCE.as_millis() + COPY_LAG.as_millis() < COPY_PATIENCE.as_millis());
+const _: () = assert!(2 * COPY_SILENCE.as_millis() + COPY_LAG.as_millis() < COPY_TIMEOUT.as_millis());
 
 /// The indexes that a cluster skips when it is restored from a backup. It is more than the old cluster can have
 /// committed after the backup: 115 days at 100,000 a second.

@@ -10,7 +10,7 @@ mod settings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::candidate::patience::Patience;
+use crate::candidate::silence_timeout::SilenceTimeout;
 use crate::entry::{Entry, Payload};
 use crate::event::Event;
 use crate::io::{Config, ConfigError, HardState, ReadLog, Ready, SendSnapshot, Stored};
@@ -53,7 +53,7 @@ pub(crate) struct Core {
     /// The wait before this node, if it leads, hands over to a voter of higher priority.
     pub(crate) transfer_backoff: TransferBackoff,
     /// `None` if the node always waits for the election timeout.
-    pub(crate) patience: Option<Patience>,
+    pub(crate) silence_timeout: Option<SilenceTimeout>,
     /// The leader that this node has lost, until that one or another leader is heard of. If this node is elected,
     /// witnesses are not kept waiting for it. Always `None` in a group without witnesses.
     pub(crate) lost_leader: Option<NodeId>,
@@ -120,7 +120,7 @@ impl Core {
             hard_state,
             promise: Promise::new(config.leases, earlier),
             transfer_backoff: TransferBackoff::new(config.election_ticks),
-            patience: None,
+            silence_timeout: None,
             lost_leader: None,
             refused: None,
             told,
@@ -170,8 +170,8 @@ impl Core {
     pub(crate) fn on_tick(&mut self) {
         self.requests.on_tick(self.config.election_ticks);
         self.transfer_backoff.on_tick();
-        if let Some(patience) = &mut self.patience {
-            patience.on_tick();
+        if let Some(timeout) = &mut self.silence_timeout {
+            timeout.on_tick();
         }
         let due = self.writes.persisted < self.writes.last;
         self.writes.silent_ticks = if due {

@@ -121,10 +121,10 @@ impl Follower {
         let ticks = self.elapsed;
         if ticks >= core.config.election_ticks {
             core.note_lost_leader(leader);
-        } else if let Some(patience) = &mut core.patience
-            && ticks >= patience.ticks()
+        } else if let Some(timeout) = &mut core.silence_timeout
+            && ticks >= timeout.ticks()
         {
-            patience.on_suspicion(leader, ticks);
+            timeout.on_suspicion(leader, ticks);
             core.event(Event::LeaderSilent { leader, ticks });
             self.await_turn(core, leader);
         }
@@ -247,8 +247,8 @@ impl Follower {
     /// on is made in `follow`, and never stored.
     pub(crate) fn on_heartbeat(&mut self, core: &mut Core, from: NodeId, msg: Heartbeat) -> Next {
         if self.follow(core, from) {
-            if let Some(patience) = &mut core.patience {
-                patience.on_heartbeat(from);
+            if let Some(timeout) = &mut core.silence_timeout {
+                timeout.on_heartbeat(from);
             }
             self.commit(core, from, msg.commit);
             if self.lost_entries {

@@ -84,7 +84,7 @@
 //!   passes each input to the current role.
 //! - `follower`: it takes what its leader sends, and waits for a heartbeat.
 //! - `candidate`: it asks for votes. `elections` answers such requests in every role, `fetch` gets a pre-candidate the
-//!   entries that it lacks to be elected, `failover` reacts to a leader that seems to be gone, and `patience` learns
+//!   entries that it lacks to be elected, `failover` reacts to a leader that seems to be gone, and `silence_timeout` learns
 //!   how long a leader may be silent.
 //! - `leader`: `progress` and `replicate` send the log to followers, `reads` and `lease` serve reads, `admission`
 //!   limits what is accepted, `change` carries out a change of members. `leadership_transfer` passes the leadership

@@ -428,7 +428,7 @@ impl Run {
     /// Proposes a command until one is committed. A leader that hands over may reject some, as long as it
     /// says so.
     fn commit_one_more(&mut self) {
-        for attempt in 0..PATIENCE * self.cluster.election_ticks() {
+        for attempt in 0..TIMEOUT * self.cluster.election_ticks() {
             let leader = self.leader().expect("they agree");
             let ticket = self.cluster.propose(leader, &[format!("last{attempt}")])[0];
             self.wait_until("a command is answered, and all agree", |run| {
@@ -461,7 +461,7 @@ impl Run {
 
     fn wait_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         self.cluster.stabilize();
-        for _ in 0..PATIENCE * self.cluster.election_ticks() {
+        for _ in 0..TIMEOUT * self.cluster.election_ticks() {
             if done(self) {
                 return;
             }
@@ -540,7 +540,7 @@ const MOST_COPIES: usize = 30;
 /// The number of steps in a run before all faults end.
 const STEPS: u32 = 3_000;
 /// Election timeouts that a healed cluster may take to come to rest.
-const PATIENCE: u32 = 40;
+const TIMEOUT: u32 = 40;
 
 const SEEDS: u64 = if option_env!("QUORATE_LONG_TESTS").is_some() {
     2_000

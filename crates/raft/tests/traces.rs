@@ -8,7 +8,7 @@
 //!
 //! - `cluster nodes= learners= witnesses= election= heartbeat= seed= [drift=] [auto] [unique] [learning]
 //!   [limit=…]`: must come first. With `drift`, in parts per million, leaders hold leases. With `learning`, nodes
-//!   learn their patience.
+//!   learn their timeout.
 //! - `store n1 TERM… [term= vote= base=]`: starts n1 from a log with entries of these terms.
 //! - `crash n1 [writes=]`, `restart n1 [committed=]`: `writes` more writes are finished before the crash;
 //!   `committed` is the commit index on the disk.

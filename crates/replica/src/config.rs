@@ -409,7 +409,7 @@ impl Config {
         self.check_sizes()
     }
 
-    pub(crate) fn learns_patience(&self) -> bool {
+    pub(crate) fn learns_timeout(&self) -> bool {
         let defaults = (DEFAULT_TICK, DEFAULT_ELECTION_TICKS, DEFAULT_HEARTBEAT_TICKS);
         self.learn_patience
             .unwrap_or((self.tick, self.election_ticks, self.heartbeat_ticks) == defaults)
@@ -492,11 +492,11 @@ mod tests {
     #[test]
     fn a_timeout_that_is_set_is_kept_unless_the_program_asks_for_learning() {
         let mut config = Config::new(1);
-        assert!(config.learns_patience());
+        assert!(config.learns_timeout());
         config.election_ticks = 40;
-        assert!(!config.learns_patience());
+        assert!(!config.learns_timeout());
         config.learn_patience = Some(true);
-        assert!(config.learns_patience());
+        assert!(config.learns_timeout());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use quorate_raft::{EntryId, NodeId, Rejection, RoleKind, Status, Transferee};
 use quorate_wal::Disk;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{self, Instant, timeout_at};
 
 use crate::apply::Reading;
 use crate::blocking::in_runtime;
@@ -386,7 +386,7 @@ impl<M: Machine> Replica<M> {
     /// If leadership was not transferred, or the outcome is unknown.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Node(to));
-        let failure = match in_runtime(|| timeout(self.shared.request_timeout, receiver)).await {
+        let failure = match in_runtime(|| time::timeout(self.shared.request_timeout, receiver)).await {
             Err(_elapsed) => Failure::Unknown,
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(failure))) => failure,
@@ -436,8 +436,8 @@ impl<M: Machine> Replica<M> {
         self.flush_archive().await;
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Best);
         // An election without a transfer would take no longer.
-        let patience = self.shared.election_timeout;
-        match in_runtime(|| timeout(patience, receiver)).await {
+        let timeout = self.shared.election_timeout;
+        match in_runtime(|| time::timeout(timeout, receiver)).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(failure))) => tracing::info!(%failure, "leadership was not handed over"),
             // The node has ended, so it leads no more.

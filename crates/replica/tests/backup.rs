@@ -18,7 +18,7 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, Journal, PATIENCE, Scratch, assert_says, logged};
+use crate::common::{Cluster, Journal, Scratch, TIMEOUT, assert_says, logged};
 
 /// A text for each number, on disk. A command without a text removes one, and returns it.
 #[derive(Default, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ impl LargeStateMachine for Texts {
 
 pub(crate) fn alone(directory: &Path) -> Config {
     let mut config = Config::new(1).peers([(1, "127.0.0.1:0")]).data_dir(directory);
-    config.request_timeout = PATIENCE;
+    config.request_timeout = TIMEOUT;
     config.segment_bytes = 4 << 20;
     config
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, Journal, PATIENCE, eventually, until, until_status};
+use crate::common::{Cluster, Journal, TIMEOUT, eventually, until, until_status};
 use quorate::sessions::{Command, Refusal, Reply, Seq, SessionId, TimeToLive};
 use quorate::{Config, NodeId, OpenError, Replica, SessionError, SessionLimits, Sessions, Typed};
 use tokio::task::JoinSet;
@@ -91,7 +91,7 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
 async fn a_request_repeated_after_a_snapshot_by_a_restarted_node_is_applied_once() {
     let mut cluster = start(1, SessionLimits::default());
     let node = &cluster.nodes[&1];
-    let (_, request) = first_request(node, TimeToLive::new(PATIENCE)).await;
+    let (_, request) = first_request(node, TimeToLive::new(TIMEOUT)).await;
     assert_eq!(node.propose(request.clone()).await.unwrap(), Reply::Applied(1));
     for _ in 0..120 {
         node.propose(Command::Plain(1)).await.unwrap();
@@ -162,7 +162,7 @@ async fn a_session_without_a_sign_of_life_expires_and_says_so() {
         }
         assert_eq!(reply, Reply::Applied(1));
         silence *= 2;
-        assert!(silence < PATIENCE, "it does not expire");
+        assert!(silence < TIMEOUT, "it does not expire");
     }
     assert_eq!(node.read(()).await.unwrap().len(), 1);
 }

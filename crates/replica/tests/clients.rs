@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::common::{Journal, PATIENCE, eventually, local_config, machine, until};
+use crate::common::{Journal, TIMEOUT, eventually, local_config, machine, until};
 
 type Node = ReplicaWithSessions<Journal>;
 
@@ -31,7 +31,7 @@ fn any_port() -> ClientPort {
 
 fn settings(addresses: &[SocketAddr]) -> ClientConfig {
     let mut config = ClientConfig::new(addresses.iter().map(ToString::to_string));
-    config.request_timeout = PATIENCE;
+    config.request_timeout = TIMEOUT;
     config
 }
 
@@ -146,7 +146,7 @@ async fn no_bytes_of_a_client_stop_the_member() {
         let mut answer = Vec::new();
         // Where nothing is expected, the member closes the connection.
         while expected.is_empty() || !String::from_utf8_lossy(&answer).contains(expected) {
-            let read = tokio::time::timeout(PATIENCE, stream.read_buf(&mut answer))
+            let read = tokio::time::timeout(TIMEOUT, stream.read_buf(&mut answer))
                 .await
                 .unwrap();
             if read.unwrap_or(0) == 0 {

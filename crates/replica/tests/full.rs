@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, Node, PATIENCE, until};
+use crate::common::{Cluster, Node, TIMEOUT, until};
 use quorate::health::Cause;
 use quorate_wal::MemDisk;
 use tokio::time::timeout;
@@ -89,5 +89,5 @@ async fn a_snapshot_that_was_asked_for_is_written_once_there_is_room() {
     disk.clear_faults();
     let mut status = node.watch_status();
     let saved = status.wait_for(|status| status.snapshot.index >= id.index);
-    timeout(PATIENCE, saved).await.unwrap().unwrap();
+    timeout(TIMEOUT, saved).await.unwrap().unwrap();
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Journal, Node, PATIENCE, assert_says, eventually, local_config, machine};
+use crate::common::{Journal, Node, TIMEOUT, assert_says, eventually, local_config, machine};
 use quorate::{
     Config, Consistency, DriftBound, LocalNetwork, NodeId, Replica, SnapshotPolicy, Status, Stopped, Typed,
 };
@@ -27,7 +27,7 @@ fn config(node: u64) -> Config {
 async fn applied(node: &Node, index: u64) {
     let mut status = node.watch_status();
     let waited = status.wait_for(|status| status.applied_index.0 >= index);
-    tokio::time::timeout(PATIENCE, waited).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, waited).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

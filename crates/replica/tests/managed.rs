@@ -10,7 +10,7 @@ use quorate::managed::{Managed, Wanted};
 use quorate::{Config, Typed};
 use tokio::task::JoinHandle;
 
-use crate::common::{Cluster, Journal, Node, PATIENCE, eventually, logged};
+use crate::common::{Cluster, Journal, Node, TIMEOUT, eventually, logged};
 
 /// A process, which runs as the guide shows it.
 struct Process {
@@ -52,7 +52,7 @@ impl Processes {
 
     fn start_with(&mut self, number: u64, mut config: Config) {
         let managed = Managed::new(format!("m{number}"), self.wanted.clone());
-        // A request that fails is repeated, and must not use up the patience of the test.
+        // A request that fails is repeated, and must not use up the timeout of the test.
         config.request_timeout = Duration::from_secs(2);
         let node = Arc::new(Mutex::new(None));
         let (own, shown) = (managed.clone(), Arc::clone(&node));
@@ -76,7 +76,7 @@ impl Processes {
 
     async fn ended(&mut self, number: u64) {
         let task = self.running.remove(&number).unwrap().task;
-        tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap();
     }
 
     async fn lose(&mut self, number: u64) {
@@ -249,7 +249,7 @@ async fn the_directory_of_another_program_is_refused_and_not_touched() {
         Managed::new("m1", processes.wanted.clone()),
         processes.room.config(1),
     );
-    let started = tokio::time::timeout(PATIENCE, managed.start(&config, Typed::<Journal>::default)).await;
+    let started = tokio::time::timeout(TIMEOUT, managed.start(&config, Typed::<Journal>::default)).await;
     let error = started.expect("it waits for a place").unwrap_err();
     assert!(
         error.to_string().contains("IDENTITY") && foreign.exists(),
@@ -312,7 +312,7 @@ async fn a_member_outlasts_an_unmount_and_starts_again_from_a_volume_that_is_mou
     processes.write(2).await;
 
     fs::rename(&volume, &path).unwrap();
-    let stopped = tokio::time::timeout(PATIENCE, node.closed()).await.unwrap();
+    let stopped = tokio::time::timeout(TIMEOUT, node.closed()).await.unwrap();
     assert!(stopped.to_string().contains("beneath the mount"), "{stopped}");
     assert_eq!(processes.settled().await, first);
     processes.stop_all().await;

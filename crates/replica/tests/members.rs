@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, assert_says, eventually, small_snapshots, until, until_status};
+use crate::common::{Cluster, TIMEOUT, assert_says, eventually, small_snapshots, until, until_status};
 use quorate::{
     ChangeStage, Config, Configuration, MemberContext, MemberInfo, MemberKind, NodeId, ProposeError,
     ReadError, ReconfigureError, Rejection, Target, inquire,
@@ -225,7 +225,7 @@ async fn a_removed_leader_hands_over_and_stops() {
     let leader = cluster.leader().await;
     cluster.write(leader, 1).await;
     cluster.node(leader).remove(NodeId(leader)).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, cluster.node(leader).closed()).await;
+    let ended = tokio::time::timeout(TIMEOUT, cluster.node(leader).closed()).await;
     assert!(ended.expect("it runs on, although it was removed").is_removal());
     let other = leader % 3 + 1;
     cluster.write(other, 2).await;
@@ -245,7 +245,7 @@ async fn a_member_that_was_removed_while_it_was_down_ends_when_it_is_told() {
     cluster.node(1).remove(NodeId(3)).await.unwrap();
     cluster.write(2, 2).await;
     cluster.start_node(3);
-    let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
+    let ended = tokio::time::timeout(TIMEOUT, cluster.node(3).closed()).await;
     let stopped = ended.expect("it dials on, although it was removed");
     assert_says(&stopped, &["removed from the cluster"]);
     cluster.write(1, 3).await;

@@ -103,7 +103,7 @@ fn start(node: u64, listeners: &[Arc<TcpListener>], directory: &tempfile::TempDi
         retained_entries: 16,
         ..Limits::default()
     };
-    config.request_timeout = PATIENCE;
+    config.request_timeout = TIMEOUT;
     config.max_waiting = 1000;
     config.max_waiting_bytes = 512 << 10;
     config.max_unsent_bytes = 512 << 10;
@@ -121,27 +121,27 @@ struct Outcomes {
 
 /// Floods the nodes until commands were both applied and refused. While a disk stalls, none is applied in time.
 async fn flood(nodes: &[Replica<Count>], rounds: usize) -> Outcomes {
-    let (mut sum, mut patience) = (Outcomes::default(), Duration::from_millis(30));
-    flood_once(nodes, rounds, patience, &mut sum).await;
-    let deadline = Instant::now() + PATIENCE;
+    let (mut sum, mut timeout) = (Outcomes::default(), Duration::from_millis(30));
+    flood_once(nodes, rounds, timeout, &mut sum).await;
+    let deadline = Instant::now() + TIMEOUT;
     while (sum.applied == 0 || sum.refused == 0) && Instant::now() < deadline {
         if sum.applied == 0 {
-            patience = PATIENCE.min(patience * 2);
+            timeout = TIMEOUT.min(timeout * 2);
         }
-        flood_once(nodes, 1, patience, &mut sum).await;
+        flood_once(nodes, 1, timeout, &mut sum).await;
     }
     sum
 }
 
-/// Has many clients propose at once and again and again, each with little patience.
-async fn flood_once(nodes: &[Replica<Count>], rounds: usize, patience: Duration, sum: &mut Outcomes) {
+/// Has many clients propose at once and again and again, each with a short timeout.
+async fn flood_once(nodes: &[Replica<Count>], rounds: usize, timeout: Duration, sum: &mut Outcomes) {
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let node = nodes[client % nodes.len()].clone();
         clients.spawn(async move {
             let mut outcomes = Outcomes::default();
             for _ in 0..rounds {
-                let deadline = Instant::now() + patience;
+                let deadline = Instant::now() + timeout;
                 match node.propose_until(COMMAND, deadline).await {
                     Ok(_) => outcomes.applied += 1,
                     Err(ProposeError::Rejected(Rejection::Overloaded)) => outcomes.refused += 1,
@@ -162,7 +162,7 @@ async fn flood_once(nodes: &[Replica<Count>], rounds: usize, patience: Duration,
 
 /// Proposes a command until it is known to be applied. A leader that has too much waiting drops what is passed to it.
 async fn apply(node: &Replica<Count>, length: usize) -> u64 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match node.propose_until(length, deadline).await {
             Err(ProposeError::Unknown) if Instant::now() < deadline => {}
@@ -204,7 +204,7 @@ async fn a_flood_with_a_follower_cut_off_is_refused_and_memory_stays_flat() {
     assert!(applied > first.applied + second.applied);
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND: usize = 16 << 10;
 const CLIENTS: usize = 400;
 const ROUNDS: usize = 20;

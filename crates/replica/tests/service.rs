@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use quorate::{Config, FencingToken, LocalNetwork, NodeId, Observer, Replica, Typed};
 
-use crate::common::{Journal, LOG, Node, PATIENCE, eventually, local_config, logged, until};
+use crate::common::{Journal, LOG, Node, TIMEOUT, eventually, local_config, logged, until};
 
 fn start(ids: &[u64], change: impl Fn(&mut Config)) -> Vec<Node> {
     let network = LocalNetwork::new();
@@ -64,7 +64,7 @@ async fn the_leaders_task_moves_with_the_leadership_and_its_token_grows() {
     only_one_above(second).await;
     drop(nodes);
     for task in tasks {
-        tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap();
     }
     assert!(running.lock().unwrap().is_empty());
 }

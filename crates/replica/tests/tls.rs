@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use common::line::{Line, hello, inquiry};
-use common::{Cluster, PATIENCE, assert_says, logged, small_snapshots, until};
+use common::{Cluster, TIMEOUT, assert_says, logged, small_snapshots, until};
 use quorate::codec::Frame;
 use quorate::health::Cause;
 use quorate::{
@@ -151,7 +151,7 @@ async fn a_member_that_was_removed_while_it_was_down_is_told_so() {
     cluster.stop_node(3).await;
     cluster.node(1).remove(NodeId(3)).await.unwrap();
     cluster.start_node(3);
-    let ended = tokio::time::timeout(PATIENCE, cluster.node(3).closed()).await;
+    let ended = tokio::time::timeout(TIMEOUT, cluster.node(3).closed()).await;
     let stopped = ended.expect("it dials on, although it was removed");
     assert_says(stopped, &["removed from the cluster"]);
 }

@@ -248,7 +248,7 @@ async fn answer_probes(binding: Binding, managed: Managed) {
         }
         let Ok((stream, _)) = binding.listener.accept().await else {
             // For example too many open files, which passes.
-            tokio::time::sleep(PROBE_PATIENCE).await;
+            tokio::time::sleep(PROBE_TIMEOUT).await;
             continue;
         };
         let reason = managed
@@ -271,9 +271,9 @@ async fn answer_probes(binding: Binding, managed: Managed) {
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), answer);
-        open.spawn(tokio::time::timeout(PROBE_PATIENCE, connection));
+        open.spawn(tokio::time::timeout(PROBE_TIMEOUT, connection));
     }
 }
 
 const MAX_PROBES: usize = 64;
-const PROBE_PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -366,7 +366,7 @@ impl Server {
             budget: Arc::clone(&self.node.shared().budget),
             max_concurrent_streams: config.limits.max_concurrent_streams,
             keep_alive: config.keep_alive,
-            patience: config.client_patience,
+            timeout: config.client_patience,
             ready,
         }
     }

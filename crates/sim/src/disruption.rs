@@ -5,7 +5,7 @@
 //!   for.
 //! - It looks for another leader only if its own leader's process is gone, or if a leader told it to campaign.
 //!   What happens to other nodes is no reason. A report that the leader is gone changes no term (ADR 0009).
-//! - A node that learns its patience may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
+//! - A node that learns its timeout may take its leader for gone once a heartbeat is four ticks late (ADR 0061).
 //! - A node asks for pre-votes before it campaigns, unless a leader told it to campaign.
 //!
 //! A node that breaks these rules harms no data, so no other check would notice it: it only keeps the cluster from
@@ -25,7 +25,7 @@ use crate::safety::Step;
 pub(crate) struct DisruptionCheck {
     election_ticks: u32,
     /// The shortest silence after which the node may take its leader for gone.
-    least_patience: u32,
+    least_timeout: u32,
     heard: Option<HeardLeader>,
     /// True if the node has asked for pre-votes and has taken no other role since.
     asked: bool,
@@ -66,16 +66,16 @@ impl DisruptionCheck {
     pub(crate) fn new(election_ticks: u32) -> Self {
         Self {
             election_ticks,
-            least_patience: election_ticks,
+            least_timeout: election_ticks,
             heard: None,
             asked: false,
             turn: TurnInputs::default(),
         }
     }
 
-    /// The node learns its patience.
+    /// The node learns its timeout.
     pub(crate) fn allow_suspicion(&mut self, heartbeat_ticks: u32) {
-        self.least_patience = heartbeat_ticks + 4;
+        self.least_timeout = heartbeat_ticks + 4;
     }
 
     /// Records an input for the core's next turn. `before` is the state of the core.
@@ -113,7 +113,7 @@ impl DisruptionCheck {
     }
 
     fn check_suspicion(&self, node: NodeId, leader: NodeId, turn: &TurnInputs) -> Result<(), Violation> {
-        let is_recent = |heard: &HeardLeader| heard.ticks + turn.ticks < self.least_patience;
+        let is_recent = |heard: &HeardLeader| heard.ticks + turn.ticks < self.least_timeout;
         let heard = self
             .heard
             .filter(|heard| heard.leader == leader && is_recent(heard));

@@ -164,9 +164,9 @@ impl Profile {
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its
     /// own.
     fn hurry(&mut self) {
-        let patience = self.node.tick * self.node.election_ticks;
-        self.strike_every = patience;
-        self.strike_lasts = 4 * patience;
+        let timeout = self.node.tick * self.node.election_ticks;
+        self.strike_every = timeout;
+        self.strike_lasts = 4 * timeout;
         self.node.limits.max_message_bytes = 1;
         self.node.snapshot_every = 10_000;
     }

@@ -42,8 +42,8 @@ pub(crate) enum Stream {
     Losses,
     /// The share of witnesses.
     Witnesses,
-    /// Whether a node learns its patience.
-    Patience(u64),
+    /// Whether a node learns its timeout.
+    SilenceTimeout(u64),
     /// The kind of a node that joins: a full member or a witness.
     Kind(u64),
     /// The share of members with a higher priority as leader.
@@ -178,7 +178,7 @@ impl Stream {
             Self::Priority(node) => (13, node),
             Self::Workload => (14, 0),
             Self::Probes => (15, 0),
-            Self::Patience(node) => (16, node),
+            Self::SilenceTimeout(node) => (16, node),
             Self::Bucket => (17, 0),
         }
     }

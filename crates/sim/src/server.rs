@@ -74,8 +74,8 @@ pub(crate) struct Server {
     /// Until this time the process does everything late.
     pub(crate) slow_until: Time,
     pub(crate) clock: Clock,
-    /// True if its processes learn their patience. The others stand for earlier releases, and for timeouts that are set.
-    pub(crate) learns_patience: bool,
+    /// True if its processes learn their timeout. The others stand for earlier releases, and for timeouts that are set.
+    pub(crate) learns_timeout: bool,
     /// The size of the disk while no fault fills it.
     capacity: u64,
     /// True if the disk has no room for anything.
@@ -221,7 +221,7 @@ impl Server {
             disk: MemDisk::new(),
             disk_rng: Rng::new(seed, Stream::Disk(id.0)),
             clock: Clock::new(profile, &mut rng),
-            learns_patience: Rng::new(seed, Stream::Patience(id.0)).chance(Chance::percent(85)),
+            learns_timeout: Rng::new(seed, Stream::SilenceTimeout(id.0)).chance(Chance::percent(85)),
             rng,
             process: None,
             paused_until: Time::START,
@@ -276,7 +276,7 @@ impl Server {
             core: self.config(profile),
             is_managed: self.is_managed,
             reconciles: false,
-            learns_patience: self.learns_patience,
+            learns_timeout: self.learns_timeout,
             snapshots: policy,
             allowance: Some(allowance),
             hold,
@@ -293,7 +293,7 @@ impl Server {
             keyspace.peers.own(&records);
         }
         let mut disruption = DisruptionCheck::new(profile.election_ticks);
-        if self.learns_patience {
+        if self.learns_timeout {
             disruption.allow_suspicion(profile.heartbeat_ticks);
         }
         self.process = Some(Process::new(member, disruption));

@@ -200,7 +200,7 @@ fn a_leader_that_cannot_commit_hands_over_to_a_member_that_can() {
     check_scenario(Scenario::Limping, &[38_290]);
 }
 
-/// An election and the first commit after it each took less than health's patience, and together more.
+/// An election and the first commit after it each took less than health's timeout, and together more.
 #[test]
 fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
     check_scenario(Scenario::Limping, &[87_470]);

@@ -9,7 +9,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{CertificateError, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Stream;
@@ -125,23 +125,23 @@ impl Acceptor {
     pub async fn accept_watched(
         &self,
         stream: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         let (settings, changes) = (Arc::clone(&self.0), self.0.changes());
-        let stream = self.accept(stream, patience).await?;
+        let stream = self.accept(stream, timeout).await?;
         let recheck = move |shown: &ShownChain| settings.current().recheck(shown);
         let watch = stream.shown_chain();
         let watch = watch.map(|shown| CertificateWatch::new(shown, changes, recheck));
         Ok((stream, watch))
     }
 
-    /// Makes the handshake on an accepted connection, within `patience`.
+    /// Makes the handshake on an accepted connection, within `timeout`.
     ///
     /// # Errors
     /// If the handshake fails. The other end was told the reason, and the connection is closed.
-    pub async fn accept(&self, stream: TcpStream, patience: Duration) -> Result<Stream, HandshakeError> {
+    pub async fn accept(&self, stream: TcpStream, timeout: Duration) -> Result<Stream, HandshakeError> {
         let acceptor = TlsAcceptor::from(Arc::clone(&self.0.current().config));
-        let handshake = timeout(patience, acceptor.accept(stream).into_fallible()).await;
+        let handshake = time::timeout(timeout, acceptor.accept(stream).into_fallible()).await;
         match handshake.map_err(|_elapsed| HandshakeError::TimedOut)? {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
             Err((error, stream)) => {
@@ -161,7 +161,7 @@ async fn part(mut stream: TcpStream) {
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
     };
     // The connection has ended, whether or not the alert was read.
-    let _ = timeout(PARTING, parting).await;
+    let _ = time::timeout(PARTING, parting).await;
 }
 
 fn make(files: &Files, contents: &Contents, protocols: &[Vec<u8>]) -> Result<Accepting, TlsError> {

@@ -10,7 +10,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time;
 use tokio_rustls::TlsConnector;
 
 use crate::Stream;
@@ -116,7 +116,7 @@ impl Connector {
         self.0.current().recheck(&server_name(host)?, shown)
     }
 
-    /// Makes the handshake on a connection to `host`, within `patience`. `host` is a name, or an address without
+    /// Makes the handshake on a connection to `host`, within `timeout`. `host` is a name, or an address without
     /// brackets.
     ///
     /// # Errors
@@ -125,10 +125,10 @@ impl Connector {
         &self,
         host: &str,
         stream: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Stream, HandshakeError> {
         let connector = TlsConnector::from(Arc::clone(&self.0.current().config));
-        let handshake = timeout(patience, connector.connect(server_name(host)?, stream)).await;
+        let handshake = time::timeout(timeout, connector.connect(server_name(host)?, stream)).await;
         let stream = handshake.map_err(|_elapsed| HandshakeError::TimedOut)??;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
@@ -141,10 +141,10 @@ impl Connector {
         &self,
         host: &str,
         stream: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         let (settings, changes) = (Arc::clone(&self.0), self.0.changes());
-        let stream = self.connect(host, stream, patience).await?;
+        let stream = self.connect(host, stream, timeout).await?;
         let host = server_name(host)?;
         let recheck = move |shown: &ShownChain| settings.current().recheck(&host, shown);
         let watch = stream.shown_chain();

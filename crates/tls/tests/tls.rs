@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A trusted authority, an untrusted one, and a directory for their certificates.
 struct World {
@@ -90,7 +90,7 @@ async fn sockets() -> (TcpStream, TcpStream) {
 pub(crate) async fn meet(acceptor: &Acceptor, connector: &Connector) -> Met {
     let (accepted, dialed) = sockets().await;
     let accept = async {
-        let mut stream = acceptor.accept(accepted, PATIENCE).await?;
+        let mut stream = acceptor.accept(accepted, TIMEOUT).await?;
         let mut heard = [0; 5];
         stream.read_exact(&mut heard).await?;
         stream.write_all(&heard).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn meet(acceptor: &Acceptor, connector: &Connector) -> Met {
         Ok(stream)
     };
     let dial = async {
-        let connected = connector.connect("127.0.0.1", dialed, PATIENCE).await;
+        let connected = connector.connect("127.0.0.1", dialed, TIMEOUT).await;
         let mut stream = connected.map_err(|error| error.to_string())?;
         let mut said = [0; 5];
         let exchange = async {
@@ -399,8 +399,8 @@ async fn what_was_shown_is_looked_at_again_by_what_counts_now() {
     let connector = Connector::open_with(Some(pair), &world.trust(), terms, &[]).unwrap();
     let (accepted, socket) = sockets().await;
     let (accepted, dialed) = tokio::join!(
-        acceptor.accept(accepted, PATIENCE),
-        connector.connect("127.0.0.1", socket, PATIENCE),
+        acceptor.accept(accepted, TIMEOUT),
+        connector.connect("127.0.0.1", socket, TIMEOUT),
     );
     let shown = |stream: Result<Stream, HandshakeError>| stream.unwrap().shown_chain().unwrap();
     let (dialer, listener) = (shown(accepted), shown(dialed));
@@ -427,8 +427,8 @@ async fn a_watch_tells_which_change_ends_a_connection() {
     let connector = world.connector(&Leaf::named("alice").numbered(2));
     let (accepted, socket) = sockets().await;
     let (accepted, dialed) = tokio::join!(
-        acceptor.accept_watched(accepted, PATIENCE),
-        connector.connect_watched("127.0.0.1", socket, PATIENCE),
+        acceptor.accept_watched(accepted, TIMEOUT),
+        connector.connect_watched("127.0.0.1", socket, TIMEOUT),
     );
     let ((_accepted, client), (_dialed, server)) = (accepted.unwrap(), dialed.unwrap());
     let (mut client, mut server) = (client.unwrap(), server.unwrap());
@@ -449,7 +449,7 @@ async fn a_watch_tells_which_change_ends_a_connection() {
     assert!(!revoked.is_finished());
     world.ours.revoke(path, "clients", &[2]);
     assert!(acceptor.refresh());
-    tokio::time::timeout(PATIENCE, revoked).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, revoked).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ import (
 )
 
 // How long a check may take in all.
-const patience = 120 * time.Second
+const timeout = 120 * time.Second
 
 // The cluster under test.
 type cluster struct {
@@ -62,7 +62,7 @@ func main() {
 }
 
 func perform(c *cluster, one check) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	cli, err := connect(c.endpoints)
 	if err != nil {

@@ -111,7 +111,7 @@ func hold(endpoints []string, name string) {
 		os.Exit(1)
 	}
 	fmt.Println("held")
-	time.Sleep(2 * patience)
+	time.Sleep(2 * timeout)
 }
 
 func mutexOfKilled(ctx context.Context, c *cluster, cli *clientv3.Client, p string) error {

@@ -13,7 +13,7 @@ import { noop } from 'cockatiel';
 import etcd3 from 'etcd3';
 
 const { Etcd3, EtcdLockFailedError } = etcd3;
-const PATIENCE_MS = 120_000;
+const TIMEOUT_MS = 120_000;
 const LEADER_KILLS = 3;
 // The package declares its isolations for TypeScript only.
 const SERIALIZABLE_SNAPSHOT = 0;
@@ -36,7 +36,7 @@ const cluster = (command) => promisify(execFile)(script, [command, directory]);
 
 // Waits until there is something.
 async function until(what, get) {
-  const deadline = Date.now() + PATIENCE_MS;
+  const deadline = Date.now() + TIMEOUT_MS;
   for (;;) {
     const found = await get();
     if (found) return found;
@@ -272,7 +272,7 @@ let passed = 0;
 for (const check of checks) {
   const started = Date.now();
   try {
-    const late = sleep(PATIENCE_MS, undefined, { ref: false }).then(() => assert.fail('it does not end'));
+    const late = sleep(TIMEOUT_MS, undefined, { ref: false }).then(() => assert.fail('it does not end'));
     await Promise.race([check(), late]);
     passed++;
     console.log(`  ${check.name} (${((Date.now() - started) / 1000).toFixed(1)} s)`);

@@ -53,7 +53,7 @@ impl Subject {
     pub(crate) async fn connect(endpoint: &str) -> Result<Subject> {
         let channel = Endpoint::from_shared(endpoint.to_owned())?
             .connect_timeout(Duration::from_secs(2))
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
             .tcp_nodelay(true)
             .connect_lazy();
         let token = Token::default();
@@ -174,4 +174,4 @@ impl Subject {
 }
 
 /// The longest time that a call may take.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);

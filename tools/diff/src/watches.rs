@@ -119,8 +119,8 @@ impl WatchStream {
     }
 
     async fn receive(&mut self, ids: &Ids<'_>) -> Result<Option<Answer>> {
-        let Ok(response) = tokio::time::timeout(PATIENCE, self.responses.recv()).await else {
-            bail!("no watch response came for {PATIENCE:?}");
+        let Ok(response) = tokio::time::timeout(TIMEOUT, self.responses.recv()).await else {
+            bail!("no watch response came for {TIMEOUT:?}");
         };
         let response = response.context("the watch stream has ended")?;
         let response = response.map_err(|status| anyhow::anyhow!("the watch stream ended: {status}"))?;
@@ -200,4 +200,4 @@ fn shortened(text: &str) -> String {
 const ALL_WATCHERS: i64 = -1;
 
 /// The longest time to wait for a response.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);

@@ -21,13 +21,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The time that a test waits for what must happen before it gives up.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Asks again and again until there is an answer.
 ///
 /// # Errors
 ///
-/// If there is none within [`PATIENCE`]: the last reason, and what was waited for.
+/// If there is none within [`TIMEOUT`]: the last reason, and what was waited for.
 pub async fn eventually<T, F>(what: &str, mut attempt: impl FnMut() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
@@ -36,8 +36,8 @@ where
     loop {
         match attempt().await {
             Ok(answer) => return Ok(answer),
-            Err(error) if started.elapsed() > PATIENCE => {
-                return Err(error).context(format!("waited {PATIENCE:?} in vain: {what}"));
+            Err(error) if started.elapsed() > TIMEOUT => {
+                return Err(error).context(format!("waited {TIMEOUT:?} in vain: {what}"));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }

@@ -23,7 +23,7 @@ impl Process {
     /// If the program cannot be run.
     pub fn spawn(words: &[impl AsRef<OsStr> + Debug], log: &Path) -> anyhow::Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
-        // Unoptimized members of tests that run at once pause for longer than a learned patience. A flag overrides this.
+        // Unoptimized members of tests that run at once pause for longer than a learned timeout. A flag overrides this.
         let timeout = cfg!(debug_assertions).then_some(("ETCD_ELECTION_TIMEOUT", "1000"));
         let child = Command::new("setpriv")
             .envs(timeout)
@@ -92,7 +92,7 @@ impl Process {
     /// If it does not end.
     pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
         let started = Instant::now();
-        while started.elapsed() < super::PATIENCE {
+        while started.elapsed() < super::TIMEOUT {
             if let Some(status) = self.child.try_wait()? {
                 return Ok(status);
             }

@@ -61,16 +61,16 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Waits until all lines are written, or none was written for as long as `patience`. True if all are
+    /// Waits until all lines are written, or none was written for as long as `timeout`. True if all are
     /// written.
-    pub(super) fn finish(&self, patience: Duration) -> bool {
+    pub(super) fn finish(&self, timeout: Duration) -> bool {
         let mut state = self.lock();
         let mut since = (state.bytes, Instant::now());
         while state.is_writing || !state.lines.is_empty() {
             if state.bytes != since.0 {
                 since = (state.bytes, Instant::now());
             }
-            let Some(left) = patience.checked_sub(since.1.elapsed()) else {
+            let Some(left) = timeout.checked_sub(since.1.elapsed()) else {
                 return false;
             };
             let waited = self.changed.wait_timeout(state, left);

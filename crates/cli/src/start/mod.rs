@@ -667,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_learns_its_patience_unless_a_timeout_is_given() {
+    fn a_member_learns_its_timeout_unless_a_timeout_is_given() {
         for (line, learns) in [
             ("", true),
             ("--election-timeout 1000", false),

@@ -2,7 +2,7 @@
 //! program behind the name `etcd` is another.
 
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, run};
+use crate::harness::{TIMEOUT, run};
 use crate::support::{Site, binary, patient_command};
 use anyhow::ensure;
 use quorate_tls::testing::{Authority, Leaf};
@@ -73,7 +73,7 @@ fn start(guide: &Guide) -> anyhow::Result<()> {
         node.check_running()?;
         match ask(&["member", "list", "-w", "json"]) {
             Ok(members) => break members,
-            Err(error) if started.elapsed() > PATIENCE => return Err(error.context(node.last_words())),
+            Err(error) if started.elapsed() > TIMEOUT => return Err(error.context(node.last_words())),
             Err(_) => std::thread::sleep(Duration::from_millis(50)),
         }
     };

@@ -4,7 +4,7 @@ use crate::harness::client::{Consistency, put_op, put_request};
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TIMEOUT, eventually};
 use crate::storage::segments;
 use crate::support::{
     TIMING, assert_refused, ctl, in_turn, on_cluster, position, skip, snapshots_saved, started, until,
@@ -107,7 +107,7 @@ async fn hang_disk(cluster: &Cluster, node: usize) -> anyhow::Result<Option<Proc
             skip(&format!("strace cannot attach: {}", tracer.last_words()));
             return Ok(None);
         }
-        ensure!(begun.elapsed() < PATIENCE, "strace does not attach");
+        ensure!(begun.elapsed() < TIMEOUT, "strace does not attach");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(Some(tracer))

@@ -3,7 +3,7 @@
 use crate::harness::client::{Consistency, watch_request};
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TIMEOUT, eventually};
 use crate::support::{TIMING, assert_refused, ctl, on_cluster, write_until_snapshots};
 use anyhow::{Context, ensure};
 use quorate_etcd_api::etcdserverpb::WatchCreateRequest;
@@ -136,7 +136,7 @@ fn a_watcher_gets_history_and_previous_values_from_files() {
         write(cluster, 2).await?;
         let mut last = None;
         while last.as_ref().is_none_or(|last| *last != value(0, 2)) {
-            let response = tokio::time::timeout(PATIENCE, responses.message()).await??;
+            let response = tokio::time::timeout(TIMEOUT, responses.message()).await??;
             for event in response.context("the stream has ended")?.events {
                 ensure!(
                     event.prev_kv.map(|kv| kv.value) == last,

@@ -3,7 +3,7 @@
 use crate::harness::client::Client;
 use crate::harness::cluster::{Cluster, Place, loopback_network};
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, block_on, eventually, run};
+use crate::harness::{TIMEOUT, block_on, eventually, run};
 use anyhow::Context;
 use std::fmt::Display;
 use std::io::{Read, Write};
@@ -164,7 +164,7 @@ pub(crate) fn endpoints(cluster: &Cluster, nodes: impl IntoIterator<Item = usize
 /// Sends an HTTP request whose `head` makes the server close the connection. Returns the status and the whole response.
 pub(crate) fn http(address: impl ToSocketAddrs, head: &str, body: &str) -> anyhow::Result<(u16, String)> {
     let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
     stream.read_to_end(&mut response)?;
     let response = String::from_utf8_lossy(&response).into_owned();

@@ -2,7 +2,7 @@
 
 use crate::harness::client::{Client, Consistency};
 use crate::harness::process::Process;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{TIMEOUT, eventually};
 use crate::support::{Site, binary};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -34,7 +34,7 @@ fn start_supervised(site: &Site, members: u32, name: Option<&str>) -> (Process, 
         ),
     };
     let socket = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let variables = format!("NOTIFY_SOCKET={name} WATCHDOG_USEC=300000");
     let node = site.spawn_in(&variables, &start_line(site, 0, members));
     (node.unwrap(), socket)
@@ -114,7 +114,7 @@ async fn start_loud(site: &Site) -> anyhow::Result<(Child, Client)> {
 fn terminate(mut node: Child) -> anyhow::Result<()> {
     kill_process(Pid::from_child(&node), Signal::TERM)?;
     let begun = Instant::now();
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < TIMEOUT {
         if let Some(status) = node.try_wait()? {
             ensure!(status.success(), "it ended with {status}");
             return Ok(());
@@ -158,7 +158,7 @@ async fn what_a_log_did_not_take_is_counted_in_it() -> anyhow::Result<()> {
         last
     });
     is_found
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TIMEOUT)
         .context("nothing is said of the lines that are missing")?;
     terminate(node)?;
     let last = reading.join().unwrap();

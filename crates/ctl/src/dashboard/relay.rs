@@ -88,7 +88,7 @@ impl Relay {
             ));
         }
         let asking = async { reports::json(call.make(&self.client, Idempotency::Idempotent).await?).await };
-        let answer = timeout(PATIENCE, asking).await;
+        let answer = timeout(TIMEOUT, asking).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("the member in use does not answer")));
         let trouble = match &answer {
             Ok(report) => report["leader"]
@@ -115,5 +115,5 @@ fn success(answer: &Value) -> Response<Body> {
 }
 
 const JSON: &str = "application/json";
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_REQUEST_BYTES: usize = 64 << 20;

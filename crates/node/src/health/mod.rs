@@ -5,7 +5,7 @@
 //!
 //! - A member knows its own troubles best, so it names them itself. The others only add what it cannot know: that
 //!   it is silent, that a link is cut, that its clock is wrong.
-//! - Nothing is a trouble before it has lasted for the monitor's patience. After half of that the verdict is no
+//! - Nothing is a trouble before it has lasted for the monitor's timeout. After half of that the verdict is no
 //!   longer [`State::Well`].
 //! - A member that was paused itself blames nobody for the time that it missed.
 //! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.

@@ -18,7 +18,7 @@ use crate::supervisor::{Pause, Program};
 #[derive(Debug)]
 pub struct Monitor {
     /// The time for which work may wait, and a member may be silent.
-    patience: Duration,
+    timeout: Duration,
     started: Duration,
     last_tick: Duration,
     /// The start, or the end of the latest pause of this member.
@@ -115,7 +115,7 @@ impl Monitor {
     #[must_use]
     pub fn new(election_timeout: Duration, now: Duration) -> Self {
         Self {
-            patience: LEAST_PATIENCE.max(2 * election_timeout),
+            timeout: LEAST_TIMEOUT.max(2 * election_timeout),
             started: now,
             last_tick: now,
             awake_since: now,
@@ -130,7 +130,7 @@ impl Monitor {
     /// that was no member at the last tick are ignored.
     pub fn receive(&mut self, from: NodeId, bytes: &[u8], at: Duration) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.hear(at, self.patience);
+            peer.hear(at, self.timeout);
             peer.report = Report::decode(bytes).ok().map(|report| (report, at));
         }
     }
@@ -138,7 +138,7 @@ impl Monitor {
     /// Takes another sign of life, which counts even while the peer's reports do not arrive.
     pub fn hear(&mut self, from: NodeId, at: Duration) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.hear(at, self.patience);
+            peer.hear(at, self.timeout);
         }
     }
 
@@ -176,7 +176,7 @@ impl Monitor {
 
     /// Makes the verdict, and the next report.
     pub fn tick(&mut self, now: Duration, sample: &Sample<'_>) -> Verdict {
-        if now.saturating_sub(self.last_tick) >= self.patience / 2 {
+        if now.saturating_sub(self.last_tick) >= self.timeout / 2 {
             self.awake_since = now;
         }
         self.last_tick = now;
@@ -205,7 +205,7 @@ impl Monitor {
                 peer.report = None;
                 // Only a leader knows whether such a member answers.
                 if status.progress.get(&node).is_none_or(|progress| progress.active) {
-                    peer.hear(now, self.patience);
+                    peer.hear(now, self.timeout);
                 }
             }
         }
@@ -217,7 +217,7 @@ impl Monitor {
         let leader = status.leader.and_then(|leader| self.recent_report(leader, now));
         let committed = leader.map_or(Index(0), |report| report.commit_index);
         let waits = self.timers.measure(sample, committed, now, awake);
-        let mut findings = waits.findings(sample, self.patience);
+        let mut findings = waits.findings(sample, self.timeout);
         let given = sample.findings.iter();
         // A member that refuses its leader does not catch up.
         if given
@@ -231,7 +231,7 @@ impl Monitor {
         findings.extend(own.cloned());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.effect));
         // After a pause, what has been waiting since before it is not known to be a trouble yet.
-        let was_paused = self.awake_since > self.started && awake < self.patience / 2;
+        let was_paused = self.awake_since > self.started && awake < self.timeout / 2;
         let peers = || self.peers.iter();
         Report {
             time_of_day: sample.time_of_day,
@@ -241,7 +241,7 @@ impl Monitor {
             disk_wait: sample.disk.log_wait.max(sample.disk.other_wait),
             sync: sample.disk.sync,
             commit_wait: waits.uncommitted,
-            is_in_doubt: was_paused || waits.raise_doubt(self.patience / 2),
+            is_in_doubt: was_paused || waits.raise_doubt(self.timeout / 2),
             findings,
             program: sample.program,
             archived_index: sample.archived_index,
@@ -256,8 +256,8 @@ impl Monitor {
     }
 
     fn hearing(&self, node: NodeId, peer: &Peer, status: &Status, now: Duration) -> Option<Hearing> {
-        let half = self.patience / 2;
-        if now.saturating_sub(peer.heard.max(self.awake_since)) >= self.patience {
+        let half = self.timeout / 2;
+        if now.saturating_sub(peer.heard.max(self.awake_since)) >= self.timeout {
             return Some(Hearing::Missed);
         }
         // An open connection alone proves no life.
@@ -270,7 +270,7 @@ impl Monitor {
 
     fn recent_report(&self, node: NodeId, now: Duration) -> Option<&Report> {
         let (report, at) = self.peers.get(&node)?.report.as_ref()?;
-        (now.saturating_sub(*at) < self.patience).then_some(report)
+        (now.saturating_sub(*at) < self.timeout).then_some(report)
     }
 
     fn reports<'a>(&'a self, status: &'a Status, now: Duration) -> Reports<'a> {
@@ -279,7 +279,7 @@ impl Monitor {
         Reports {
             status,
             all: of_peers.chain([(status.id, &self.report)]).collect(),
-            is_settled: now.saturating_sub(self.awake_since) >= self.patience,
+            is_settled: now.saturating_sub(self.awake_since) >= self.timeout,
         }
     }
 
@@ -290,12 +290,12 @@ impl Monitor {
         for (node, peer) in &self.peers {
             // A report that was read just after a pause of this member may have waited for as long as the pause.
             let is_timely = |(_, at): &(Report, Duration)| {
-                self.awake_since == self.started || *at >= self.awake_since + self.patience / 2
+                self.awake_since == self.started || *at >= self.awake_since + self.timeout / 2
             };
             let offset = peer.clock_offset_millis(sample.time_of_day, now);
             let offset = offset.filter(|_| peer.report.as_ref().is_some_and(is_timely));
             let mut member = MemberHealth::of(reports.all.get(node).copied(), offset);
-            if now.saturating_sub(peer.heard) >= self.patience / 2 {
+            if now.saturating_sub(peer.heard) >= self.timeout / 2 {
                 member.state = State::Unknown;
             }
             members.insert(*node, member);
@@ -387,8 +387,8 @@ impl Peer {
         }
     }
 
-    fn hear(&mut self, at: Duration, patience: Duration) {
-        if self.heard_since.is_none() || at.saturating_sub(self.heard) >= patience / 2 {
+    fn hear(&mut self, at: Duration, timeout: Duration) {
+        if self.heard_since.is_none() || at.saturating_sub(self.heard) >= timeout / 2 {
             self.heard_since = Some(at);
         }
         self.heard = self.heard.max(at);
@@ -433,6 +433,6 @@ impl Peer {
 }
 
 /// With the interval of the disk's probes and the way of a report, a trouble is named everywhere within 5 s.
-const LEAST_PATIENCE: Duration = Duration::from_millis(2500);
+const LEAST_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The difference between clocks from which etcd warns too.
 const MAX_SKEW: Duration = Duration::from_secs(1);

@@ -110,15 +110,15 @@ impl Waits {
         self.leaderless.is_some() || threads.iter().chain(&entries).any(|wait| *wait >= limit)
     }
 
-    /// The member's troubles, given that no work may wait for `patience`.
-    pub(super) fn findings(&self, sample: &Sample<'_>, patience: Duration) -> Vec<Finding> {
-        let disk = self.of_disk(sample, patience);
+    /// The member's troubles, given that no work may wait for `timeout`.
+    pub(super) fn findings(&self, sample: &Sample<'_>, timeout: Duration) -> Vec<Finding> {
+        let disk = self.of_disk(sample, timeout);
         let stores = disk
             .as_ref()
             .is_none_or(|(_, effect, _)| *effect == Effect::Warning);
-        let stuck = self.of_threads(sample, patience);
-        let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, patience));
-        let leader = self.leaderless.filter(|wait| *wait >= patience).map(|wait| {
+        let stuck = self.of_threads(sample, timeout);
+        let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, timeout));
+        let leader = self.leaderless.filter(|wait| *wait >= timeout).map(|wait| {
             let detail = format!("has known no leader for {}", Span(wait));
             (Cause::NoLeader, Effect::NotServing, detail)
         });
@@ -127,10 +127,10 @@ impl Waits {
             .collect()
     }
 
-    fn of_disk(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
+    fn of_disk(&self, sample: &Sample<'_>, timeout: Duration) -> Option<Trouble> {
         let stopped = |cause, detail| Some((cause, Effect::NotStoring, detail));
         let slow = |detail| Some((Cause::DiskSlow, Effect::Warning, detail));
-        if self.log >= patience {
+        if self.log >= timeout {
             let detail = format!(
                 "has a disk that hangs: a write to it has taken {}",
                 Span(self.log)
@@ -138,7 +138,7 @@ impl Waits {
             stopped(Cause::DiskHung, detail)
         } else if let Some(error) = sample.disk_error {
             stopped(Cause::DiskFailed, format!("has a disk that fails: {error}"))
-        } else if self.unstored >= patience {
+        } else if self.unstored >= timeout {
             let (cause, kind) = match sample.is_disk_full {
                 true => (Cause::DiskFull, "full"),
                 false => (Cause::DiskSlow, "slow"),
@@ -153,7 +153,7 @@ impl Waits {
                 "has a slow disk: a sync takes {}",
                 Span(sample.disk.sync)
             ))
-        } else if self.other_disk >= patience {
+        } else if self.other_disk >= timeout {
             let wait = Span(self.other_disk);
             slow(format!(
                 "has a slow disk: a read, or a write beside the log, has taken {wait}"
@@ -163,12 +163,12 @@ impl Waits {
         }
     }
 
-    fn of_threads(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
-        if self.main_loop >= patience {
+    fn of_threads(&self, sample: &Sample<'_>, timeout: Duration) -> Option<Trouble> {
+        if self.main_loop >= timeout {
             let detail = format!("has a main loop that has been stuck for {}", Span(self.main_loop));
             return Some((Cause::LoopStuck, Effect::NotStoring, detail));
         }
-        (self.apply_thread >= patience).then(|| {
+        (self.apply_thread >= timeout).then(|| {
             if let Some(pause) = sample.pause.filter(|_| self.apply_thread < LONGEST_PAUSE) {
                 let detail = format!("{}, for {} so far", pause.describe(), Span(self.apply_thread));
                 return (Cause::Paused, Effect::NotServing, detail);
@@ -181,7 +181,7 @@ impl Waits {
         })
     }
 
-    fn of_entries(&self, sample: &Sample<'_>, patience: Duration) -> Option<Trouble> {
+    fn of_entries(&self, sample: &Sample<'_>, timeout: Duration) -> Option<Trouble> {
         let status = sample.status;
         let behind = |effect, reached: Index, wait| {
             let entries = self.committed.0.saturating_sub(reached.0);
@@ -189,23 +189,23 @@ impl Waits {
             let detail = format!("is {entries} {noun} and {} behind", Span(wait));
             Some((Cause::Behind, effect, detail))
         };
-        if self.uncommitted >= patience && status.role == RoleKind::Leader {
+        if self.uncommitted >= timeout && status.role == RoleKind::Leader {
             let detail = format!(
                 "leads, and has an entry that no majority has stored in {}",
                 Span(self.uncommitted)
             );
             Some((Cause::Uncommitted, Effect::WritesStop, detail))
-        } else if self.missing >= patience {
+        } else if self.missing >= timeout {
             behind(Effect::NotStoring, status.durable_index, self.missing)
-        } else if self.unapplied >= patience {
+        } else if self.unapplied >= timeout {
             behind(Effect::NotServing, status.applied_index, self.unapplied)
-        } else if self.uncommitted >= patience && status.leader.is_some() {
+        } else if self.uncommitted >= timeout && status.leader.is_some() {
             let detail = format!(
                 "has an entry that has not been committed in {}",
                 Span(self.uncommitted)
             );
             Some((Cause::Uncommitted, Effect::NotServing, detail))
-        } else if self.losing >= patience {
+        } else if self.losing >= timeout {
             let detail = format!(
                 "has had no answer to any write that it passed to the leader in {}",
                 Span(self.losing)

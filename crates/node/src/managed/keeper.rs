@@ -24,7 +24,7 @@ pub struct Keeper {
     name: String,
     cluster: ClusterId,
     /// The time after which silence, or the lack of a leader, has consequences.
-    patience: Duration,
+    timeout: Duration,
     /// The time since which this leader has not heard each of its silent members.
     silent_since: BTreeMap<NodeId, Duration>,
     leaderless_since: Option<Duration>,
@@ -61,7 +61,7 @@ impl Keeper {
         Self {
             name: name.to_owned(),
             cluster,
-            patience: LEAST_PATIENCE.max(5 * election_timeout),
+            timeout: LEAST_TIMEOUT.max(5 * election_timeout),
             silent_since: BTreeMap::new(),
             leaderless_since: None,
             stuck_since: None,
@@ -229,7 +229,7 @@ impl Keeper {
     fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
         // A pause of this process must not delay the warning.
-        let since = self.list_since.as_ref().map(|(_, it)| it.start + self.patience);
+        let since = self.list_since.as_ref().map(|(_, it)| it.start + self.timeout);
         if members.is_unknown() || !members.is_member(status.id) || !self.has_lasted(since, now) {
             return None;
         }
@@ -295,7 +295,7 @@ impl Keeper {
     }
 
     fn has_lasted(&self, since: Option<Duration>, now: Duration) -> bool {
-        since.is_some_and(|since| now.saturating_sub(since) >= self.patience)
+        since.is_some_and(|since| now.saturating_sub(since) >= self.timeout)
     }
 
     fn without_leader(
@@ -384,4 +384,4 @@ pub(super) fn is_heard(status: &Status, node: NodeId) -> bool {
 }
 
 /// Longer than an election, and than the start of a node in an empty directory.
-const LEAST_PATIENCE: Duration = Duration::from_secs(5);
+const LEAST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ pub(super) struct Round<'a> {
     pub(super) answers: &'a Answers,
     /// The members that are dialed at their listed addresses, and so are not heard at those in the log.
     pub(super) moved: &'a BTreeMap<NodeId, String>,
-    /// The members that have been silent for longer than the keeper's patience.
+    /// The members that have been silent for longer than the keeper's timeout.
     pub(super) gone: BTreeSet<NodeId>,
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Comparison {
     /// The time until the next check may be proposed.
     pause: Duration,
     /// The time until this member proposes again what may have been lost.
-    patience: Duration,
+    timeout: Duration,
     /// Set while members differ, and no majority says who is right.
     pub(super) dispute: Option<String>,
     pub(super) doubts: Doubts,
@@ -127,7 +127,7 @@ impl Comparison {
     pub(super) fn on_check(&mut self, index: Index, check: Check, own: Option<StateDigest>) {
         let work = own.as_ref().map_or(0, |own| own.digest.work);
         self.debt = self.debt.saturating_add(work);
-        (self.pause, self.patience) = (pause_after(work), Duration::ZERO);
+        (self.pause, self.timeout) = (pause_after(work), Duration::ZERO);
         self.is_unhashed &= own.is_none();
         (self.is_changed, self.wants_check) = (false, self.is_unhashed);
         self.last = own.clone().map(|own| (own, self.memory.check));
@@ -165,7 +165,7 @@ impl Comparison {
             (round.age, self.pause) = (Duration::ZERO, pause_after(work));
         }
         round.found.push((member, found.digest));
-        self.patience = self.patience.min(SOON);
+        self.timeout = self.timeout.min(SOON);
     }
 
     pub(super) fn on_verdict(&mut self, verdict: &Found) -> Effect {
@@ -211,7 +211,7 @@ impl Comparison {
     pub(super) fn pass(&mut self, tick: &Tick<'_>, members: &[NodeId]) {
         self.debt = self.debt.saturating_sub(super::micros(tick.passed) / DEBT_MICROS);
         self.pause = self.pause.saturating_sub(tick.passed);
-        self.patience = self.patience.saturating_sub(tick.passed);
+        self.timeout = self.timeout.saturating_sub(tick.passed);
         self.is_changed |= self.doubts.tick(tick, members);
         // The tick after a pause of this member has the length of that pause.
         let passed = tick.passed.min(LEAST_PAUSE);
@@ -230,11 +230,11 @@ impl Comparison {
 
     /// Returns the entry to propose.
     pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
-        if !self.patience.is_zero() {
+        if !self.timeout.is_zero() {
             return None;
         }
         let own = self.next_entry(tick, members)?;
-        self.patience = REPEAT_AFTER;
+        self.timeout = REPEAT_AFTER;
         Some(own)
     }
 

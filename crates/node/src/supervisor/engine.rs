@@ -67,7 +67,7 @@ pub(crate) struct Supervisor<A> {
     /// After a rewind, only shifts move the time until it has reached this. Other entries may be from before the rewind.
     settles_at: u64,
     /// The time until the leader proposes an upgrade or the time again.
-    patience: Duration,
+    timeout: Duration,
     /// The state of the snapshot that was begun last, encoded and hashed.
     unchecked: Option<(Bytes, Summary)>,
 }
@@ -126,7 +126,7 @@ impl<A: Application> Supervisor<A> {
             state,
             waited: Duration::ZERO,
             settles_at: 0,
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
             unchecked: None,
         }
     }
@@ -299,7 +299,7 @@ impl<A: Application> Supervisor<A> {
                 if matches!(own, Own::Shift(_)) && time > self.effects.time {
                     (self.effects.time, self.waited) = (time, Duration::ZERO);
                 }
-                self.patience = Duration::ZERO;
+                self.timeout = Duration::ZERO;
                 self.advance(time)?;
             }
             Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !self.compares => {}
@@ -423,10 +423,10 @@ impl<A: Application> Supervise for Supervisor<A> {
             self.due_time(tick).filter(|_| tick.is_leader),
         ];
         self.effects.notices.set_log_time(self.effects.time);
-        self.patience = self.patience.saturating_sub(tick.passed);
-        if self.patience.is_zero() {
+        self.timeout = self.timeout.saturating_sub(tick.passed);
+        if self.timeout.is_zero() {
             entries.extend(due.into_iter().flatten());
-            self.patience = if entries.is_empty() {
+            self.timeout = if entries.is_empty() {
                 Duration::ZERO
             } else {
                 REPEAT_AFTER

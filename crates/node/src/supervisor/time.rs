@@ -65,7 +65,7 @@ impl ClusterClock {
         let own = self.origins.get(&own)?;
         let reached = match known.iter().find(is_reached) {
             Some(reached) if members.has_quorum(|node| is_near(node, *reached)) => reached,
-            _ if now < self.joined? + PATIENCE => return None,
+            _ if now < self.joined? + TIMEOUT => return None,
             Some(reached) => reached,
             // Members of 0.1 send no reports, and links may be cut. A majority of the known clocks decides then.
             None => known.get(known.len() / 2).unwrap_or(own),
@@ -78,7 +78,7 @@ impl ClusterClock {
 /// The age of a report that arrives in time, and the difference between clocks that are in order.
 const TOLERANCE: Duration = Duration::from_secs(1);
 /// The time in which every member that is connected has sent several reports.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_raft::{MemberKind, NodeId};
 
-use crate::tuning::{COPY_LAG, COPY_PATIENCE, FIRST_COPY_PAUSE, SNAPSHOT_SEARCH_PAUSE};
+use crate::tuning::{COPY_LAG, COPY_TIMEOUT, FIRST_COPY_PAUSE, SNAPSHOT_SEARCH_PAUSE};
 
 /// Decides which member is asked next, and when to give up. Its owner carries the requests.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub enum Goal {
     /// A snapshot for a node that cannot start from its own.
     Start {
         /// The time after which one last round begins.
-        patience: Duration,
+        timeout: Duration,
     },
     /// A snapshot for a machine that cannot apply its next command. There is one round and one pause, after which the
     /// applier looks whether a leader has sent a snapshot meanwhile.
@@ -105,9 +105,9 @@ impl Search {
             Goal::Copies if !round.has_silent_member && elapsed >= COPY_LAG => None,
             Goal::Copies => {
                 let pause = FIRST_COPY_PAUSE.saturating_mul(2_u32.saturating_pow(self.rounds));
-                Some(pause.min(COPY_LAG)).filter(|pause| elapsed + *pause < COPY_PATIENCE)
+                Some(pause.min(COPY_LAG)).filter(|pause| elapsed + *pause < COPY_TIMEOUT)
             }
-            Goal::Start { patience } => (round.began < patience).then_some(SNAPSHOT_SEARCH_PAUSE),
+            Goal::Start { timeout } => (round.began < timeout).then_some(SNAPSHOT_SEARCH_PAUSE),
             Goal::Rescue => Some(SNAPSHOT_SEARCH_PAUSE),
         };
         (self.round, self.rounds) = (None, self.rounds + 1);
@@ -193,13 +193,10 @@ mod tests {
 
     #[test]
     fn a_start_waits_for_a_snapshot_to_be_made_and_a_rescue_comes_back_after_one_round() {
-        let patience = Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
+        assert_eq!(outcome(Goal::Start { timeout }, Answer::Lacks, 9), Outcome::Found);
         assert_eq!(
-            outcome(Goal::Start { patience }, Answer::Lacks, 9),
-            Outcome::Found
-        );
-        assert_eq!(
-            outcome(Goal::Start { patience }, Answer::Lacks, 99),
+            outcome(Goal::Start { timeout }, Answer::Lacks, 99),
             Outcome::NotFound
         );
         assert_eq!(outcome(Goal::Rescue, Answer::Lacks, 1), Outcome::Found);

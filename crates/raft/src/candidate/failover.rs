@@ -2,7 +2,7 @@
 //!
 //! When a process dies, its host refuses connections at once, long before an election timeout has passed. The
 //! caller reports that, and the followers of the dead leader ask for pre-votes without waiting. A silence that
-//! outlasts a follower's `patience` counts as such a report.
+//! outlasts a follower's `silence_timeout` counts as such a report.
 //!
 //! - A report changes neither term nor vote. Nodes that hear from the leader deny the pre-vote, and the
 //!   leader's next heartbeat cancels the report. So a wrong report does no harm.
@@ -89,7 +89,7 @@ impl Core {
     /// Tells the voters that a leader which was replaced without its knowledge has only paused. It will speak to none but
     /// its successor from here on, and a majority must learn of the pause, or the next one costs an election too.
     pub(crate) fn refute_suspicions(&mut self, informant: NodeId) {
-        if self.patience.is_some() {
+        if self.silence_timeout.is_some() {
             let mut others = self.configuration().voters().clone();
             others.retain(|node| *node != self.id() && *node != informant);
             others
@@ -102,8 +102,8 @@ impl Core {
     pub(crate) fn note_heard(&mut self, from: NodeId, message: &Message) {
         self.lost_leader
             .take_if(|lost| *lost == from || message.is_from_leader());
-        if let Some(patience) = &mut self.patience {
-            patience.on_heard(from);
+        if let Some(timeout) = &mut self.silence_timeout {
+            timeout.on_heard(from);
         }
     }
 }

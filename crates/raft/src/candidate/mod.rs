@@ -7,7 +7,7 @@
 pub(crate) mod elections;
 pub(crate) mod failover;
 pub(crate) mod fetch;
-pub(crate) mod patience;
+pub(crate) mod silence_timeout;
 
 use std::collections::BTreeMap;
 

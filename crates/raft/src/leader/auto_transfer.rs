@@ -21,7 +21,7 @@ pub(crate) struct TransferBackoff {
     /// Ticks since the last attempt began or ended.
     elapsed: u32,
     /// Ticks from one attempt to the next.
-    patience: u32,
+    timeout: u32,
     election_ticks: u32,
 }
 
@@ -29,7 +29,7 @@ impl TransferBackoff {
     pub(crate) fn new(election_ticks: u32) -> Self {
         Self {
             elapsed: election_ticks,
-            patience: election_ticks,
+            timeout: election_ticks,
             election_ticks,
         }
     }
@@ -38,23 +38,23 @@ impl TransferBackoff {
     /// why the last attempt failed may be gone.
     pub(crate) fn on_tick(&mut self) {
         self.elapsed = self.elapsed.saturating_add(1);
-        if self.elapsed >= 2 * self.patience {
-            self.patience = self.election_ticks;
+        if self.elapsed >= 2 * self.timeout {
+            self.timeout = self.election_ticks;
         }
     }
 
     /// This node was elected. It hands over to nobody for an election timeout.
     pub(crate) fn on_elected(&mut self) {
-        self.elapsed = self.elapsed.min(self.patience - self.election_ticks);
+        self.elapsed = self.elapsed.min(self.timeout - self.election_ticks);
     }
 
     fn is_due(&self) -> bool {
-        self.elapsed >= self.patience
+        self.elapsed >= self.timeout
     }
 
     fn wait_longer(&mut self) {
         self.elapsed = 0;
-        self.patience = (2 * self.patience).min(MAX_TRANSFER_BACKOFF * self.election_ticks);
+        self.timeout = (2 * self.timeout).min(MAX_TRANSFER_BACKOFF * self.election_ticks);
     }
 
     /// A transfer is under way. The wait for the next attempt begins when it ends.

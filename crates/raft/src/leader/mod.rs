@@ -326,7 +326,7 @@ impl Leader {
     /// leader. Otherwise a crash could take the entry from every node that has its command, while the witness
     /// still knows of it and denies all of them its vote for ever.
     fn witness_limit(&self, core: &Core) -> Option<Index> {
-        let patience = core.config.election_ticks;
+        let timeout = core.config.election_ticks;
         let configuration = core.configuration();
         // Every witness has a description, but one that was removed may still be sent the log.
         if configuration.described().is_empty() && self.removed_members.is_empty() {
@@ -335,7 +335,7 @@ impl Leader {
         let full_voter = |node| configuration.is_voter(node) && configuration.kind(node) == MemberKind::Full;
         let voters = || self.progress.iter().filter(|(node, _)| full_voter(**node));
         let keeping_up = voters()
-            .filter(|(_, progress)| progress.keeps_up(patience))
+            .filter(|(_, progress)| progress.keeps_up(timeout))
             .map(|(_, progress)| progress.match_index());
         let own = full_voter(core.id()).then(|| core.log.durable_index());
         let on_a_disk = voters()

@@ -145,10 +145,10 @@ impl Forwards {
     }
 
     /// True if the leader of `term` should be asked for answers, because the newest forward has had none for
-    /// `patience` ticks.
-    pub(crate) fn is_to_ask(&self, term: Term, patience: u32) -> bool {
+    /// `timeout` ticks.
+    pub(crate) fn is_to_ask(&self, term: Term, timeout: u32) -> bool {
         let newest = self.out.last_key_value();
-        newest.is_some_and(|(_, newest)| newest.term == term && newest.age >= patience)
+        newest.is_some_and(|(_, newest)| newest.term == term && newest.age >= timeout)
     }
 
     /// `entry` is committed, and no leader has said whose command it is. Must be called in the order of the
@@ -194,10 +194,10 @@ impl Forwards {
         self.give_up(ended, |forward| forward.age > longest);
     }
 
-    /// The leader of `term` is alive. Forwards that it has had for more than `patience` ticks will get no
+    /// The leader of `term` is alive. Forwards that it has had for more than `timeout` ticks will get no
     /// answer.
-    pub(crate) fn on_leader_heard(&mut self, term: Term, patience: u32, ended: &mut Vec<Resolved>) {
-        self.give_up(ended, |forward| forward.term == term && forward.age > patience);
+    pub(crate) fn on_leader_heard(&mut self, term: Term, timeout: u32, ended: &mut Vec<Resolved>) {
+        self.give_up(ended, |forward| forward.term == term && forward.age > timeout);
     }
 
     pub(crate) fn check(&self) {

@@ -281,9 +281,9 @@ impl Requests {
     }
 
     /// The id for a forward without commands, if one should be sent to the leader of `term` to get an answer
-    /// about earlier ones. The newest must have had none for `patience` ticks.
-    pub(crate) fn ask_after_forwards(&mut self, term: Term, patience: u32) -> Option<(Session, u64)> {
-        let is_to_ask = self.forwards.is_to_ask(term, patience);
+    /// about earlier ones. The newest must have had none for `timeout` ticks.
+    pub(crate) fn ask_after_forwards(&mut self, term: Term, timeout: u32) -> Option<(Session, u64)> {
+        let is_to_ask = self.forwards.is_to_ask(term, timeout);
         is_to_ask.then(|| (self.session, self.forward(term, Vec::new(), &[])))
     }
 
@@ -389,31 +389,31 @@ impl Requests {
         }
     }
 
-    /// The leader of `term` is alive. Requests that it has had for more than `patience` ticks will get no
+    /// The leader of `term` is alive. Requests that it has had for more than `timeout` ticks will get no
     /// answer.
-    pub(crate) fn on_leader_heard(&mut self, term: Term, patience: u32) {
-        self.forwards.on_leader_heard(term, patience, &mut self.resolved);
-        self.changes.on_leader_heard(term, patience, &mut self.resolved);
+    pub(crate) fn on_leader_heard(&mut self, term: Term, timeout: u32) {
+        self.forwards.on_leader_heard(term, timeout, &mut self.resolved);
+        self.changes.on_leader_heard(term, timeout, &mut self.resolved);
     }
 
-    /// Counts a tick. Reads without an answer for `patience` ticks are rejected. Commands and changes of
+    /// Counts a tick. Reads without an answer for `timeout` ticks are rejected. Commands and changes of
     /// members wait longer, because the entries of the next leader can tell their outcome.
-    pub(crate) fn on_tick(&mut self, patience: u32) {
+    pub(crate) fn on_tick(&mut self, timeout: u32) {
         self.reads.values_mut().for_each(|read| read.age += 1);
-        let longest = patience.saturating_mul(MAX_OUTAGE);
+        let longest = timeout.saturating_mul(MAX_OUTAGE);
         self.forwards.on_tick(longest, &mut self.resolved);
         self.changes.on_tick(longest, &mut self.resolved);
         if let Some(transfer) = &mut self.transfer {
             transfer.age += 1;
             // A leader gives up a transfer in half this time. If its leadership ended before, it may never
             // hear who leads next.
-            if transfer.age > patience.saturating_mul(2) {
+            if transfer.age > timeout.saturating_mul(2) {
                 self.end_transfer(Outcome::Unknown);
             }
         }
         // Numbers grow with time, so the first request of a map is the oldest.
         while let Some(read) = self.reads.first_entry()
-            && read.get().age > patience
+            && read.get().age > timeout
         {
             let tickets = read.remove().tickets;
             self.reject_all(tickets, Rejection::NotLeader { leader: None });

@@ -169,11 +169,11 @@ impl PendingChanges {
         });
     }
 
-    /// The leader of the term `now` is alive. Requests that it has had for more than `patience` ticks will
+    /// The leader of the term `now` is alive. Requests that it has had for more than `timeout` ticks will
     /// get no answer.
-    pub(crate) fn on_leader_heard(&mut self, now: Term, patience: u32, ended: &mut Vec<Resolved>) {
+    pub(crate) fn on_leader_heard(&mut self, now: Term, timeout: u32, ended: &mut Vec<Resolved>) {
         self.end_where(ended, |asked| match asked.state {
-            State::Forwarded { term, age, .. } if term == now && age > patience => Some(Outcome::Unknown),
+            State::Forwarded { term, age, .. } if term == now && age > timeout => Some(Outcome::Unknown),
             State::Forwarded { .. } | State::Appended(_) | State::UnderWay => None,
         });
     }

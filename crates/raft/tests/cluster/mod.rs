@@ -42,7 +42,7 @@ pub(crate) struct Options {
     pub(crate) automatic: bool,
     /// True if no two commands are equal. The nodes are told so.
     pub(crate) unique: bool,
-    /// True if the nodes learn their patience.
+    /// True if the nodes learn their timeout.
     pub(crate) learning: bool,
     pub(crate) limits: Limits,
     /// The difference between clocks that is allowed for, if leaders hold leases. A promise lasts
@@ -212,7 +212,7 @@ impl Cluster {
             node = node.with_unique_commands(|_| true);
         }
         if self.options.learning {
-            node = node.with_learned_patience();
+            node = node.with_learned_timeout();
         }
         member.node = Some(node);
         self.drain(id);

@@ -28,8 +28,8 @@ where
         >,
 {
     // A little less than the client waits, so that it learns the reason.
-    let patience = Duration::from_millis(request.patience_millis.into()) * 9 / 10;
-    let deadline = Instant::now() + patience.min(node.shared.request_timeout);
+    let timeout = Duration::from_millis(request.timeout_millis.into()) * 9 / 10;
+    let deadline = Instant::now() + timeout.min(node.shared.request_timeout);
     match (request.call, node.pause()) {
         (Call::Overview, _) => encoded(&node.overview()),
         (_, Some(pause)) => Answer::Later(format!("it {}", pause.describe())),

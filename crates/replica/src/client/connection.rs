@@ -59,8 +59,8 @@ impl Connection {
 
     /// Sends a request and waits for its answer. A connection that breaks gives [`Answer::Unknown`] if the request may
     /// have been sent.
-    pub(super) async fn call(&self, call: Call, patience: Duration) -> Answer {
-        let (id, frame) = self.encode(call, patience);
+    pub(super) async fn call(&self, call: Call, timeout: Duration) -> Answer {
+        let (id, frame) = self.encode(call, timeout);
         let (sender, receiver) = oneshot::channel();
         let _entry = Entry { connection: self, id };
         if let Some(waiting) = self.waiting.lock().as_mut() {
@@ -77,13 +77,10 @@ impl Connection {
         let _ = self.unsent.try_send(self.encode(call, STALL).1);
     }
 
-    fn encode(&self, call: Call, patience: Duration) -> (u64, Bytes) {
+    fn encode(&self, call: Call, timeout: Duration) -> (u64, Bytes) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let patience_millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
-        let message = Request {
-            patience_millis,
-            call,
-        };
+        let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let message = Request { timeout_millis, call };
         (id, Frame { id, message }.encode())
     }
 }
@@ -114,7 +111,7 @@ pub(super) async fn overview(address: &str, security: Option<&ClientSecurity>) -
     let mut stream = greet(address, security).await?;
     read_answer(&mut stream).await?;
     let message = Request {
-        patience_millis: 0,
+        timeout_millis: 0,
         call: Call::Overview,
     };
     wire::write_all(&mut stream, [Frame { id: 1, message }.encode()].iter()).await?;

@@ -64,19 +64,19 @@ impl Members {
     pub(super) async fn call(
         &self,
         call: Call,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Reply<Bytes>, Miss<ClientError>> {
         let (begun, is_query) = (Instant::now(), matches!(call, Call::Query(..)));
         let connection = match self.present() {
             Some(connection) => connection,
-            None => Box::pin(self.connect(patience)).await.map_err(Miss::Later)?,
+            None => Box::pin(self.connect(timeout)).await.map_err(Miss::Later)?,
         };
         let address = &connection.address;
         let unavailable = |why: &str| Miss::Later(ClientError::Unavailable(format!("{address}: {why}")));
         // A command that is sent without the time for its answer would have an unknown outcome.
-        let Some(patience) = patience
+        let Some(timeout) = timeout
             .checked_sub(begun.elapsed())
-            .filter(|left| *left >= patience / 2)
+            .filter(|left| *left >= timeout / 2)
         else {
             return Err(unavailable("it was slow to connect"));
         };
@@ -85,7 +85,7 @@ impl Members {
             let why = format!("it has {bytes} bytes, and `ClientPort::max_request_bytes` is {most}");
             return Err(Miss::Never(ClientError::Refused(why)));
         }
-        let miss = match tokio::time::timeout(patience, connection.call(call, patience)).await {
+        let miss = match tokio::time::timeout(timeout, connection.call(call, timeout)).await {
             Ok(Answer::Reply(reply)) => return Ok(reply),
             Ok(Answer::Never(why)) => return Err(Miss::Never(ClientError::Refused(why))),
             Ok(Answer::Later(why)) => unavailable(&why),
@@ -116,8 +116,8 @@ impl Members {
         }
     }
 
-    async fn connect(&self, patience: Duration) -> Result<Arc<Connection>, ClientError> {
-        let deadline = Instant::now() + patience;
+    async fn connect(&self, timeout: Duration) -> Result<Arc<Connection>, ClientError> {
+        let deadline = Instant::now() + timeout;
         let connecting = timeout_at(deadline, self.connecting.lock()).await;
         let _connecting =
             connecting.map_err(|_elapsed| ClientError::Unavailable("no member has answered".to_owned()))?;
@@ -173,10 +173,10 @@ impl Link for Arc<Members> {
     fn attempt(
         &self,
         command: Command<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Attempt<Self>> + Send + use<> {
         let members = Arc::clone(self);
-        async move { members.call(Call::Propose(command), patience).await }
+        async move { members.call(Call::Propose(command), timeout).await }
     }
 
     fn send_and_forget(&self, command: Command<Bytes>) {

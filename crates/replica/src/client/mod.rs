@@ -240,7 +240,7 @@ impl<M: Repeatable> Client<M> {
         drop(query);
         let members = &self.session.link;
         let mut attempts = Attempts::new(members, Instant::now() + self.request_timeout);
-        let attempt = |patience| members.call(Call::Query(consistency, encoded.clone()), patience);
+        let attempt = |timeout| members.call(Call::Query(consistency, encoded.clone()), timeout);
         match attempts.repeat(attempt).await {
             Ok(Reply::Applied(answer)) => {
                 rmp_serde::from_slice(&answer).map_err(|error| ClientError::Unreadable(error.to_string()))

@@ -34,7 +34,7 @@ pub(super) struct Frame<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     /// The time after which the client no longer waits for the answer.
-    pub(super) patience_millis: u32,
+    pub(super) timeout_millis: u32,
     pub(super) call: Call,
 }
 
@@ -70,20 +70,20 @@ pub(super) struct Welcome {
 
 impl Frame<Request> {
     pub(super) fn encode(&self) -> Bytes {
-        let patience = self.message.patience_millis.to_le_bytes();
+        let timeout = self.message.timeout_millis.to_le_bytes();
         match &self.message.call {
-            Call::Propose(command) => frame(self.id, PROPOSE, &patience, &command.encode()),
-            Call::Query(Consistency::Linearizable, query) => frame(self.id, READ, &patience, query),
-            Call::Query(Consistency::Lease, query) => frame(self.id, READ_BY_LEASE, &patience, query),
-            Call::Query(Consistency::Local, query) => frame(self.id, READ_LOCAL, &patience, query),
-            Call::Overview => frame(self.id, OVERVIEW, &patience, &[]),
+            Call::Propose(command) => frame(self.id, PROPOSE, &timeout, &command.encode()),
+            Call::Query(Consistency::Linearizable, query) => frame(self.id, READ, &timeout, query),
+            Call::Query(Consistency::Lease, query) => frame(self.id, READ_BY_LEASE, &timeout, query),
+            Call::Query(Consistency::Local, query) => frame(self.id, READ_LOCAL, &timeout, query),
+            Call::Overview => frame(self.id, OVERVIEW, &timeout, &[]),
         }
     }
 
     /// Decodes the bytes after the length.
     pub(super) fn decode(mut bytes: Bytes) -> io::Result<Self> {
         let (id, kind) = (bytes.try_get_u64_le()?, bytes.try_get_u8()?);
-        let patience_millis = bytes.try_get_u32_le()?;
+        let timeout_millis = bytes.try_get_u32_le()?;
         let call = match kind {
             PROPOSE => Call::Propose(Command::decode(bytes).map_err(io::Error::other)?),
             READ => Call::Query(Consistency::Linearizable, bytes),
@@ -92,10 +92,7 @@ impl Frame<Request> {
             OVERVIEW => Call::Overview,
             _ => return Err(invalid("there is no such kind of request")),
         };
-        let message = Request {
-            patience_millis,
-            call,
-        };
+        let message = Request { timeout_millis, call };
         Ok(Self { id, message })
     }
 }
@@ -239,11 +236,8 @@ mod tests {
             Call::Query(Consistency::Local, body.clone()),
             Call::Overview,
         ] {
-            let patience_millis = 1000;
-            let message = Request {
-                patience_millis,
-                call,
-            };
+            let timeout_millis = 1000;
+            let message = Request { timeout_millis, call };
             let frame = Frame { id: 7, message };
             assert_eq!(
                 Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(),

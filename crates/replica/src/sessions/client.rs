@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::Rejection;
-use tokio::time::{Instant, timeout};
+use tokio::time::{self, Instant};
 
 use super::Sessions;
 use super::command::{Command, SessionId};
@@ -117,13 +117,13 @@ impl<M: Repeatable> Link for Member<M> {
     fn attempt(
         &self,
         command: Command<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Attempt<Self>> + Send + use<M> {
         let proposed = self.0.begin_proposal(command.encode());
         // Weak, so that a renewal does not keep the node running.
         let node = Arc::downgrade(&self.0.shared);
         async move {
-            let outcome = in_runtime(|| timeout(patience, proposed)).await;
+            let outcome = in_runtime(|| time::timeout(timeout, proposed)).await;
             let failure = match outcome.map_err(|_elapsed| Miss::TimedOut)? {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
@@ -151,7 +151,8 @@ impl<M: Repeatable> Link for Member<M> {
         let mut status = self.0.watch_status();
         let leader = status.borrow_and_update().leader;
         // Both ends of the wait are a reason to try again, and so is a node that has stopped.
-        let _ = in_runtime(|| timeout(longest, status.wait_for(|status| status.leader != leader))).await;
+        let _ =
+            in_runtime(|| time::timeout(longest, status.wait_for(|status| status.leader != leader))).await;
     }
 }
 

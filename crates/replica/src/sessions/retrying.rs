@@ -34,7 +34,7 @@ pub(crate) trait Link: Send + Sync + 'static {
     fn attempt(
         &self,
         command: Command<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Attempt<Self>> + Send + use<Self>;
 
     /// Proposes a command, if that needs no waiting, and ignores its outcome.
@@ -60,7 +60,7 @@ pub(crate) enum Miss<E> {
     Never(E),
     /// It may be applied.
     Unknown,
-    /// Its patience has run out. It may be applied.
+    /// Its timeout has run out. It may be applied.
     TimedOut,
     /// It may be applied, and there can be no further attempt.
     Broken(E),
@@ -286,7 +286,7 @@ impl Drop for ActiveRequest<'_> {
 pub(crate) struct Attempts<'a, L> {
     link: &'a L,
     deadline: Instant,
-    patience: Duration,
+    timeout: Duration,
     pause: Duration,
     /// True if an earlier attempt may be applied.
     is_unknown: bool,
@@ -297,7 +297,7 @@ impl<'a, L: Link> Attempts<'a, L> {
         Self {
             link,
             deadline,
-            patience: FIRST_PATIENCE,
+            timeout: FIRST_TIMEOUT,
             pause: FIRST_PAUSE,
             is_unknown: false,
         }
@@ -309,10 +309,10 @@ impl<'a, L: Link> Attempts<'a, L> {
         command: impl Fn() -> Command<Bytes>,
     ) -> Result<Reply<L::Response>, GaveUp<L::Error>> {
         let link = self.link;
-        self.repeat(|patience| link.attempt(command(), patience)).await
+        self.repeat(|timeout| link.attempt(command(), timeout)).await
     }
 
-    /// Makes attempts until one has a reply. Each is given its patience.
+    /// Makes attempts until one has a reply. Each is given its timeout.
     pub(crate) async fn repeat<F: Future<Output = Attempt<L>>>(
         &mut self,
         attempt: impl Fn(Duration) -> F,
@@ -320,13 +320,13 @@ impl<'a, L: Link> Attempts<'a, L> {
         loop {
             let begun = Instant::now();
             let left = self.deadline.saturating_duration_since(begun);
-            let (error, may_pass) = match attempt(self.patience.min(left)).await {
+            let (error, may_pass) = match attempt(self.timeout.min(left)).await {
                 Ok(reply) => return Ok(reply),
                 Err(Miss::Broken(error)) => return Err(GaveUp::Link(error)),
                 Err(Miss::Later(error)) => {
                     // An attempt that needed most of its time, to connect or for a slow query, gets more.
-                    if begun.elapsed() >= self.patience / 2 {
-                        self.patience = self.patience.saturating_mul(2);
+                    if begun.elapsed() >= self.timeout / 2 {
+                        self.timeout = self.timeout.saturating_mul(2);
                     }
                     (Some(error), true)
                 }
@@ -334,7 +334,7 @@ impl<'a, L: Link> Attempts<'a, L> {
                 Err(Miss::Unknown) => (None, true),
                 Err(Miss::TimedOut) => {
                     // Wait longer each time: repetitions make a slow cluster slower.
-                    self.patience = self.patience.saturating_mul(2);
+                    self.timeout = self.timeout.saturating_mul(2);
                     (None, true)
                 }
             };
@@ -384,7 +384,7 @@ async fn keep_alive<L: Link>(session: Weak<Retrying<L>>, every: Duration) {
 /// The number of requests that may be under way, counted from the oldest.
 pub(crate) const WINDOW: u64 = 128;
 /// The time after which the first attempt is repeated.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of renewals within one time to live.
 const SIGNS_OF_LIFE: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);

@@ -375,7 +375,7 @@ fn start_member<M: Machine>(
         core: core_config(config)?,
         is_managed: config.is_managed,
         reconciles: config.reconciles,
-        learns_patience: config.learns_patience(),
+        learns_timeout: config.learns_timeout(),
         snapshots: config.snapshots,
         // The log of a local node is in memory.
         allowance: matches!(network, PeerNetwork::Sockets(_)).then(|| Allowance::of(config.segment_bytes)),

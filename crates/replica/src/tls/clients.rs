@@ -105,9 +105,9 @@ impl PortSecurity {
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.0.accept_watched(socket, patience).await
+        self.0.accept_watched(socket, timeout).await
     }
 
     /// Reads changed certificates again. Never returns.
@@ -129,10 +129,10 @@ impl ClientSecurity {
         &self,
         host: &str,
         socket: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         // A client has no task that follows the files, and they are small.
         self.0.refresh();
-        self.0.connect_watched(host, socket, patience).await
+        self.0.connect_watched(host, socket, timeout).await
     }
 }

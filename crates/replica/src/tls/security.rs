@@ -65,9 +65,9 @@ impl Security {
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.acceptor.accept_watched(socket, patience).await
+        self.acceptor.accept_watched(socket, timeout).await
     }
 
     /// Makes the handshake on a connection to `host`.
@@ -75,9 +75,9 @@ impl Security {
         &self,
         host: &str,
         socket: TcpStream,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.connector.connect_watched(host, socket, patience).await
+        self.connector.connect_watched(host, socket, timeout).await
     }
 
     /// As [`Self::connect`], for a thread that may block. Fails also if the certificate cannot be a peer's.

@@ -186,7 +186,7 @@ impl Connection {
         shared: &TransportContext,
         socket: TcpStream,
     ) -> Result<Self, ConnectionError> {
-        set_up(&socket, shared.patience)?;
+        set_up(&socket, shared.timeout)?;
         let stream = match &shared.security {
             None => (Stream::from(socket), None),
             Some(security) => security.accept(socket, HANDSHAKE).await?,
@@ -241,8 +241,8 @@ impl Connection {
     }
 
     async fn connect(shared: &TransportContext, address: &str) -> Result<Self, ConnectionError> {
-        let socket = shared.hosts.connect(address, shared.patience).await?;
-        set_up(&socket, shared.patience)?;
+        let socket = shared.hosts.connect(address, shared.timeout).await?;
+        set_up(&socket, shared.timeout)?;
         let stream = match &shared.security {
             None => (Stream::from(socket), None),
             Some(security) => security.connect(host_of(address), socket, HANDSHAKE).await?,
@@ -495,10 +495,10 @@ fn set_write_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
-fn set_up(socket: &TcpStream, patience: Duration) -> io::Result<()> {
+fn set_up(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     // Without this timeout, TCP would notice a cut link only by retransmissions that are minutes apart.
-    set_write_timeout(socket, patience)?;
+    set_write_timeout(socket, timeout)?;
     SockRef::from(socket).set_tcp_keepalive(
         &TcpKeepalive::new()
             .with_time(KEEPALIVE)

@@ -26,8 +26,8 @@ pub(super) async fn keep_sending(
     mut contact: Contact,
     lane: Arc<SendQueue>,
 ) {
-    // `patience` is two election timeouts, so the pauses grow to one.
-    let mut backoff = Backoff::new(shared.patience / 2);
+    // `timeout` is two election timeouts, so the pauses grow to one.
+    let mut backoff = Backoff::new(shared.timeout / 2);
     let arrival = shared.arrival_of(to);
     let mut down_since = Instant::now();
     // A managed member's keeper looks at the listed addresses itself.
@@ -93,7 +93,7 @@ async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
                 return;
             }
             None if rosters.changed().await.is_ok() => {}
-            Some(_) | None => tokio::time::sleep(shared.patience).await,
+            Some(_) | None => tokio::time::sleep(shared.timeout).await,
         }
     }
 }
@@ -104,7 +104,7 @@ fn is_part_of_healing(shared: &TransportContext, to: NodeId, step: Step, down_si
     let roster = shared.roster();
     let members = roster.configuration();
     let changes_id = !members.is_member(to) || shares_address(members, to);
-    step != Step::Stream && down_since.elapsed() < shared.patience || step == Step::Rejected && changes_id
+    step != Step::Stream && down_since.elapsed() < shared.timeout || step == Step::Rejected && changes_id
 }
 
 /// Pauses between attempts. Each is about twice as long as the last, with a random part, so that nodes do not

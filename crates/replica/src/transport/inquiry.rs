@@ -178,7 +178,7 @@ pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
         });
     }
     drop(answers);
-    first.recv_timeout(PATIENCE).ok()
+    first.recv_timeout(TIMEOUT).ok()
 }
 
 /// As [`inquire`], with TLS if `security` is given.
@@ -221,9 +221,9 @@ fn introduced(introduction: Introduction) -> Option<Introduced> {
 }
 
 fn ask(member: &str, address: &str, security: Option<&Security>) -> io::Result<Introduction> {
-    let stream = reach::connect_blocking(member, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let stream = reach::connect_blocking(member, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     match security {
         None => ask_on(stream, address),
         Some(security) => ask_on(security.connect_blocking(host_of(member), stream)?, address),
@@ -283,7 +283,7 @@ impl TransportContext {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: usize = 16 << 10;
 
 #[cfg(test)]

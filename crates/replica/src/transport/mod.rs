@@ -172,7 +172,7 @@ struct TransportContext {
     /// `None` if peers use plain TCP.
     security: Option<Arc<Security>>,
     /// The time after which a peer that acknowledges nothing counts as gone.
-    patience: Duration,
+    timeout: Duration,
     snapshots: Snapshots,
     deliver: Arc<dyn Deliver>,
     observer: Option<Arc<dyn Observer>>,
@@ -407,7 +407,7 @@ impl Transport {
             complaints: LogThrottle::once_in(LOG_PERIOD),
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
-            patience: (config.tick * config.election_ticks * 2).max(LEAST_PATIENCE),
+            timeout: (config.tick * config.election_ticks * 2).max(LEAST_TIMEOUT),
             receiver: OffLoop::new(memory.receiver),
             snapshots,
             deliver,
@@ -507,4 +507,4 @@ impl Transport {
 
 /// The time during which the same reason is not logged again for the same peer.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+const LEAST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -25,7 +25,7 @@ impl<T: Send + 'static> OffLoop<T> {
         work: impl FnOnce(&mut T) -> R + Send + 'static,
     ) -> Result<R, ConnectionError> {
         let value = Arc::clone(self.0.as_ref().expect("it is taken only when this is dropped"));
-        let locked = timeout(PATIENCE, value.lock_owned()).await;
+        let locked = timeout(TIMEOUT, value.lock_owned()).await;
         let mut value = locked.map_err(|_elapsed| ConnectionError::OwnDisk)?;
         blocking(move || work(&mut value)).await
     }
@@ -50,4 +50,4 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// The time for which earlier work is waited for. The connections that wait must not pile up.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);

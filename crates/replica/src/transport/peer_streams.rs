@@ -82,7 +82,7 @@ pub(super) async fn keep(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) 
         let roster = Arc::clone(&rosters.borrow_and_update());
         let now = Instant::now();
         lines.retain(|node, line| {
-            let stays = goes_on(line, roster.contacts().get(node), now + shared.patience, now);
+            let stays = goes_on(line, roster.contacts().get(node), now + shared.timeout, now);
             if !stays {
                 line.task.abort();
                 lanes.close(*node);

@@ -13,7 +13,7 @@ pub(super) async fn watch(shared: Arc<TransportContext>, lanes: Arc<SendQueues>)
     let mut told: Option<Instant> = None;
     loop {
         // The first check comes when there was time to connect.
-        tokio::time::sleep(shared.patience).await;
+        tokio::time::sleep(shared.timeout).await;
         let roster = shared.roster();
         let is_connected = |node: NodeId| lanes.is_connected(node);
         if roster.configuration().is_unknown() || roster.has_quorum(is_connected) {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use super::links::Step;
 use super::roster::host_of;
@@ -78,10 +78,10 @@ impl Default for Hosts {
 }
 
 impl Hosts {
-    /// Connects to `address`, which is `host:port`. Each address of the host has `patience` to answer.
-    pub(super) async fn connect(&self, address: &str, patience: Duration) -> Result<TcpStream, Unreached> {
+    /// Connects to `address`, which is `host:port`. Each address of the host has `timeout` to answer.
+    pub(super) async fn connect(&self, address: &str, timeout: Duration) -> Result<TcpStream, Unreached> {
         if let Ok(address) = address.parse() {
-            return connect_to(address, patience).await;
+            return connect_to(address, timeout).await;
         }
         let host = self.host(address);
         let mut found = self.addresses(&host, address).await;
@@ -89,7 +89,7 @@ impl Hosts {
         if let (Err(Unreached::SlowLookup { .. }), Some(caller)) = (&found, caller) {
             // A proxy may stand between the two, so a failure here says nothing about the peer.
             tokio::select! {
-                connected = connect_to(caller, patience) => if connected.is_ok() {
+                connected = connect_to(caller, timeout) => if connected.is_ok() {
                     return connected;
                 },
                 () = async { drop(changes.wait_for(|host| !host.is_lookup_running).await) } => {}
@@ -97,7 +97,7 @@ impl Hosts {
             found = host.borrow().known(address);
         }
         let addresses = found?;
-        let connected = connect_to_any(&addresses, patience).await;
+        let connected = connect_to_any(&addresses, timeout).await;
         if let Ok(Ok(good)) = connected.as_ref().map(TcpStream::peer_addr) {
             host.send_modify(|host| host.addresses.sort_by_key(|address| *address != good));
         }
@@ -127,15 +127,15 @@ impl Hosts {
         let (mut changes, is_answered) = (host.subscribe(), |host: &Host| !host.is_lookup_running);
         if host.borrow().addresses.is_empty() {
             let is_of_use = |host: &Host| is_answered(host) || host.caller.is_some();
-            let is_slow = timeout(SLOW, changes.wait_for(is_of_use)).await.is_err();
+            let is_slow = time::timeout(SLOW, changes.wait_for(is_of_use)).await.is_err();
             if is_slow && host.send_if_modified(|host| !std::mem::replace(&mut host.was_slow, true)) {
                 let host = host_of(address).to_owned();
                 tracing::warn!("{}", Unreached::SlowLookup { host });
             }
-            drop(timeout(FOR_FIRST, changes.wait_for(is_of_use)).await);
-            drop(timeout(HEAD_START, changes.wait_for(is_answered)).await);
+            drop(time::timeout(FOR_FIRST, changes.wait_for(is_of_use)).await);
+            drop(time::timeout(HEAD_START, changes.wait_for(is_answered)).await);
         } else {
-            drop(timeout(FOR_NEWER, changes.wait_for(is_answered)).await);
+            drop(time::timeout(FOR_NEWER, changes.wait_for(is_answered)).await);
         }
         host.borrow().known(address)
     }
@@ -182,12 +182,12 @@ impl Host {
 }
 
 /// As [`Hosts::connect`], for a caller that blocks and dials once.
-pub(super) fn connect_blocking(address: &str, patience: Duration) -> io::Result<std::net::TcpStream> {
+pub(super) fn connect_blocking(address: &str, timeout: Duration) -> io::Result<std::net::TcpStream> {
     let connect = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let stream = match runtime.block_on(Hosts::default().connect(address, patience)) {
+        let stream = match runtime.block_on(Hosts::default().connect(address, timeout)) {
             Ok(stream) => stream.into_std()?,
             Err(Unreached::Connect { error, .. }) => return Err(error),
             Err(unreached) => return Err(io::Error::new(io::ErrorKind::NotFound, unreached)),
@@ -201,12 +201,12 @@ pub(super) fn connect_blocking(address: &str, patience: Duration) -> io::Result<
 }
 
 /// Connects to the first of `addresses` that answers. If none does, the error is that of the first.
-async fn connect_to_any(addresses: &[SocketAddr], patience: Duration) -> Result<TcpStream, Unreached> {
+async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> Result<TcpStream, Unreached> {
     let (mut waiting, mut attempts) = (addresses.iter().copied().enumerate(), JoinSet::new());
     let mut errors = BTreeMap::new();
     loop {
         if let Some((place, address)) = waiting.next() {
-            attempts.spawn(async move { (place, connect_to(address, patience).await) });
+            attempts.spawn(async move { (place, connect_to(address, timeout).await) });
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,
@@ -225,12 +225,12 @@ async fn connect_to_any(addresses: &[SocketAddr], patience: Duration) -> Result<
     }))
 }
 
-async fn connect_to(address: SocketAddr, patience: Duration) -> Result<TcpStream, Unreached> {
-    let connected = timeout(patience, TcpStream::connect(address)).await;
+async fn connect_to(address: SocketAddr, timeout: Duration) -> Result<TcpStream, Unreached> {
+    let connected = time::timeout(timeout, TcpStream::connect(address)).await;
     let silent = |_elapsed| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {patience:?}"),
+            format!("no answer within {timeout:?}"),
         ))
     };
     connected
@@ -287,17 +287,17 @@ mod tests {
         (socket, address)
     }
 
-    async fn reached(hosts: &Hosts, patience: Duration) -> Result<SocketAddr, Unreached> {
-        let connected = timeout(Duration::from_secs(15), hosts.connect("peer:1", patience)).await;
+    async fn reached(hosts: &Hosts, timeout: Duration) -> Result<SocketAddr, Unreached> {
+        let connected = time::timeout(Duration::from_secs(15), hosts.connect("peer:1", timeout)).await;
         connected.unwrap().map(|stream| stream.peer_addr().unwrap())
     }
 
     #[tokio::test]
     async fn a_slow_lookup_takes_no_time_from_connecting_and_is_waited_for_once() {
         let ((hosts, answer), (_listener, address)) = (hosts(), listening());
-        let patience = Duration::from_millis(500);
-        let (first, ()) = tokio::join!(reached(&hosts, patience), async {
-            sleep(patience * 2).await;
+        let timeout = Duration::from_millis(500);
+        let (first, ()) = tokio::join!(reached(&hosts, timeout), async {
+            sleep(timeout * 2).await;
             answer.send(Ok(vec![address])).unwrap();
         });
         assert_eq!(first.unwrap(), address);
@@ -352,6 +352,6 @@ mod tests {
         assert_eq!(reached(&hosts, HOUR).await.unwrap_err().step(), Step::Refused);
         answer.send(Ok(vec![good])).unwrap();
         let found = async { while reached(&hosts, HOUR).await.is_err() {} };
-        timeout(Duration::from_secs(15), found).await.unwrap();
+        time::timeout(Duration::from_secs(15), found).await.unwrap();
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn messages(
         read += bytes as u64;
         let decoded = decode_messages(shared, &mut connection, from, &mut envelopes);
         if is_first {
-            let period = REPORT_EVERY.min(shared.patience / TICKS);
+            let period = REPORT_EVERY.min(shared.timeout / TICKS);
             receipt_due
                 .as_mut()
                 .reset(Instant::now() + until_next_beat(shared.origin.elapsed(), period));

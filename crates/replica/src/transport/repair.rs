@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_node::transfer::{Answer, Goal, Next, Search};
-use quorate_node::tuning::{COPY_PATIENCE, COPY_SILENCE};
+use quorate_node::tuning::{COPY_SILENCE, COPY_TIMEOUT};
 use quorate_raft::NodeId;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ pub(super) fn fetcher(requests: mpsc::UnboundedSender<Request>) -> Fetcher {
                 answer,
             })
             .is_ok()
-            && let Ok(found) = answered.recv_timeout(COPY_PATIENCE + COPY_SILENCE)
+            && let Ok(found) = answered.recv_timeout(COPY_TIMEOUT + COPY_SILENCE)
         {
             *wanted = found;
         }
@@ -45,7 +45,7 @@ pub(super) async fn serve(shared: Arc<TransportContext>, mut requests: mpsc::Unb
         let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
         tokio::spawn(async move {
             // The copies that came in time are returned in any case, unless the caller has given up.
-            let _ = timeout(COPY_PATIENCE, search(&shared, &connections, &mut wanted)).await;
+            let _ = timeout(COPY_TIMEOUT, search(&shared, &connections, &mut wanted)).await;
             let _ = answer.send(wanted);
         });
     }

@@ -47,7 +47,7 @@ pub(super) async fn run(
         batch: Vec::new(),
         encoded: 0,
     };
-    let mut ticks = shared.beat(shared.patience / TICKS);
+    let mut ticks = shared.beat(shared.timeout / TICKS);
     loop {
         let is_idle = !sending.connection.is_writing();
         let went_on = tokio::select! {
@@ -127,7 +127,7 @@ impl Sending<'_> {
         });
         match backlog {
             Some(backlog) if backlog.is_stalled() => {
-                return Err(ConnectionError::Stalled(self.shared.patience * 2));
+                return Err(ConnectionError::Stalled(self.shared.timeout * 2));
             }
             Some(backlog) if backlog.is_large() && backlog.is_moving() => {
                 self.shared.deliver.peer_busy(self.to)
@@ -157,7 +157,7 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// The number of ticks in the transport's patience.
+/// The number of ticks in the transport's timeout.
 pub(super) const TICKS: u32 = 8;
 /// The size at which gathered messages are written, in bytes.
 const WRITE_BYTES: usize = 256 << 10;

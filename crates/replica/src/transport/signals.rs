@@ -22,7 +22,7 @@ pub(super) async fn keep(
     address: String,
     lane: Arc<SendQueue>,
 ) -> ConnectionError {
-    let mut backoff = Backoff::new(shared.patience / 2);
+    let mut backoff = Backoff::new(shared.timeout / 2);
     loop {
         match Connection::dial(&shared, to, &address, StreamKind::Signals).await {
             Ok(connection) => {

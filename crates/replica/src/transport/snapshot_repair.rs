@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::error::{StartError, Stopped};
 use crate::storage::SnapshotRepair;
 
-/// Asks the other members until one has sent a snapshot, or patience ends. Blocks meanwhile.
+/// Asks the other members until one has sent a snapshot, or the timeout ends. Blocks meanwhile.
 pub(crate) fn fetch(
     config: &Config,
     listener: &PeerListener,
@@ -75,8 +75,8 @@ pub(crate) fn fetch(
 }
 
 async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> io::Result<()> {
-    let patience = shared.patience * PATIENCE;
-    let (began, mut search) = (Instant::now(), Search::new(Goal::Start { patience }));
+    let timeout = shared.timeout * TIMEOUT;
+    let (began, mut search) = (Instant::now(), Search::new(Goal::Start { timeout }));
     let mut errors = BTreeMap::new();
     check_own_start(shared).await?;
     loop {
@@ -226,5 +226,5 @@ impl Deliver for Failure {
     }
 }
 
-/// The time in which transfers are begun, in multiples of the transport's patience: ten election timeouts.
-const PATIENCE: u32 = 5;
+/// The time in which transfers are begun, in multiples of the transport's timeout: ten election timeouts.
+const TIMEOUT: u32 = 5;

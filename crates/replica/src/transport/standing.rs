@@ -43,7 +43,7 @@ impl Questioner {
         }
     }
 
-    /// Asks all addresses at the same time, and waits for at most [`PATIENCE`].
+    /// Asks all addresses at the same time, and waits for at most [`TIMEOUT`].
     pub(crate) async fn ask(&self, addresses: Vec<String>) -> Answers {
         if let Some(process) = &self.local {
             return process.ask(addresses);
@@ -64,7 +64,7 @@ impl Questioner {
         for address in addresses {
             let security = Arc::clone(&security);
             asking.spawn(async move {
-                let answer = timeout(PATIENCE, ask_one(&address, Option::as_ref(&security))).await;
+                let answer = timeout(TIMEOUT, ask_one(&address, Option::as_ref(&security))).await;
                 (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))
             });
         }
@@ -88,12 +88,12 @@ impl Questioner {
 
 async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing, ConnectionError> {
     // A name may lead to a new process, so no earlier address is remembered.
-    let socket = Hosts::default().connect(address, PATIENCE).await?;
+    let socket = Hosts::default().connect(address, TIMEOUT).await?;
     let mut stream = match security {
         None => Stream::from(socket),
         Some(security) => admitted(
             security,
-            security.connect(host_of(address), socket, PATIENCE).await?,
+            security.connect(host_of(address), socket, TIMEOUT).await?,
         )?,
     };
     write(&mut stream, &Frame::Request(Bytes::from_static(QUESTION))).await?;
@@ -134,14 +134,14 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, waiting:
         }
         let Ok((socket, _)) = listener.accept().await else {
             // For example too many open files, which passes.
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(TIMEOUT).await;
             continue;
         };
         let (security, waiting) = (security.clone(), Arc::clone(&waiting));
         // The asker reports what goes wrong.
-        open.spawn(async move {
-            drop(timeout(PATIENCE, answer_one(socket, security.as_deref(), &waiting)).await)
-        });
+        open.spawn(
+            async move { drop(timeout(TIMEOUT, answer_one(socket, security.as_deref(), &waiting)).await) },
+        );
     }
 }
 
@@ -152,7 +152,7 @@ async fn answer_one(
 ) -> Result<(), ConnectionError> {
     let mut stream = match security {
         None => Stream::from(socket),
-        Some(security) => admitted(security, security.accept(socket, PATIENCE).await?)?,
+        Some(security) => admitted(security, security.accept(socket, TIMEOUT).await?)?,
     };
     let frame = read(&mut stream, MAX_HANDSHAKE_BYTES).await?;
     let standing = waiting.standing.lock().clone();
@@ -200,7 +200,7 @@ async fn read(stream: &mut Stream, max_body: usize) -> Result<Frame, ConnectionE
 }
 
 /// The time for one question: the lookup, the handshakes and the answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// More than the largest configuration takes.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 const MAX_CONNECTIONS: usize = 128;

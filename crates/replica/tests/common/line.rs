@@ -8,7 +8,7 @@ use quorate::NodeId;
 use quorate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
 use quorate::codec::{Frame, Hello, Incarnation, Inquiry, StreamKind};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 /// A connection that carries frames.
 pub(crate) struct Line<S = TcpStream> {
@@ -22,7 +22,7 @@ impl Line {
     }
 
     pub(crate) fn on(stream: TcpStream) -> Self {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self::over(stream)
     }
 }

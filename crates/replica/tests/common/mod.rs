@@ -227,7 +227,7 @@ impl<M: Machine> Cluster<M> {
             .peers((1..=self.first).filter_map(|node| Some((node, self.address_of(node)?))))
             .data_dir(self.data_dir(node));
         config.listener = Some(Arc::clone(&self.listeners[&node]));
-        config.request_timeout = PATIENCE;
+        config.request_timeout = TIMEOUT;
         config.election_ticks = self.election_ticks.unwrap_or(config.election_ticks);
         // Other tests load the machine without warning, and a short pause is not to change the leader.
         config.learn_patience = Some(false);
@@ -303,7 +303,7 @@ impl<M: Machine> Cluster<M> {
 /// The settings of a node on a local network, with these members.
 pub(crate) fn local_config(node: u64, members: impl IntoIterator<Item = u64>) -> Config {
     let mut config = Config::new(node).peers(members.into_iter().map(|member| (member, "unused")));
-    config.request_timeout = PATIENCE;
+    config.request_timeout = TIMEOUT;
     config
 }
 
@@ -336,7 +336,7 @@ impl Drop for Scratch {
 
 /// Waits until `condition` gives something. How long that takes decides nothing.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition: impl Fn() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = condition().await {
             return value;
@@ -399,6 +399,6 @@ impl Write for &Log {
     }
 }
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// 20 seconds.
 const LONG_ELECTION_TICKS: u32 = 400;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
-use crate::common::{LOG, PATIENCE, eventually, logged, until};
+use crate::common::{LOG, TIMEOUT, eventually, logged, until};
 use quorate::segments::Usage;
 use quorate::storage::{OfflineDirectory, RESTORED, Snapshots, make_self_contained};
 use quorate::{Config, LocalNetwork, ProposeError, Replica};
@@ -52,7 +52,7 @@ async fn cluster<const N: usize>(running: usize) -> [Member; N] {
 
 fn config(id: u64) -> Config {
     let mut config = Config::new(id);
-    config.request_timeout = PATIENCE;
+    config.request_timeout = TIMEOUT;
     config.limits.retained_entries = 0;
     config.limits.max_command_bytes = 1024;
     config.limits.max_message_bytes = 64 << 10;

@@ -54,7 +54,7 @@ async fn end_expired(node: &Arc<Node>) {
         while batches.len() < MAX_BATCHES
             && let Some(expired) = next_batch(node).await
         {
-            batches.spawn(timeout(BATCH_PATIENCE, revoke_batch(Arc::clone(node), expired)));
+            batches.spawn(timeout(BATCH_TIMEOUT, revoke_batch(Arc::clone(node), expired)));
         }
         tokio::select! {
             Some(_) = batches.join_next() => {}
@@ -122,7 +122,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The batches of expiries that are under way at once.
 const MAX_BATCHES: usize = 4;
 /// The time after which a batch without an answer makes room for the next. The clock reports its leases again then.
-const BATCH_PATIENCE: Duration = Duration::from_secs(2);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fewest leases that share one entry. Fewer are quick enough with an entry each, which keeps the log readable
 /// for earlier releases.
 const MIN_SHARED_ENTRY: usize = 512;

@@ -54,15 +54,15 @@ pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<b
 /// empty log, which would show an empty keyspace whatever the cluster holds.
 async fn left_alone(node: &Node) {
     let (mut raft, config) = (node.watch_raft(), node.config());
-    let patience = config.leader_patience.max(ELECTIONS * config.election_timeout);
+    let timeout = config.leader_patience.max(ELECTIONS * config.election_timeout);
     loop {
-        let waited = tokio::time::timeout(patience, raft.wait_for(|status| status.leader.is_some()));
+        let waited = tokio::time::timeout(timeout, raft.wait_for(|status| status.leader.is_some()));
         let is_led = waited.await.is_ok();
         let status = node.raft();
         if !is_led && status.last.index > Index(0) && status.applied_index >= status.commit_index {
             return;
         }
-        // The patience counts from the moment at which a leader is lost.
+        // The timeout counts from the moment at which a leader is lost.
         if raft.wait_for(|status| status.leader.is_none()).await.is_err() {
             // The replica has stopped.
             return std::future::pending().await;

@@ -18,7 +18,7 @@ use quorate_connections::LogThrottle;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Caller, Command, LeaseId, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time;
 use tonic::{Code, Status};
 
 use crate::node::Node;
@@ -48,10 +48,10 @@ type Renewed = Result<Option<i64>, Status>;
 impl Renewals {
     /// Starts the task that renews leases. It ends when the last clone of the returned handle is dropped.
     pub(crate) fn start(node: &Arc<Node>) -> Renewals {
-        let (node, patience) = (Arc::clone(node), node.config().election_timeout);
+        let (node, timeout) = (Arc::clone(node), node.config().election_timeout);
         Renewals::over(move |caller, ids| {
             let node = Arc::clone(&node);
-            async move { twice_if_slow(patience, || propose(&node, &caller, &ids)).await }
+            async move { twice_if_slow(timeout, || propose(&node, &caller, &ids)).await }
         })
     }
 
@@ -141,7 +141,7 @@ async fn renew_batches<R>(
             tokio::spawn(renew_for(move |ids| renew(caller.clone(), ids), asked))
         });
         // Further renewals gather meanwhile, so commands become larger and not more frequent under load.
-        let _ = timeout(MAX_GATHERING, futures::future::join_all(commands)).await;
+        let _ = time::timeout(MAX_GATHERING, futures::future::join_all(commands)).await;
     }
 }
 
@@ -176,14 +176,14 @@ impl Asked {
     }
 }
 
-/// Makes an attempt, and a second one beside it if the first has not ended after `patience`. Returns the outcome of
+/// Makes an attempt, and a second one beside it if the first has not ended after `timeout`. Returns the outcome of
 /// the one that ends first, unless that one was lost while the other was under way.
-async fn twice_if_slow<T, A>(patience: Duration, attempt: impl Fn() -> A) -> Result<T, Status>
+async fn twice_if_slow<T, A>(timeout: Duration, attempt: impl Fn() -> A) -> Result<T, Status>
 where
     A: Future<Output = Result<T, Status>>,
 {
     let mut first = pin!(attempt());
-    if let Ok(outcome) = timeout(patience, &mut first).await {
+    if let Ok(outcome) = time::timeout(timeout, &mut first).await {
         return outcome;
     }
     let second = pin!(attempt());
@@ -242,9 +242,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_renewal_does_not_wait_for_a_lost_one() {
         let renewals = renewals();
-        let lost = timeout(Duration::from_millis(1), renewals.renew(Caller::Anonymous, LOST));
+        let lost = time::timeout(Duration::from_millis(1), renewals.renew(Caller::Anonymous, LOST));
         assert!(lost.await.is_err());
-        let next = timeout(2 * MAX_GATHERING, renewals.renew(Caller::Anonymous, LeaseId(2)));
+        let next = time::timeout(2 * MAX_GATHERING, renewals.renew(Caller::Anonymous, LeaseId(2)));
         assert_eq!(next.await.unwrap().unwrap(), Some(60));
     }
 
@@ -267,23 +267,23 @@ mod tests {
             }
             Ok(())
         };
-        let patience = Duration::from_secs(1);
-        let outcome = timeout(2 * patience, twice_if_slow(patience, attempt)).await;
+        let timeout = Duration::from_secs(1);
+        let outcome = time::timeout(2 * timeout, twice_if_slow(timeout, attempt)).await;
         outcome.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_second_attempt_outlives_the_loss_of_the_first() {
-        let (attempts, patience) = (AtomicUsize::new(0), Duration::from_secs(1));
+        let (attempts, timeout) = (AtomicUsize::new(0), Duration::from_secs(1));
         let attempt = || async {
             let is_first = attempts.fetch_add(1, Ordering::Relaxed) == 0;
-            sleep(patience * 11 / 10).await;
+            sleep(timeout * 11 / 10).await;
             match is_first {
                 true => Err(EtcdError::Timeout.into()),
                 false => Ok(()),
             }
         };
-        twice_if_slow(patience, attempt).await.unwrap();
+        twice_if_slow(timeout, attempt).await.unwrap();
     }
 
     #[tokio::test]

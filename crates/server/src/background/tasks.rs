@@ -37,7 +37,7 @@ pub(crate) async fn removed(node: &Node) {
 pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<bool>) {
     let mut raft = node.watch_raft();
     // As in etcd, so that an ordinary election ends no stream.
-    let patience = 3 * node.config().election_timeout;
+    let timeout = 3 * node.config().election_timeout;
     let (shared, mut known) = (node.shared(), None);
     loop {
         let leader = raft.borrow_and_update().leader;
@@ -58,7 +58,7 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
         let overdue = async {
             match leader {
                 Some(_) => std::future::pending().await,
-                None => tokio::time::sleep(patience).await,
+                None => tokio::time::sleep(timeout).await,
             }
         };
         tokio::select! {

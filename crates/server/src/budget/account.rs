@@ -143,7 +143,7 @@ impl Account {
             .try_reserve(Share::Streams, early_bytes)
             .ok_or_else(refusal)?;
         // Slow senders may hold the share for long, and a client without a deadline must not wait for ever.
-        let reserved = tokio::time::timeout(REQUEST_PATIENCE, self.reserve(Share::Requests, bytes));
+        let reserved = tokio::time::timeout(REQUEST_TIMEOUT, self.reserve(Share::Requests, bytes));
         Box::pin(reserved).await.map_err(|_elapsed| refusal())
     }
 
@@ -354,7 +354,7 @@ pub(super) const SMALL_HOLDING: usize = 48 << 10;
 const PROOF_OF_SPEED: usize = 4 << 20;
 /// The memory of a frame in the queues of the HTTP library.
 const PIECE_OVERHEAD: usize = 384;
-const REQUEST_PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_STREAMS: &str = "quorate: this member has no memory for more streams, watchers and waiting calls; close some, \
                           ask another member, or give this one more memory";
 const NO_CONNECTIONS: &str = "quorate: this member has as many connections as its memory and files allow; close some, ask \

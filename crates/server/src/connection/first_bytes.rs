@@ -26,10 +26,10 @@ impl FirstBytes {
     /// Reads until the HTTP version of the client is known.
     ///
     /// # Errors
-    /// If the version is not known within `patience`, or the connection breaks.
+    /// If the version is not known within `timeout`, or the connection breaks.
     pub(crate) async fn read(
         stream: &mut (impl AsyncRead + Unpin),
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<FirstBytes> {
         let mut bytes = Vec::with_capacity(FIRST_READ);
         let known = async {
@@ -41,7 +41,7 @@ impl FirstBytes {
             }
             Ok(())
         };
-        let in_time = tokio::time::timeout(patience, known).await;
+        let in_time = tokio::time::timeout(timeout, known).await;
         in_time.unwrap_or_else(|_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, SILENT)))?;
         Ok(FirstBytes(bytes))
     }

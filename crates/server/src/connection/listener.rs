@@ -56,7 +56,7 @@ pub(crate) struct ListenerSettings {
     pub(crate) keep_alive: KeepAlive,
     /// The time within which a client must begin its first request, and send the header of each one over
     /// HTTP/1.1.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// HTTP/2 clients wait until this turns true, unless they begin with a request for a page.
     pub(crate) ready: watch::Receiver<bool>,
 }
@@ -142,7 +142,7 @@ impl Common {
     /// for a client that sends nothing in time, whose connection [`FirstBytes`] then closes.
     async fn speaks_tls(&self, stream: &TcpStream) -> bool {
         let mut first = [0];
-        let seen = tokio::time::timeout(self.door.patience, stream.peek(&mut first)).await;
+        let seen = tokio::time::timeout(self.door.timeout, stream.peek(&mut first)).await;
         matches!(seen, Ok(Ok(1))) && first[0] == TLS_HANDSHAKE
     }
 
@@ -160,7 +160,7 @@ impl Common {
         };
         let calls = Calls::of(&stream, account, Arc::clone(&self.surface));
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
-        let metered = Metered::new(account, (!is_http2).then_some(self.door.patience));
+        let metered = Metered::new(account, (!is_http2).then_some(self.door.timeout));
         let stream = FilteredStream::new(metered, stream);
         let outcome = match is_http2 {
             true => self.serve_http2(stream, calls).await,
@@ -210,7 +210,7 @@ impl Common {
     /// Reads until the version of HTTP is known. An HTTP/2 client then waits until the member is ready, or
     /// until it has requested a page.
     async fn begin(&self, stream: &mut Stream) -> io::Result<FirstBytes> {
-        let mut beginning = FirstBytes::read(stream, self.door.patience).await?;
+        let mut beginning = FirstBytes::read(stream, self.door.timeout).await?;
         let mut ready = self.door.ready.clone();
         // Until the member is ready, its state may be outdated. A gRPC client that gets no answer to its
         // preface treats the server as not started, and tries another one.
@@ -412,12 +412,12 @@ mod tests {
         _stop: watch::Sender<bool>,
     }
 
-    async fn world(handshakes: usize, patience: Duration) -> World {
+    async fn world(handshakes: usize, timeout: Duration) -> World {
         let (authority, directory) = (Authority::new("ca"), tempfile::tempdir().unwrap());
         let pair = authority.issue(directory.path(), "server", &Leaf::for_hosts(["127.0.0.1"]));
         let clients = Clients::CertifiedBy(authority.write(directory.path(), "ca"));
         let acceptor = Acceptor::open(pair, &clients, &[b"h2", b"http/1.1"]).unwrap();
-        let entry = Arc::new(ClientTlsAcceptor::new(acceptor, patience));
+        let entry = Arc::new(ClientTlsAcceptor::new(acceptor, timeout));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let names = Arc::new(Names::default());
@@ -433,7 +433,7 @@ mod tests {
             budget: Budget::for_tests(1024),
             max_concurrent_streams: 10,
             keep_alive: KeepAlive::default(),
-            patience: HANDSHAKE,
+            timeout: HANDSHAKE,
             ready: watch::channel(true).1,
         };
         tokio::spawn(serve(Listener::Port(listener), door, names.clone(), stopping));
@@ -452,8 +452,8 @@ mod tests {
             let trust = Trust::CertifiedBy(self.authority.write(self.directory.path(), "ca"));
             let connector = Connector::open(Some(pair), &trust, &[]).unwrap();
             let stream = TcpStream::connect(self.address).await.unwrap();
-            let patience = Duration::from_secs(60);
-            let mut stream = connector.connect("127.0.0.1", stream, patience).await.unwrap();
+            let timeout = Duration::from_secs(60);
+            let mut stream = connector.connect("127.0.0.1", stream, timeout).await.unwrap();
             let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
             stream.write_all(request).await.unwrap();
             stream.flush().await.unwrap();

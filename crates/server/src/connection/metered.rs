@@ -17,15 +17,15 @@ pub(super) struct Metered {
     account: Arc<Account>,
     /// Over HTTP/1.1, the time from the first byte of a request to the end of its header. The HTTP library's own
     /// deadline would also close idle connections.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl Metered {
-    pub(super) fn new(account: &Arc<Account>, patience: Option<Duration>) -> Self {
+    pub(super) fn new(account: &Arc<Account>, timeout: Option<Duration>) -> Self {
         Self {
             account: Arc::clone(account),
-            patience,
+            timeout,
             deadline: None,
         }
     }
@@ -49,7 +49,7 @@ impl ReadFilter for Metered {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, problem)));
         }
         let before = buffer.filled().len();
-        if self.patience.is_some() {
+        if self.timeout.is_some() {
             let mut part =
                 ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(HTTP1_READ_BYTES)));
             ready!(inner.poll_read(context, &mut part))?;
@@ -59,8 +59,8 @@ impl ReadFilter for Metered {
             ready!(inner.poll_read(context, buffer))?;
         }
         self.account.note_received(buffer.filled().len() - before);
-        if let (Some(patience), None) = (self.patience, &self.deadline) {
-            self.deadline = Some(Box::pin(tokio::time::sleep(patience)));
+        if let (Some(timeout), None) = (self.timeout, &self.deadline) {
+            self.deadline = Some(Box::pin(tokio::time::sleep(timeout)));
         }
         Poll::Ready(Ok(()))
     }

@@ -272,16 +272,16 @@ fn automatic<'a>(
 /// The TLS settings of the client listeners.
 pub(crate) struct ClientTlsAcceptor {
     acceptor: Acceptor,
-    patience: Duration,
+    timeout: Duration,
     /// The throttle for log lines about failed handshakes.
     throttle: LogThrottle,
 }
 
 impl ClientTlsAcceptor {
-    pub(crate) fn new(acceptor: Acceptor, patience: Duration) -> ClientTlsAcceptor {
+    pub(crate) fn new(acceptor: Acceptor, timeout: Duration) -> ClientTlsAcceptor {
         ClientTlsAcceptor {
             acceptor,
-            patience,
+            timeout,
             throttle: LogThrottle::once_a_second(),
         }
     }
@@ -291,7 +291,7 @@ impl ClientTlsAcceptor {
         &self,
         stream: TcpStream,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.acceptor.accept_watched(stream, self.patience).await
+        self.acceptor.accept_watched(stream, self.timeout).await
     }
 
     /// The dates of the certificates in use.

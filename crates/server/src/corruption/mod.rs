@@ -223,7 +223,7 @@ impl ComparisonHandler {
                 Verdict::Differ(wrong) => wrong,
                 Verdict::Undecided { is_complete } => {
                     let since = self.undecided.entry(comparison.asked_at);
-                    let is_due = is_complete || since.or_insert_with(Instant::now).elapsed() > PATIENCE;
+                    let is_due = is_complete || since.or_insert_with(Instant::now).elapsed() > TIMEOUT;
                     if !is_due {
                         is_settled = false;
                         continue;
@@ -328,7 +328,7 @@ fn remedy(node: &Node, name: &str) -> String {
 /// As in etcd, member 0 stands for all members if the wrong one is not known.
 const NOBODY: MemberId = MemberId(0);
 /// The time to wait for members that could still make up a majority.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_secs(1);
 /// The minimum time between two comparisons. Each one reads all data and adds entries to the log.
 const SHORTEST: Duration = Duration::from_secs(1);

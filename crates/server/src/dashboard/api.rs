@@ -36,7 +36,7 @@ pub(super) async fn answer(
     let (parts, body) = request.into_parts();
     let limits = BodyLimits {
         max_bytes: dashboard.node.config().limits.max_message_bytes(),
-        patience: dashboard.node.config().client_patience,
+        timeout: dashboard.node.config().client_patience,
     };
     let (text, charge) = read_whole(body, limits, account(&parts.extensions)).await?;
     let json = serde_json::from_slice(&text);

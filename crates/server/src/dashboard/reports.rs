@@ -2,7 +2,7 @@
 //!
 //! - A request names the member in its field `member`. Without that it is for the member that gets it.
 //! - The member that gets a request identifies the caller. The member that reports checks that caller's rights.
-//! - A member that is frozen or cut off costs its caller at most [`PATIENCE`], and other callers nothing.
+//! - A member that is frozen or cut off costs its caller at most [`TIMEOUT`], and other callers nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(super) async fn fetch(
             node.name_of(peer)
         ))
     };
-    let response = timeout(PATIENCE, node.replica().request_of_peer(peer, asked.into())).await;
+    let response = timeout(TIMEOUT, node.replica().request_of_peer(peer, asked.into())).await;
     let response = response.map_err(|_| silent("it does not answer"))?;
     let response = response.map_err(|reason| silent(&reason))?;
     match serde_json::from_slice::<PeerResponse>(&response) {
@@ -82,7 +82,7 @@ pub(super) fn serve_peers(dashboard: &Dashboard) {
         let recorder = Arc::clone(&recorder);
         let dashboard = Dashboard { node, mode, recorder };
         runtime.spawn(async move {
-            if let Ok(answer) = timeout(PATIENCE, answer_peer(&dashboard, &request)).await {
+            if let Ok(answer) = timeout(TIMEOUT, answer_peer(&dashboard, &request)).await {
                 // Fails if the peer has stopped waiting.
                 let _ = respond.send(encode(answer));
             }
@@ -135,6 +135,6 @@ struct PeerRequest {
 /// The report, or the code and the message of an error.
 type PeerResponse = Result<Value, (i32, String)>;
 
-const PATIENCE: Duration = Duration::from_millis(2500);
+const TIMEOUT: Duration = Duration::from_millis(2500);
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;

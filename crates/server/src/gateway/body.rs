@@ -19,7 +19,7 @@ pub(crate) struct BodyLimits {
     /// The maximum size of a message in bytes.
     pub(crate) max_bytes: usize,
     /// The time within which each further [`PACE_BYTES`] must arrive.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The reason why a body could not be read.
@@ -40,7 +40,7 @@ impl From<BodyError> for Status {
     fn from(error: BodyError) -> Status {
         match error {
             BodyError::TooLong => Status::resource_exhausted("quorate: the request is too long"),
-            BodyError::Stalled(patience) => Status::cancelled(stalled(patience)),
+            BodyError::Stalled(timeout) => Status::cancelled(stalled(timeout)),
             BodyError::Refused(status) => status,
             BodyError::Broken(error) => {
                 Status::invalid_argument(format!("quorate: the request broke off: {error}"))
@@ -49,25 +49,25 @@ impl From<BodyError> for Status {
     }
 }
 
-pub(super) fn stalled(patience: Duration) -> String {
-    format!("quorate: the rest of the request did not come within {patience:?}")
+pub(super) fn stalled(timeout: Duration) -> String {
+    format!("quorate: the rest of the request did not come within {timeout:?}")
 }
 
 /// The parts of a body. A part that belongs to an unfinished message must arrive within the deadline.
 pub(super) struct Pieces {
     pieces: Pin<Box<BodyDataStream>>,
-    patience: Duration,
+    timeout: Duration,
     deadline: Instant,
     /// The number of bytes received since the deadline was set.
     unpaced: usize,
 }
 
 impl Pieces {
-    pub(super) fn of(body: Incoming, patience: Duration) -> Pieces {
+    pub(super) fn of(body: Incoming, timeout: Duration) -> Pieces {
         Pieces {
             pieces: Box::pin(axum::body::Body::new(body).into_data_stream()),
-            patience,
-            deadline: Instant::now() + patience,
+            timeout,
+            deadline: Instant::now() + timeout,
             unpaced: 0,
         }
     }
@@ -75,7 +75,7 @@ impl Pieces {
     /// Reads the next part of a message that has begun.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, BodyError>> {
         let Ok(piece) = timeout_at(self.deadline, self.pieces.next()).await else {
-            return Some(Err(BodyError::Stalled(self.patience)));
+            return Some(Err(BodyError::Stalled(self.timeout)));
         };
         let piece = piece?.map_err(BodyError::Broken);
         if let Ok(piece) = &piece {
@@ -87,7 +87,7 @@ impl Pieces {
     /// Waits without a deadline for the first part of the next message.
     pub(super) async fn next_message(&mut self) -> Option<Result<Bytes, BodyError>> {
         let piece = self.pieces.next().await?;
-        self.deadline = Instant::now() + self.patience;
+        self.deadline = Instant::now() + self.timeout;
         self.unpaced = 0;
         Some(piece.map_err(BodyError::Broken))
     }
@@ -132,7 +132,7 @@ impl Pieces {
         self.unpaced += bytes;
         if self.unpaced >= PACE_BYTES {
             self.unpaced = 0;
-            self.deadline = Instant::now() + self.patience;
+            self.deadline = Instant::now() + self.timeout;
         }
     }
 }
@@ -153,7 +153,7 @@ pub(crate) async fn read_whole(
         }
         false => Err(BodyError::TooLong),
     };
-    let mut pieces = Pieces::of(body, limits.patience);
+    let mut pieces = Pieces::of(body, limits.timeout);
     let outcome = async { pieces.read(announced, limits.max_bytes, reserved?).await }.await;
     if let Err(BodyError::TooLong | BodyError::Refused(_)) = outcome {
         pieces.discard().await;

@@ -74,7 +74,7 @@ impl Call {
     fn unread(&self, error: BodyError) -> Response<Body> {
         match error {
             BodyError::TooLong => error::too_long(self.limits.max_bytes),
-            BodyError::Stalled(patience) => error::stalled(patience),
+            BodyError::Stalled(timeout) => error::stalled(timeout),
             BodyError::Refused(_) | BodyError::Broken(_) => error::unary(&error.into()),
         }
     }
@@ -105,7 +105,7 @@ impl Call {
         refuse: oneshot::Sender<Status>,
     ) -> Pin<Box<dyn Stream<Item = Bytes> + Send>> {
         let reading = Reading {
-            pieces: Pieces::of(body, self.limits.patience),
+            pieces: Pieces::of(body, self.limits.timeout),
             documents: JsonObjects::new(self.limits.max_bytes),
             has_begun: false,
             unfinished: account.charge(Share::Streams, 0),
@@ -135,11 +135,11 @@ impl Call {
 pub(super) fn refuse(
     request: Request<Incoming>,
     response: Response<Body>,
-    patience: Duration,
+    timeout: Duration,
 ) -> ResponseFuture {
     Box::pin(async move {
         // The body must be read in any case, or the connection could not be used for the next request.
-        Pieces::of(request.into_body(), patience).discard().await;
+        Pieces::of(request.into_body(), timeout).discard().await;
         Ok(response)
     })
 }

@@ -92,8 +92,8 @@ pub(super) fn too_long(max_bytes: usize) -> Response<Body> {
 
 /// The response for a body that did not arrive in time. It closes the connection, because the server cannot
 /// know where the next request would begin.
-pub(super) fn stalled(patience: Duration) -> Response<Body> {
-    let message = body::stalled(patience);
+pub(super) fn stalled(timeout: Duration) -> Response<Body> {
+    let message = body::stalled(timeout);
     let mut response = with_status(StatusCode::REQUEST_TIMEOUT, Code::Cancelled, &message);
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);

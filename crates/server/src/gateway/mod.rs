@@ -51,11 +51,11 @@ impl Gateway {
     pub(crate) fn answer(&self, surface: InProcess, request: Request<Incoming>) -> ResponseFuture {
         let Some(route) = self.routes.find(request.uri().path()) else {
             let response = error::not_found(request.uri().path());
-            return call::refuse(request, response, self.limits.patience);
+            return call::refuse(request, response, self.limits.timeout);
         };
         if request.method() != Method::POST {
             let response = error::not_allowed(request.method());
-            return call::refuse(request, response, self.limits.patience);
+            return call::refuse(request, response, self.limits.timeout);
         }
         let call = Call {
             route: Arc::clone(route),

@@ -117,7 +117,7 @@ async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Res
         .filter_map(|value| value.to_str().ok());
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     // A busy member, for example one that installs a snapshot, still returns its other metrics.
-    let figures = tokio::time::timeout(FIGURES_PATIENCE, state.node.keyspace_stats()).await;
+    let figures = tokio::time::timeout(FIGURES_TIMEOUT, state.node.keyspace_stats()).await;
     state.metrics.health.show(&state.node);
     let page = state
         .metrics
@@ -126,4 +126,4 @@ async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Res
 }
 
 const PLAIN: &str = "text/plain; charset=utf-8";
-const FIGURES_PATIENCE: Duration = Duration::from_secs(1);
+const FIGURES_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use crate::routing::request_router::ResponseFuture;
 ///
 /// # Errors
 /// If the header `grpc-timeout` is malformed.
-pub(crate) fn patience(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = header(headers, "grpc-timeout") else {
         return Ok(None);
     };
@@ -23,9 +23,9 @@ pub(crate) fn patience(headers: &HeaderMap) -> Result<Option<Duration>, Status> 
 }
 
 /// Runs a call, and answers `DeadlineExceeded` if it takes longer than the client's timeout.
-pub(crate) fn within(patience: Duration, call: ResponseFuture) -> ResponseFuture {
+pub(crate) fn within(timeout: Duration, call: ResponseFuture) -> ResponseFuture {
     Box::pin(async move {
-        let answered = tokio::time::timeout(patience, call).await;
+        let answered = tokio::time::timeout(timeout, call).await;
         answered
             .unwrap_or_else(|_elapsed| Ok(Status::deadline_exceeded("context deadline exceeded").into_http()))
     })

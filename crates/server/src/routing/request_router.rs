@@ -64,7 +64,7 @@ impl RequestRouter {
             // Base64 makes bytes longer by a third, and JSON adds field names.
             gateway: Gateway::new(BodyLimits {
                 max_bytes: limit.saturating_mul(2),
-                patience: node.config().client_patience,
+                timeout: node.config().client_patience,
             }),
             pages,
             dashboard,
@@ -160,10 +160,10 @@ impl RequestRouter {
         let request = call.receive(request, self.max_message_bytes(method.service));
         let inner = match (
             method.kind,
-            admitted.and_then(|()| deadline::patience(request.headers())),
+            admitted.and_then(|()| deadline::timeout(request.headers())),
         ) {
             (_, Err(status)) => refusal(status),
-            (Kind::Unary, Ok(Some(patience))) => deadline::within(patience, self.admit(method, request)),
+            (Kind::Unary, Ok(Some(timeout))) => deadline::within(timeout, self.admit(method, request)),
             // A timeout does not apply to streams: their client ends them.
             (_, Ok(_)) => self.admit(method, request),
         };

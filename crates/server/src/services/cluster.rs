@@ -117,8 +117,8 @@ impl Cluster {
         &self,
         change: impl Future<Output = Result<(), E>>,
     ) -> Result<(), Status> {
-        let patience = self.node.config().request_timeout();
-        match tokio::time::timeout(patience, change).await {
+        let timeout = self.node.config().request_timeout();
+        match tokio::time::timeout(timeout, change).await {
             Ok(outcome) => outcome.map_err(|refused| refused.into().into()),
             // The change itself continues.
             Err(_elapsed) => Err(EtcdError::Timeout.into()),

@@ -31,7 +31,7 @@ pub(super) struct QuorumCheck {
 }
 
 impl QuorumCheck {
-    /// Contacts all voters. Takes no longer than [`PATIENCE`].
+    /// Contacts all voters. Takes no longer than [`TIMEOUT`].
     ///
     /// # Errors
     /// If this member has stopped.
@@ -166,12 +166,12 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
 async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
     let (cluster, tls) = (node.identity().cluster_id, node.peer_tls().clone());
     let ask = move || tls.inquire(std::slice::from_ref(&address), &address);
-    let answered = tokio::time::timeout(PATIENCE, tokio::task::spawn_blocking(ask)).await;
+    let answered = tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(ask)).await;
     matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)
 }
 
 /// The time that a member has to answer. It is shorter than etcdctl's timeout for the whole request.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -5,7 +5,7 @@
 //!   history is kept until the backup has ended.
 //! - It is never stored as a whole, neither in memory nor on disk. Its size must be known before the first
 //!   byte is sent, so the state is read twice: once to compute the size, and once to send it.
-//! - It ends early if the client disconnects or accepts no data for [`PATIENCE`].
+//! - It ends early if the client disconnects or accepts no data for [`TIMEOUT`].
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl BackupStream {
         let finished = pieces.finish();
         finished.map_err(|error| ExportError::Write(error.into()))?;
         // It counts as a backup only once the connection has taken the last part.
-        let emptied = tokio::time::timeout(PATIENCE, self.outlet.reserve_many(PIECES_WAITING));
+        let emptied = tokio::time::timeout(TIMEOUT, self.outlet.reserve_many(PIECES_WAITING));
         if let Ok(Ok(_)) = self.runtime.block_on(emptied) {
             crate::usage::note_backup(&self.node, self.view.backup.head().revision.0, bytes);
         }
@@ -145,7 +145,7 @@ impl Pieces<'_> {
             blob,
             version: self.making.node.cluster_version().to_owned(),
         };
-        let sending = tokio::time::timeout(PATIENCE, self.making.outlet.send(Ok(response)));
+        let sending = tokio::time::timeout(TIMEOUT, self.making.outlet.send(Ok(response)));
         match self.making.runtime.block_on(sending) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_gone)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone")),
@@ -185,4 +185,4 @@ const PIECE_BYTES: usize = 32 << 10;
 const PIECES_WAITING: usize = 4;
 /// The time for which a client may accept no data. It is limited because compacted history is kept during a
 /// backup.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

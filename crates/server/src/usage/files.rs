@@ -92,24 +92,24 @@ impl Files {
     /// Waits a moment for the stored history.
     pub(super) async fn until_loaded(&self) {
         let mut is_loaded = self.is_loaded.clone();
-        let _ = tokio::time::timeout(PATIENCE, is_loaded.wait_for(|is_loaded| *is_loaded)).await;
+        let _ = tokio::time::timeout(TIMEOUT, is_loaded.wait_for(|is_loaded| *is_loaded)).await;
     }
 
     /// The sizes of the directory's parts, unless the disk takes too long.
     pub(super) async fn measure(&self) -> Option<Folders> {
-        self.ask(Job::Measure, PATIENCE).await
+        self.ask(Job::Measure, TIMEOUT).await
     }
 
     /// Saves the history for the last time, unless the disk takes too long.
     pub(super) async fn close(&self) {
-        self.ask(Job::Close, 2 * PATIENCE).await;
+        self.ask(Job::Close, 2 * TIMEOUT).await;
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    async fn ask<T>(&self, job: fn(oneshot::Sender<T>) -> Job, patience: Duration) -> Option<T> {
+    async fn ask<T>(&self, job: fn(oneshot::Sender<T>) -> Job, timeout: Duration) -> Option<T> {
         let (done, answer) = oneshot::channel();
         self.jobs.try_send(job(done)).ok()?;
-        tokio::time::timeout(patience, answer).await.ok()?.ok()
+        tokio::time::timeout(timeout, answer).await.ok()?.ok()
     }
 }
 
@@ -231,7 +231,7 @@ const FILE: &str = "history.jsonl";
 const MAX_FILE_BYTES: u64 = 4 << 20;
 const MAX_JOBS: usize = 16;
 const MAX_DEPTH: u32 = 2;
-const PATIENCE: Duration = Duration::from_millis(750);
+const TIMEOUT: Duration = Duration::from_millis(750);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 

@@ -10,8 +10,8 @@ use crate::node::Node;
 /// The uses of the memory and of the disk. The disk's are null if it does not answer.
 pub(super) async fn report(node: &Node) -> (Value, Value) {
     let (stats, reader, folders) = tokio::join!(
-        tokio::time::timeout(PATIENCE, node.keyspace_stats()),
-        tokio::time::timeout(PATIENCE, node.reader()),
+        tokio::time::timeout(TIMEOUT, node.keyspace_stats()),
+        tokio::time::timeout(TIMEOUT, node.reader()),
         node.usage().files.measure()
     );
     let files = match stats {
@@ -62,4 +62,4 @@ fn uses(uses: &[(&str, &str, u64)]) -> Value {
 }
 
 /// The figures of a state machine that takes longer than this are reported as zero.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);

@@ -17,7 +17,7 @@ use tower::ServiceExt;
 
 use crate::grpc::framed;
 use crate::harness::{
-    Client, Cluster, PATIENCE, create_watcher, delete, eventually, op, put, put_op, range, range_op, retry,
+    Client, Cluster, TIMEOUT, create_watcher, delete, eventually, op, put, put_op, range, range_op, retry,
     txn_of, txn_op, watch_from,
 };
 use crate::http::{ask, get, send};
@@ -240,7 +240,7 @@ async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
         });
     }
     let closed = "quorate_client_connections_closed_total{reason=\"stalled\"}";
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while metric(&cluster, closed).await == 0 {
         assert!(held(&cluster, "responses").await <= 8 << 20 && Instant::now() < deadline);
         client.put("other", "").await;
@@ -310,14 +310,14 @@ async fn leaked_connections_give_way_to_new_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_connection_of_http_1_stays_open() {
-    let patience = Duration::from_secs(2);
-    let cluster = Cluster::start_with(1, |config| config.client_patience = patience).await;
+    let timeout = Duration::from_secs(2);
+    let cluster = Cluster::start_with(1, |config| config.client_patience = timeout).await;
     let mut stream = cluster.connect(0).await;
     stream
         .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
         .await
         .unwrap();
-    tokio::time::sleep(2 * patience).await;
+    tokio::time::sleep(2 * timeout).await;
     stream
         .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Client, Cluster, PATIENCE, check_error, put, range, text};
+use crate::harness::{Client, Cluster, TIMEOUT, check_error, put, range, text};
 
 fn elections(cluster: &Cluster, member: usize) -> ElectionClient<Channel> {
     ElectionClient::new(cluster.client(member).channel)
@@ -61,7 +61,7 @@ async fn candidates(client: &mut Client, expected: &[&str]) {
 
 /// The next observed key and value. Checks that the revision in the header is not older.
 async fn observed(stream: &mut Streaming<LeaderResponse>) -> (String, String) {
-    let response = tokio::time::timeout(PATIENCE, stream.message()).await.unwrap();
+    let response = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap();
     let LeaderResponse { header, kv } = response.unwrap().unwrap();
     let (header, kv) = (header.unwrap(), kv.unwrap());
     assert!(header.revision >= kv.mod_revision, "{header:?} {kv:?}");

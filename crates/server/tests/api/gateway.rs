@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exposition::{metric, until_metric};
-use crate::harness::{Cluster, PATIENCE, eventually, range, until};
+use crate::harness::{Cluster, TIMEOUT, eventually, range, until};
 
 /// A connection on which a request was sent.
 struct Connection {
@@ -49,7 +49,7 @@ impl Connection {
     async fn line(&mut self) -> String {
         let mut line = String::new();
         let read = self.read.read_line(&mut line);
-        tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
         line.trim_end().to_owned()
     }
 
@@ -79,7 +79,7 @@ impl Connection {
         let length = usize::from_str_radix(&self.line().await, 16).unwrap();
         let mut piece = vec![0; length + 2];
         let read = self.read.read_exact(&mut piece);
-        tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
         piece.truncate(length);
         (length > 0).then(|| String::from_utf8(piece).unwrap())
     }
@@ -490,8 +490,8 @@ async fn a_lock_is_wanted_for_as_long_as_its_client_waits() {
     let name = json!({"name": "bA=="}).to_string();
     let mut connection = Connection::open(&cluster).await;
     assert_eq!(connection.post("/v3/lock/lock", &name).await.0, 200);
-    let patience = "Grpc-Timeout: 300m\r\n";
-    let (status, answer) = connection.post_with("/v3/lock/lock", patience, &name).await;
+    let timeout = "Grpc-Timeout: 300m\r\n";
+    let (status, answer) = connection.post_with("/v3/lock/lock", timeout, &name).await;
     assert_eq!((status, &answer["code"]), (504, &json!(4)), "{answer}");
     let queue = json!({"key": "bC8=", "range_end": "bDA=", "count_only": true});
     let look = async || ok(&cluster, "/v3/kv/range", queue.clone()).await;

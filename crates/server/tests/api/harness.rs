@@ -218,7 +218,7 @@ impl Drop for Scratch {
 
 /// Repeats an attempt until it succeeds. The test fails with the last error if that takes too long.
 pub(crate) async fn retry<T, E: Debug>(attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    retry_within(PATIENCE, attempt).await
+    retry_within(TIMEOUT, attempt).await
 }
 
 /// Like `retry`, with its own time limit. The limit also ends an attempt that hangs.
@@ -403,7 +403,7 @@ impl Client {
     /// Repeats a put until it is acknowledged. During a change of leader, the outcome of a put may be
     /// unknown.
     pub(crate) async fn put_again_and_again(&mut self, key: &str, value: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while let Err(status) = self.kv.put(put(key, value)).await {
             assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
             assert!(Instant::now() < deadline, "writes have not resumed: {status}");
@@ -696,4 +696,4 @@ pub(crate) fn check_says(text: impl ToString, parts: &[&str]) {
 }
 
 /// A timeout that is long enough even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::exposition::Exposition;
-use crate::harness::{Cluster, PATIENCE, Scratch, range, until};
+use crate::harness::{Cluster, Scratch, TIMEOUT, range, until};
 use crate::http::get;
 
 /// Waits until a page has this status and contains `text`, and returns the page.
@@ -31,7 +31,7 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
         .into_inner();
     let mut until_status = async |wanted: ServingStatus| {
         let found = async { while statuses.message().await.unwrap().unwrap().status() != wanted {} };
-        tokio::time::timeout(PATIENCE, found).await.unwrap();
+        tokio::time::timeout(TIMEOUT, found).await.unwrap();
     };
     until_page(&cluster, "/health?verbose", 200, r#"],"state":"well""#).await;
 

@@ -14,7 +14,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::grpc::{begin_call, framed, methods};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 
 /// A pseudo-random number generator (xorshift) that yields the same numbers in each run.
 pub(crate) struct Dice(pub(crate) u64);
@@ -115,7 +115,7 @@ async fn call(channel: &Channel, path: &str, headers: &[(&str, &str)], body: Vec
     if let Some(code) = code(response.headers()) {
         return code;
     }
-    let ended = tokio::time::timeout(PATIENCE, response.into_body().collect()).await;
+    let ended = tokio::time::timeout(TIMEOUT, response.into_body().collect()).await;
     let ended = ended.unwrap_or_else(|_| panic!("{path}: it does not end"));
     let trailers = ended.unwrap().trailers().cloned();
     code(&trailers.unwrap_or_default()).unwrap_or_else(|| panic!("{path}: no word of how it ended"))

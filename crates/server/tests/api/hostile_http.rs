@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::grpc::methods;
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 use crate::hostile::{Dice, check_unharmed};
 
 /// The routes of the gateway: one for each method except `RangeStream`, and a second one for three of them.
@@ -75,7 +75,7 @@ pub(crate) async fn exchange(cluster: &Cluster, bytes: &[u8]) -> Vec<u8> {
         // response.
         let _ = tokio::join!(write.write_all(bytes), read.read_to_end(&mut answer));
     };
-    let ended = tokio::time::timeout(PATIENCE, exchange).await;
+    let ended = tokio::time::timeout(TIMEOUT, exchange).await;
     assert!(ended.is_ok(), "the connection stays open: {:?}", shown(bytes));
     answer
 }
@@ -237,7 +237,7 @@ async fn send_all(cluster: &Cluster, bytes: &[u8]) -> Vec<u8> {
     stream.write_all(bytes).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut answer = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;
     assert!(read.is_ok(), "the connection stays open: {:?}", shown(bytes));
     answer
 }

@@ -8,7 +8,7 @@ use quorate_server::{ClusterState, InitialCluster, Server, ServerConfig, Url};
 use tokio::net::TcpListener;
 
 use crate::harness::{
-    Cluster, PATIENCE, Scratch, check_says, name_only_itself, own_host, own_url, peer_url, refusal_of,
+    Cluster, Scratch, TIMEOUT, check_says, name_only_itself, own_host, own_url, peer_url, refusal_of,
 };
 
 /// Stops a member, starts it with a changed configuration, and checks that it gets the writes made meanwhile.
@@ -87,7 +87,7 @@ async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     joining.initial_cluster_state = ClusterState::New;
     cluster.client(0).add_voter(peer_url(&joining)).await.unwrap();
     let joined = cluster.join(joining).await;
-    let ready = tokio::time::timeout(PATIENCE, cluster.server(joined).ready());
+    let ready = tokio::time::timeout(TIMEOUT, cluster.server(joined).ready());
     ready.await.expect("it belongs to the cluster that added it");
     assert!(cluster.client(joined).get("a").await.is_some());
 

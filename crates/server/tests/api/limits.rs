@@ -105,7 +105,7 @@ async fn an_address_has_so_many_connections() {
     // The system accepts one connection more, and the server closes it at once.
     let mut fourth = cluster.connect(0).await;
     let mut nothing = Vec::new();
-    let closed = tokio::time::timeout(crate::harness::PATIENCE, fourth.read_to_end(&mut nothing)).await;
+    let closed = tokio::time::timeout(crate::harness::TIMEOUT, fourth.read_to_end(&mut nothing)).await;
     assert!(closed.is_ok() && nothing.is_empty());
     let metrics = ask(held.remove(0), &request("GET", "/metrics", "", "")).await;
     check_says(metrics.unwrap().body, &["quorate_connections_refused_total 1\n"]);

@@ -166,8 +166,8 @@ async fn a_waiter_that_goes_away_at_once_leaves_nothing() {
         client.grant(100, lease).await;
         let mut locks = locks(&cluster, 0);
         let call = locks.lock(request("l", lease));
-        let patience = Duration::from_micros(micros);
-        assert!(tokio::time::timeout(patience, call).await.is_err());
+        let timeout = Duration::from_micros(micros);
+        assert!(tokio::time::timeout(timeout, call).await.is_err());
     }
     queue(&mut client, &["l/1"]).await;
     tokio::time::sleep(Duration::from_millis(300)).await;

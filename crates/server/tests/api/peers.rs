@@ -6,7 +6,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use crate::exposition::{Exposition, until_metric};
-use crate::harness::{Cluster, PATIENCE, own_url};
+use crate::harness::{Cluster, TIMEOUT, own_url};
 
 fn id(cluster: &Cluster, member: usize) -> String {
     format!("{:x}", cluster.id(member))
@@ -81,7 +81,7 @@ async fn a_snapshot_is_counted_at_either_end() {
     client.put_many("k", 400, "v").await;
     // Snapshots are written in the background, and the log stays until then. Either of the two may lead by now.
     let others = [leader, 3 - leader - behind];
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while others.iter().any(|member| cluster.snapshot_index(*member) < 200) {
         assert!(Instant::now() < deadline, "no snapshot is made");
         client.put("more", "v").await;

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt;
 
 use crate::harness::{
-    Client, Cluster, PATIENCE, check_error, check_says, eventually, own_url, peer_url, put, range, watch,
+    Client, Cluster, TIMEOUT, check_error, check_says, eventually, own_url, peer_url, put, range, watch,
 };
 use crate::hostile_http::{PREFACE, frame};
 use crate::http::{ask, get, request};
@@ -257,7 +257,7 @@ async fn survivor(leader_patience: Duration) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_comes_early_waits_and_is_served() {
-    let mut cluster = survivor(PATIENCE).await;
+    let mut cluster = survivor(TIMEOUT).await;
     let mut early = dial(&cluster).await;
     let gone = dial(&cluster).await;
     let stream = cluster.connect(0).await;
@@ -307,7 +307,7 @@ async fn page_by_http2(channel: &Channel, method: &str, path: &str) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_are_answered_early_by_http_2_and_calls_wait() {
-    let mut cluster = survivor(PATIENCE).await;
+    let mut cluster = survivor(TIMEOUT).await;
     for (method, path, status) in [
         ("GET", "/health", 503),
         ("GET", "/livez", 200),
@@ -331,7 +331,7 @@ async fn pages_are_answered_early_by_http_2_and_calls_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_waits_is_let_go_when_the_member_stops() {
-    let mut cluster = survivor(PATIENCE).await;
+    let mut cluster = survivor(TIMEOUT).await;
     let mut early = dial(&cluster).await;
     let mut by_gateway = cluster.connect(0).await;
     by_gateway.write_all(read_by_gateway().as_bytes()).await.unwrap();

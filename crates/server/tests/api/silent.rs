@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 use crate::hostile_http::exchange;
 
 /// The bytes that a client sends before it goes silent, and the response it gets before the connection is
@@ -67,7 +67,7 @@ async fn a_stream_by_the_gateway_may_be_silent_between_two_messages() {
     }
     cluster.client(0).put("a", "1").await;
     let mut answer = Vec::new();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !String::from_utf8_lossy(&answer).contains("\"events\"") {
         assert!(Instant::now() < deadline);
         assert_ne!(stream.read_buf(&mut answer).await.unwrap(), 0, "it was cut");

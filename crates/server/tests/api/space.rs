@@ -7,7 +7,7 @@ use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::ServerConfig;
 
-use crate::harness::{Client, Cluster, PATIENCE, alarm, check_error, eventually, peer_url, put, until};
+use crate::harness::{Client, Cluster, TIMEOUT, alarm, check_error, eventually, peer_url, put, until};
 use crate::http::get;
 use crate::restarts::left_behind;
 
@@ -181,7 +181,7 @@ async fn time_until_writes(client: &mut Client) -> Duration {
     let begun = Instant::now();
     let (mut term, mut elected) = (0, begun);
     while let Err(status) = client.kv.put(put("b", "1")).await {
-        assert!(begun.elapsed() < PATIENCE, "writes have not resumed: {status}");
+        assert!(begun.elapsed() < TIMEOUT, "writes have not resumed: {status}");
         let status = client.status().await;
         if status.raft_term != term {
             (term, elected) = (status.raft_term, Instant::now());

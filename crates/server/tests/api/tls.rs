@@ -116,7 +116,7 @@ fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
         let connector = Arc::clone(&connector);
         async move {
             let stream = TcpStream::connect(addr).await?;
-            let connected = connector.connect("127.0.0.1", stream, PATIENCE).await;
+            let connected = connector.connect("127.0.0.1", stream, TIMEOUT).await;
             connected.map(TokioIo::new).map_err(std::io::Error::other)
         }
     };
@@ -200,7 +200,7 @@ async fn whoever_stalls_is_cut_and_harms_nobody() {
     }
     let good = world.connector(Some(&Leaf::named("alice")));
     put_over(channel(&cluster, 0, good)).await.unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for mut stream in stalled {
         let mut rest = Vec::new();
         let closed = tokio::time::timeout(deadline - Instant::now(), stream.read_to_end(&mut rest)).await;
@@ -354,7 +354,7 @@ async fn the_gateway_makes_nobody_a_user_by_a_certificate() {
     let pair = world.clients.issue(world.path(), "http", &Leaf::named("alice"));
     let trust = Trust::CertifiedBy(world.clients.write(world.path(), "trusted"));
     let connector = Connector::open(Some(pair), &trust, &[b"http/1.1"]).unwrap();
-    let stream = connector.connect("127.0.0.1", cluster.connect(0).await, PATIENCE);
+    let stream = connector.connect("127.0.0.1", cluster.connect(0).await, TIMEOUT);
     let put_a_1 = request("POST", "/v3/kv/put", "", r#"{"key":"YS8x","value":"MQ=="}"#);
     let answer = ask(stream.await.unwrap(), &put_a_1).await.unwrap();
     check_says(answer.body, &["user name is empty"]);
@@ -390,7 +390,7 @@ async fn whoever_was_revoked_is_refused_at_every_listener() {
         let pair = world.clients.issue(world.path(), "client", leaf);
         let connector = Connector::open(Some(pair), &Trust::Anyone, &[b"http/1.1"]).unwrap();
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
-        let stream = connector.connect(&host, stream, PATIENCE).await;
+        let stream = connector.connect(&host, stream, TIMEOUT).await;
         ask(
             stream.map_err(std::io::Error::other)?,
             &request("GET", "/health", "", ""),
@@ -427,7 +427,7 @@ async fn a_connection_ends_when_its_certificate_is_revoked() {
     let (_bob, mut bobs) = watch(Leaf::named("bob").numbered(7)).await;
     let (mut alice, mut alices) = watch(Leaf::named("alice").numbered(8)).await;
     world.clients.revoke(world.path(), "revoked", &[9, 7]);
-    let ended = tokio::time::timeout(PATIENCE, bobs.responses.message()).await;
+    let ended = tokio::time::timeout(TIMEOUT, bobs.responses.message()).await;
     let ended = ended.expect("the connection of a revoked certificate goes on");
     assert!(ended.is_err(), "{ended:?}");
     alice.put("key", "1").await;

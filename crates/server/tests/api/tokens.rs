@@ -8,7 +8,7 @@ use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::TokenKind;
 
-use crate::harness::{Client, PATIENCE, Scratch, check_error, watch};
+use crate::harness::{Client, Scratch, TIMEOUT, check_error, watch};
 use crate::offline::files;
 use crate::users::{check_denied, guarded_cluster, guarded_cluster_with, password};
 use crate::watch::Stream;
@@ -167,7 +167,7 @@ async fn a_token_runs_out_and_is_taken_back() {
 
 /// Uses alice's token for longer than its `ttl`. If the machine pauses for so long that it runs out, she begins again.
 async fn use_for_longer_than(alice: &mut Client, ttl: Duration) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let (mut used, mut uses) = (Instant::now(), 0);
     while uses < 10 {
         if uses == 0 {

@@ -9,7 +9,7 @@ use quorate_etcd_api::mvccpb::event::EventType;
 use tonic::{Request, Streaming};
 
 use crate::exposition::until_metric;
-use crate::harness::{Client, Cluster, PATIENCE, put_op, text, txn_of, watch, watch_from, with_metadata};
+use crate::harness::{Client, Cluster, TIMEOUT, put_op, text, txn_of, watch, watch_from, with_metadata};
 
 /// A watch stream.
 pub(crate) struct Stream {
@@ -44,7 +44,7 @@ impl Stream {
     }
 
     pub(crate) async fn next(&mut self) -> WatchResponse {
-        let next = tokio::time::timeout(PATIENCE, self.responses.next()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.responses.next()).await;
         next.expect("no response came")
             .expect("the stream ended")
             .unwrap()
@@ -335,7 +335,7 @@ async fn a_stream_ends_when_its_server_does() {
     }
     cluster.stop(0).await;
     for mut stream in streams {
-        let end = tokio::time::timeout(PATIENCE, stream.responses.next()).await;
+        let end = tokio::time::timeout(TIMEOUT, stream.responses.next()).await;
         if let Some(end) = end.unwrap() {
             // Go's client reopens the stream after this error, but gives up if there is no leader.
             let status = end.unwrap_err();
@@ -354,7 +354,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one_and_another_does_not()
     strict.create(watch("a", "")).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let end = tokio::time::timeout(PATIENCE, strict.responses.next())
+    let end = tokio::time::timeout(TIMEOUT, strict.responses.next())
         .await
         .unwrap();
     let status = end.unwrap().unwrap_err();

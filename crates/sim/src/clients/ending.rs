@@ -55,7 +55,7 @@ impl Clients {
         if self.may_repeat(client) && current.repeats > 0 {
             let current = self.client(client).current.as_mut()?;
             current.repeats -= 1;
-            current.patience = WaitState::Fresh;
+            current.wait = WaitState::Fresh;
             return Some(self.repeat(client));
         }
         let may_be_done = match current.name {

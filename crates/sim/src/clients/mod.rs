@@ -139,7 +139,7 @@ struct Current {
     /// The name of a command within a session, once the session is open.
     name: Option<Name>,
     certainty: AttemptOutcome,
-    patience: WaitState,
+    wait: WaitState,
     /// The number of times that the client may begin to wait anew.
     repeats: u64,
 }
@@ -375,7 +375,7 @@ impl Clients {
         };
         let node = node.unwrap_or(anyone);
         let request = self.request(node, Requester::Client(client));
-        let is_fresh = std::mem::replace(&mut current.patience, WaitState::Running) == WaitState::Fresh;
+        let is_fresh = std::mem::replace(&mut current.wait, WaitState::Running) == WaitState::Fresh;
         current.request = Some(request);
         self.client(client).current = Some(current);
         Submission {

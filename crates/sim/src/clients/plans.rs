@@ -70,7 +70,7 @@ impl Clients {
             floor: self.acknowledged,
             name: None,
             certainty: AttemptOutcome::NotDone,
-            patience: WaitState::Fresh,
+            wait: WaitState::Fresh,
             repeats: self.client(client).draw_repeats(),
         };
         self.client(client).current = Some(current);

@@ -104,7 +104,7 @@ impl Cluster<'_> {
             member,
             is_under_way: false,
             floor: self.reference.index(),
-            deadline: self.now() + PATIENCE,
+            deadline: self.now() + TIMEOUT,
             is_repeated: false,
         };
         self.clients.calls.insert(line, call);
@@ -132,7 +132,7 @@ impl Cluster<'_> {
             (Request::Command(command, _), _) if !self.setup.has_sessions => (command.clone(), true),
             (Request::Command(..), None) => (
                 Command::Open {
-                    ttl: TimeToLive::new(PATIENCE * 4),
+                    ttl: TimeToLive::new(TIMEOUT * 4),
                 }
                 .encode(),
                 false,
@@ -348,5 +348,5 @@ fn advice(is_restored: bool) -> &'static str {
 const FIRST_STATE: &str =
     "`Default` must give the same state on every member. Bring in whatever differs by a command.";
 /// The time for which a client goes on trying.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_millis(80);

@@ -133,9 +133,9 @@ impl Cluster<'_> {
         let since = *self.ending.since.get_or_insert(now);
         match self.unfinished()? {
             None => self.ending.is_over = true,
-            Some(reason) if now > since + PATIENCE => {
+            Some(reason) if now > since + TIMEOUT => {
                 return Kind::Stuck.found(format!(
-                    "The faults have been over for {PATIENCE:?}, but {reason}."
+                    "The faults have been over for {TIMEOUT:?}, but {reason}."
                 ));
             }
             Some(_) => {}
@@ -277,4 +277,4 @@ fn ends(death: Death) -> &'static str {
 const COMPARISON: Duration = Duration::from_secs(7);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The virtual time within which the run must end after its last step.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

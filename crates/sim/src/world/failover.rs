@@ -144,7 +144,7 @@ fn outages(timeouts: Timeouts, failure: Failure, change: impl Fn(&mut Profile)) 
     outages
 }
 
-/// The terms that begin under a strain. It sets in without warning, when the patience is shortest.
+/// The terms that begin under a strain. It sets in without warning, when the timeout is shortest.
 fn elections(seed: u64, timeouts: Timeouts, strain: Strain, lasts: Duration) -> u64 {
     let mut world = World::quiet(seed, timeouts, |_| {});
     let (first, end) = (world.term(), world.now() + lasts);
@@ -187,7 +187,7 @@ impl World {
         (world.servers, world.safety) = first_members(seed, &world.profile);
         world.network = Network::new(seed, world.profile.network.clone(), world.incidents.clone());
         for server in world.servers.values_mut() {
-            server.learns_patience = timeouts == Timeouts::Learned;
+            server.learns_timeout = timeouts == Timeouts::Learned;
         }
         world.begin(Duration::from_secs(86_400)).unwrap();
         while !world.has_committed_after(Term::ZERO) {

@@ -128,7 +128,7 @@ impl Starter for Start<'_> {
         let mut receiver = Receiver::new(self.node, repair.snapshots.clone());
         // Nothing changes among the others during a start, so a second round would get the same answers.
         let goal = Goal::Start {
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
         };
         let sources = self.world.sources_of(self.node);
         self.answers = search(goal, &sources, (self.node, &mut receiver), repair.least);

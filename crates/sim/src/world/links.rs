@@ -165,12 +165,12 @@ impl World {
     }
 
     fn connection(&mut self, from: NodeId, to: NodeId) -> &mut Connection {
-        let patience = self.profile.node.election_ticks;
+        let timeout = self.profile.node.election_ticks;
         self.links
             .connections
             .entry((from, to))
             .or_insert_with(|| Connection {
-                backlog: Backlog::new(patience),
+                backlog: Backlog::new(timeout),
                 carried: 0,
                 is_partial: false,
             })

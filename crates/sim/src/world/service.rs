@@ -29,9 +29,9 @@ impl World {
         };
         let is_auditor = client == self.clients.auditor();
         if let Some(operation) = submission.begins.filter(|_| !is_auditor) {
-            let patience = self.profile.client.patience;
+            let timeout = self.profile.client.patience;
             self.schedule
-                .after(patience, ScheduledEvent::TimedOut(client, operation));
+                .after(timeout, ScheduledEvent::TimedOut(client, operation));
         }
         self.submit(submission)
     }

@@ -136,9 +136,9 @@ impl World {
         let is_still = self.now().since(since) >= MESSAGES_GONE_AFTER && self.clients.operators() == 0;
         self.could_settle |=
             is_still && hope == Electable::Some && self.safety.can_bear(|node| self.is_left(node));
-        let is_overdue = self.now().since(since) >= PATIENCE;
+        let is_overdue = self.now().since(since) >= TIMEOUT;
         require(!is_overdue, Invariant::Progress, || {
-            format!("the cluster is not at rest {PATIENCE:?} after the faults ended: {what}")
+            format!("the cluster is not at rest {TIMEOUT:?} after the faults ended: {what}")
         })
     }
 
@@ -295,7 +295,7 @@ impl Look {
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The virtual time within which the healed cluster must come to rest. The slowest seeds replay their log at a few
 /// entries a second.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The virtual time after which nothing sent before is under way, and a leader that hears from nobody has stepped
 /// down.
 const MESSAGES_GONE_AFTER: Duration = Duration::from_secs(15);

@@ -59,10 +59,10 @@ macro_rules! checks {
             let started = Instant::now();
             let cluster = Arc::clone(&$cluster);
             // In a task of its own: one that panics has failed, and the others go on.
-            let task = tokio::spawn(async move { tokio::time::timeout(PATIENCE, $check(&cluster)).await });
+            let task = tokio::spawn(async move { tokio::time::timeout(TIMEOUT, $check(&cluster)).await });
             let outcome = match task.await {
                 Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) => Err(format!("it has not ended in {PATIENCE:?}").into()),
+                Ok(Err(_)) => Err(format!("it has not ended in {TIMEOUT:?}").into()),
                 Err(panic) => Err(panic.into()),
             };
             match outcome {
@@ -144,4 +144,4 @@ fn refused<T>(what: &str, result: Result<T, etcd_client::Error>, expected: &str)
     equal(what, found, expected)
 }
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);

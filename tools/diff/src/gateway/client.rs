@@ -51,7 +51,7 @@ impl Client {
 
     /// Sends a request and reads the whole answer.
     pub(super) async fn send(&self, question: &HttpRequest<'_>) -> Result<Raw> {
-        match tokio::time::timeout(PATIENCE, self.exchange(question)).await {
+        match tokio::time::timeout(TIMEOUT, self.exchange(question)).await {
             Ok(Err(error)) if is_cut(&error) => Ok(Raw::none(CLOSED)),
             Ok(raw) => raw.with_context(|| format!("{question:?}")),
             Err(_) => Ok(Raw::none(UNANSWERED)),
@@ -97,4 +97,4 @@ pub(super) const CLOSED: &str = "the connection was closed";
 pub(super) const UNANSWERED: &str = "no answer came";
 
 /// The longest time to wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);

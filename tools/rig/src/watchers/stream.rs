@@ -207,11 +207,11 @@ async fn keep_up(endpoints: Vec<SocketAddr>, state: Arc<Mutex<State>>, mut wante
 }
 
 async fn connect(endpoint: SocketAddr) -> Result<Channel, tonic::transport::Error> {
-    let patience = Duration::from_secs(5);
+    let timeout = Duration::from_secs(5);
     Endpoint::from_shared(format!("http://{endpoint}"))?
-        .connect_timeout(patience)
-        .http2_keep_alive_interval(patience)
-        .keep_alive_timeout(patience)
+        .connect_timeout(timeout)
+        .http2_keep_alive_interval(timeout)
+        .keep_alive_timeout(timeout)
         .connect()
         .await
 }

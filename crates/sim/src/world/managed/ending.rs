@@ -463,7 +463,7 @@ impl World {
 const AFTERMATH: Duration = Duration::from_secs(3);
 /// The time within which the cluster must have the wanted members.
 const LIMIT: Duration = Duration::from_secs(30);
-/// The time for which it must then keep them, which is longer than a keeper's patience.
+/// The time for which it must then keep them, which is longer than a keeper's timeout.
 const STEADY: Duration = Duration::from_secs(6);
 /// The time in which a leader that has left is replaced.
 const ELECTION: Duration = Duration::from_secs(5);

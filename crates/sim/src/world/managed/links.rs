@@ -306,5 +306,5 @@ impl World {
     }
 }
 
-/// The longest time by which a packet is late. A question and its answer together can exceed the asker's patience.
+/// The longest time by which a packet is late. A question and its answer together can exceed the asker's timeout.
 const LATEST: Duration = Duration::from_secs(2);

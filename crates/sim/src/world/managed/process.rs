@@ -261,7 +261,7 @@ impl World {
             self.after(Duration::ZERO, host, Local::Decide);
         }
         for address in addresses {
-            let delay = self.latency().unwrap_or(PATIENCE);
+            let delay = self.latency().unwrap_or(TIMEOUT);
             self.after(delay, host, Local::Question(address));
         }
     }
@@ -310,7 +310,7 @@ impl World {
         let is_silent =
             is_paused || self.host(asked).lifecycle.is_none() && self.managed.person.dead_hosts_are_silent;
         let (now, round) = (self.now(), &mut self.host_mut(host).round);
-        let deadline = round.began + PATIENCE;
+        let deadline = round.began + TIMEOUT;
         let arrives = back
             .map(|back| now + back)
             .filter(|at| *at < deadline && !is_silent);
@@ -451,5 +451,5 @@ impl World {
 
 const LONGEST_RECOVERY: Duration = Duration::from_secs(4);
 /// The time for one question and its answer, and that for which a removed node goes on, as in production.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const FAREWELL: Duration = Duration::from_secs(1);

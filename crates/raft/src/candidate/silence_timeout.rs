@@ -1,10 +1,10 @@
-//! A follower's patience: the silence after which it takes its leader for gone, learned from the heartbeats so far.
+//! A follower's silence timeout: the silence after which it takes its leader for gone, learned from the heartbeats so far.
 //!
 //! A machine that freezes or is cut off refuses no connection, so only its silence shows that it is gone. Where
 //! heartbeats have always been on time, a short silence says enough. A heartbeat is late if the leader, the network
-//! or this node has paused, and short pauses announce long ones. So the patience grows at once, and shrinks slowly.
+//! or this node has paused, and short pauses announce long ones. So the timeout grows at once, and shrinks slowly.
 //!
-//! - The patience is never longer than the election timeout, and it is that long until heartbeats have been observed.
+//! - The timeout is never longer than the election timeout, and it is that long until heartbeats have been observed.
 //! - Its end has the effect of a report that the leader is gone (see `failover`), and no other.
 //! - A silence as long as the election timeout teaches nothing: it was a failure, by any measure.
 
@@ -14,14 +14,14 @@ use crate::types::NodeId;
 
 /// What a node has learned from the heartbeats of its leaders.
 #[derive(Clone, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct SilenceTimeout {
     heartbeat_ticks: u32,
     election_ticks: u32,
     /// The time since the last heartbeat.
     gap: Option<Silence>,
     /// The silence of the leader that was taken for gone. It may prove to be a pause, even after an election.
     suspicion: Option<Silence>,
-    /// The ticks of heartbeats that must be observed before the patience is shorter than the election timeout.
+    /// The ticks of heartbeats that must be observed before the timeout is shorter than the election timeout.
     full_for: u32,
     /// The same before it is the shortest.
     doubled_for: u32,
@@ -40,14 +40,21 @@ impl Node {
     ///
     /// With [`Config::leases`] this has no effect, because a promise to the leader lasts an election timeout.
     #[must_use]
-    pub fn with_learned_patience(mut self) -> Self {
+    pub fn with_learned_timeout(mut self) -> Self {
         let config = &self.core.config;
-        self.core.patience = config.leases.is_none().then(|| Patience::new(config));
+        self.core.silence_timeout = config.leases.is_none().then(|| SilenceTimeout::new(config));
         self
+    }
+
+    /// The name of [`Self::with_learned_timeout`] in release 0.2.0.
+    #[deprecated(note = "use `with_learned_timeout`")]
+    #[must_use]
+    pub fn with_learned_patience(self) -> Self {
+        self.with_learned_timeout()
     }
 }
 
-impl Patience {
+impl SilenceTimeout {
     fn new(config: &Config) -> Self {
         Self {
             heartbeat_ticks: config.heartbeat_ticks,
@@ -116,7 +123,7 @@ impl Patience {
 const LEEWAY: u32 = 4;
 /// The ticks of a minute, if a tick has the usual 50 ms.
 const MINUTE: u32 = 1_200;
-/// The ticks of heartbeats that a node observes after its start, before it shortens its patience.
+/// The ticks of heartbeats that a node observes after its start, before it shortens its timeout.
 const FIRST_OBSERVATION: u32 = MINUTE / 20;
 
 #[cfg(test)]
@@ -126,8 +133,8 @@ mod tests {
     const LEADER: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
 
-    fn started() -> Patience {
-        Patience {
+    fn started() -> SilenceTimeout {
+        SilenceTimeout {
             heartbeat_ticks: 2,
             election_ticks: 20,
             gap: None,
@@ -137,66 +144,66 @@ mod tests {
         }
     }
 
-    fn quick() -> Patience {
-        let mut patience = started();
-        ticks_until_shortest(&mut patience);
-        patience
+    fn quick() -> SilenceTimeout {
+        let mut timeout = started();
+        ticks_until_shortest(&mut timeout);
+        timeout
     }
 
-    fn heartbeat_after(patience: &mut Patience, ticks: u32, leader: NodeId) {
-        (0..ticks).for_each(|_| patience.on_tick());
-        patience.on_heartbeat(leader);
+    fn heartbeat_after(timeout: &mut SilenceTimeout, ticks: u32, leader: NodeId) {
+        (0..ticks).for_each(|_| timeout.on_tick());
+        timeout.on_heartbeat(leader);
     }
 
-    fn ticks_until_shortest(patience: &mut Patience) -> u32 {
-        patience.on_heartbeat(LEADER);
+    fn ticks_until_shortest(timeout: &mut SilenceTimeout) -> u32 {
+        timeout.on_heartbeat(LEADER);
         let mut ticks = 0;
-        while patience.ticks() > 6 {
-            heartbeat_after(patience, 2, LEADER);
+        while timeout.ticks() > 6 {
+            heartbeat_after(timeout, 2, LEADER);
             ticks += 2;
         }
         ticks
     }
 
     #[test]
-    fn only_time_with_heartbeats_shortens_the_patience() {
-        let mut patience = started();
-        (0..MINUTE).for_each(|_| patience.on_tick());
-        (0..MINUTE).for_each(|_| patience.on_heartbeat(LEADER));
-        assert_eq!(patience.ticks(), 20);
-        assert_eq!(ticks_until_shortest(&mut patience), 60);
+    fn only_time_with_heartbeats_shortens_the_timeout() {
+        let mut timeout = started();
+        (0..MINUTE).for_each(|_| timeout.on_tick());
+        (0..MINUTE).for_each(|_| timeout.on_heartbeat(LEADER));
+        assert_eq!(timeout.ticks(), 20);
+        assert_eq!(ticks_until_shortest(&mut timeout), 60);
     }
 
     #[test]
     fn the_later_a_heartbeat_the_longer_it_is_remembered() {
         for (gap, ticks, minutes) in [(3, 6, 0), (4, 12, 1), (5, 20, 10), (6, 20, 60), (19, 20, 60)] {
-            let mut patience = quick();
-            heartbeat_after(&mut patience, gap, LEADER);
-            assert_eq!(patience.ticks(), ticks, "after {gap}");
-            assert_eq!(ticks_until_shortest(&mut patience), minutes * MINUTE);
+            let mut timeout = quick();
+            heartbeat_after(&mut timeout, gap, LEADER);
+            assert_eq!(timeout.ticks(), ticks, "after {gap}");
+            assert_eq!(ticks_until_shortest(&mut timeout), minutes * MINUTE);
         }
     }
 
     #[test]
     fn a_failure_and_a_change_of_leaders_teach_nothing() {
         for (gap, leader) in [(20, LEADER), (8, OTHER)] {
-            let mut patience = quick();
-            heartbeat_after(&mut patience, gap, leader);
-            assert_eq!(patience.ticks(), 6);
+            let mut timeout = quick();
+            heartbeat_after(&mut timeout, gap, leader);
+            assert_eq!(timeout.ticks(), 6);
         }
     }
 
     #[test]
-    fn a_replaced_leader_that_had_only_paused_lengthens_the_patience() {
+    fn a_replaced_leader_that_had_only_paused_lengthens_the_timeout() {
         for (more, ticks) in [(13, 20), (14, 6)] {
-            let mut patience = quick();
-            patience.on_suspicion(LEADER, 6);
+            let mut timeout = quick();
+            timeout.on_suspicion(LEADER, 6);
             for _ in 0..more {
-                heartbeat_after(&mut patience, 1, OTHER);
-                patience.on_heard(OTHER);
+                heartbeat_after(&mut timeout, 1, OTHER);
+                timeout.on_heard(OTHER);
             }
-            patience.on_heard(LEADER);
-            assert_eq!(patience.ticks(), ticks);
+            timeout.on_heard(LEADER);
+            assert_eq!(timeout.ticks(), ticks);
         }
     }
 }
