@@ -61,7 +61,7 @@ pub(crate) struct Snapshot {
     pub(crate) id: u64,
 }
 
-/// The keeper of the bases of one member's lineage.
+/// Writes and expires the bases of one member's lineage.
 pub(crate) struct Upkeep {
     archive: Archive,
     policy: Policy,

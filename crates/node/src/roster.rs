@@ -5,7 +5,7 @@
 //!   correct a wrong address then.
 //! - A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
 //!   entries that name it. So a node that may be behind also admits the *later members* that its peers know.
-//! - A managed member that has [moved](crate::managed::Keeper::moved) is dialed at its new address.
+//! - A managed member that has [moved](crate::managed::Reconciler::moved) is dialed at its new address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -234,7 +234,7 @@ impl Server {
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         if let Some(managed) = managed {
-            managed.start_keeper(&replica, peer_tls.clone());
+            managed.start_reconciler(&replica, peer_tls.clone());
         }
         let directory = replica.directory().expect("it was started in a directory");
         crate::etcd_guard::place(&directory);
@@ -433,11 +433,11 @@ impl Server {
         }
         self.spawn(readiness::prepare(node(), own, ready));
         self.spawn(tasks::follow_leader(node(), leaderless));
-        self.spawn(crate::background::priority::keep(node(), priority));
+        self.spawn(crate::background::priority::run(node(), priority));
         self.spawn(tasks::remove_compacted(node()));
         self.spawn(catch_up::catch_up_watchers(node()));
         self.spawn(corruption::hash_states(node()));
-        self.spawn(budget::keep(node()));
+        self.spawn(budget::enforce(node()));
         self.tasks.spawn(usage::run(node()));
         self.spawn(tasks::tick_watches(node()));
         self.spawn(leases::expire(node()));

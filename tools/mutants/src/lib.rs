@@ -173,7 +173,7 @@ mutants! {
     M119 Healing "Old data is deleted as soon as the new id knows a leader.";
     M120 Healing "A leader gives a place to whichever process answers, though it hears the voter.";
     M121 Healing "A leader removes a listed member that has been silent for long.";
-    M122 Healing "An applicant keeps to a cluster that cannot begin any more.";
+    M122 Healing "A joiner keeps to a cluster that cannot begin any more.";
     M123 Healing "A member whose majority is lost deletes its directory, whatever its log holds.";
     M124 Healing "A removal counts on members that were heard a moment ago.";
     M125 Healing "Working voters are removed while the listed ones are missing.";

@@ -21,7 +21,7 @@
 //! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
 //! and copies of damaged records. Version 4 adds the stream of signals with its reports, receipts, and lost records in snapshots.
 //! Version 5 adds requests between the programs on two members, on a bulk stream, and the question for the
-//! [standing](crate::managed::Standing) of a process, which is a request in the place of a [`Hello`]. It also lets
+//! [status](crate::managed::ProcessStatus) of a process, which is a request in the place of a [`Hello`]. It also lets
 //! a snapshot have [changes](crate::Machine::begin_changes).
 
 mod body;

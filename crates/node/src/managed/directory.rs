@@ -21,7 +21,7 @@ use std::sync::Arc;
 use quorate_raft::Configuration;
 use quorate_wal::{Disk, Folder, OpenMode};
 
-use super::Former;
+use super::PriorData;
 use crate::codec::frame::ClusterId;
 use crate::storage::{
     Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_data, is_proof_of_node,
@@ -72,17 +72,17 @@ impl Directory {
     }
 
     /// The past of the newest data: that in the directory itself, or else the last that was set aside.
-    pub(super) fn former(&self) -> Former {
+    pub(super) fn prior_data(&self) -> PriorData {
         let newest = match (self.has_data(), self.kept()) {
             (true, _) => Some(PathBuf::new()),
             (false, Ok(mut kept)) => kept.pop(),
             // A folder that cannot be read may hold the last copy.
-            (false, Err(_)) => return Former::Unknown,
+            (false, Err(_)) => return PriorData::Unknown,
         };
         match newest.map(|path| identity::owner(self.folder(&path).as_ref())) {
-            None => Former::Nothing,
-            Some(None) => Former::Unknown,
-            Some(Some(owner)) => Former::Cluster(owner.cluster),
+            None => PriorData::Nothing,
+            Some(None) => PriorData::Unknown,
+            Some(Some(owner)) => PriorData::Cluster(owner.cluster),
         }
     }
 

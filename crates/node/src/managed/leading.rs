@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::{MemberInfo, NodeId, Status, Target};
 
-use super::keeper::is_heard;
+use super::reconciler::is_heard;
 use super::{Answers, Membership, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
@@ -30,7 +30,7 @@ pub(super) struct Round<'a> {
     pub(super) answers: &'a Answers,
     /// The members that are dialed at their listed addresses, and so are not heard at those in the log.
     pub(super) moved: &'a BTreeMap<NodeId, String>,
-    /// The members that have been silent for longer than the keeper's timeout.
+    /// The members that have been silent for longer than the reconciler's timeout.
     pub(super) gone: BTreeSet<NodeId>,
 }
 
@@ -95,11 +95,11 @@ impl Round<'_> {
         let members = &self.status.configuration;
         let answered = match self.answers.of(place) {
             // A member that may be about to leave needs no new id.
-            Some(State::Vacant(_)) if self.wanted.named(&place.name).is_none() => None,
-            Some(State::Vacant(vacancy)) => self
+            Some(State::Unjoined(_)) if self.wanted.named(&place.name).is_none() => None,
+            Some(State::Unjoined(unjoined)) => self
                 .wanted
-                .admits(vacancy.former, self.cluster)
-                .then_some(vacancy.candidate),
+                .admits(unjoined.prior_data, self.cluster)
+                .then_some(unjoined.candidate),
             // A node that is no member any more may have an old copy of its directory. It has to apply again.
             Some(State::Member(peer)) => {
                 let is_member = peer.cluster == self.cluster && members.is_member(peer.node);
@@ -131,7 +131,7 @@ impl Round<'_> {
             .filter(|_| self.answers.node_at(&logged, self.cluster) == Some(node));
         let runs_elsewhere = match there {
             _ if node == self.status.id => self.name != place.name,
-            Some(standing) => standing.name != place.name,
+            Some(process_status) => process_status.name != place.name,
             None => {
                 is_heard(self.status, node)
                     && !self.moved.contains_key(&node)

@@ -19,8 +19,8 @@ use quorate_raft::{NodeId, Status, Target};
 use super::old_data::{Examination, OldData};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
-    Action, Answers, Applicant, Backup, Directory, Former, Keeper, Place, Recovery, Standing, Step, Wait,
-    Wanted,
+    Action, Answers, Backup, Directory, Joiner, Place, PriorData, ProcessStatus, Reconciler, Recovery, Step,
+    Wait, Wanted,
 };
 use crate::codec::frame::ClusterId;
 use crate::health::Finding;
@@ -31,13 +31,13 @@ pub struct Lifecycle {
     name: String,
     directory: Arc<Directory>,
     /// The reason why the data in the directory must not be used, if there is one.
-    fate: Option<Fate>,
+    unusable: Option<UnusableData>,
     recovery: RecoveryWatch,
     state: State,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum UnusableData {
     /// It cannot be opened now.
     Damaged,
     /// Its id has no place any more.
@@ -54,7 +54,7 @@ enum State {
     /// It has usable data of this cluster, and must first ask the survivor that its list names, or that has refused it.
     Held(ClusterId),
     /// It has no usable data, and the past in the directory is this.
-    Unplaced(Former),
+    Unplaced(PriorData),
     Applying(Box<Applying>),
     /// A node starts in an empty directory.
     Placed,
@@ -64,8 +64,8 @@ enum State {
 }
 
 struct Applying {
-    applicant: Applicant,
-    found: Former,
+    joiner: Joiner,
+    found: PriorData,
     since: Duration,
     line: Option<Recovery>,
     wait: Option<Wait>,
@@ -73,7 +73,7 @@ struct Applying {
 
 struct Running {
     cluster: ClusterId,
-    keeper: Keeper,
+    reconciler: Reconciler,
     progress: ProgressFile,
     old_data: OldData,
     /// True if it was stopped only until the survivor answers.
@@ -149,7 +149,7 @@ impl Lifecycle {
         Self {
             name: name.to_owned(),
             directory: Arc::new(directory),
-            fate: None,
+            unusable: None,
             recovery: RecoveryWatch::default(),
             state: State::Stopped,
         }
@@ -157,9 +157,9 @@ impl Lifecycle {
 
     /// Takes the directory to which the path leads now, in the place of another. No node may run.
     pub fn mount(&mut self, directory: Directory) {
-        (self.directory, self.fate) = (Arc::new(directory), None);
-        // An applicant whose volume was unmounted remembers that it had data, and so begins no empty cluster.
-        if !matches!(self.state, State::Applying(_)) || self.directory.former() != Former::Nothing {
+        (self.directory, self.unusable) = (Arc::new(directory), None);
+        // A joiner whose volume was unmounted remembers that it had data, and so begins no empty cluster.
+        if !matches!(self.state, State::Applying(_)) || self.directory.prior_data() != PriorData::Nothing {
             self.state = State::Stopped;
         }
     }
@@ -172,10 +172,16 @@ impl Lifecycle {
         self.state = State::Stopped;
         self.directory.finish()?;
         let cluster = self.directory.owner().map(|owner| owner.cluster);
-        if self.fate.take_if(|fate| *fate == Fate::Abandoned).is_some() {
+        if self
+            .unusable
+            .take_if(|unusable| *unusable == UnusableData::Abandoned)
+            .is_some()
+        {
             self.directory.abandon()?;
         }
-        if let Some(Fate::Survivor(line)) = self.fate.take_if(|fate| matches!(fate, Fate::Survivor(_)))
+        if let Some(UnusableData::Survivor(line)) = self
+            .unusable
+            .take_if(|unusable| matches!(unusable, UnusableData::Survivor(_)))
             && wanted.recovery() == Some(&line)
         {
             self.directory.clear_scratch()?;
@@ -186,8 +192,11 @@ impl Lifecycle {
             self.recovery.pending(*it, wanted).is_some() || self.recovery.survivor_of(*it).is_some()
         };
         self.state = match cluster.filter(is_held) {
-            _ if self.fate.is_some() || !self.directory.has_data() || self.directory.is_being_restored() => {
-                State::Unplaced(self.directory.former())
+            _ if self.unusable.is_some()
+                || !self.directory.has_data()
+                || self.directory.is_being_restored() =>
+            {
+                State::Unplaced(self.directory.prior_data())
             }
             Some(cluster) => State::Held(cluster),
             None => return Ok(Some(Next::Open)),
@@ -206,20 +215,20 @@ impl Lifecycle {
             asked.extend(Vec::from_iter(survivor.filter(|it| !asked.contains(it))));
             return asked;
         };
-        applying.applicant.set_backup(inputs.backup.clone());
-        applying.applicant.questions(&inputs.wanted)
+        applying.joiner.set_backup(inputs.backup.clone());
+        applying.joiner.questions(&inputs.wanted)
     }
 
     /// The answer to others while no node runs. `None` if it gives none.
     #[must_use]
-    pub fn standing(&self, wanted: &Wanted) -> Option<Standing> {
-        Some(self.applying()?.applicant.standing(wanted))
+    pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
+        Some(self.applying()?.joiner.process_status(wanted))
     }
 
     /// Notes that a node of `cluster` has dialed this process while it runs none.
     pub fn note_call(&mut self, cluster: ClusterId) {
         if let State::Applying(applying) = &mut self.state {
-            applying.applicant.note_call(cluster);
+            applying.joiner.note_call(cluster);
         }
     }
 
@@ -232,7 +241,7 @@ impl Lifecycle {
             match self.recovery.stage(&self.name, cluster, &inputs.wanted, answers) {
                 Stage::NotBegun => return Ok(Some(Next::Open)),
                 Stage::Unknown => return Ok(None),
-                Stage::Done => self.fate = Some(Fate::Outdated),
+                Stage::Done => self.unusable = Some(UnusableData::Outdated),
             }
         }
         let State::Applying(applying) = &mut self.state else {
@@ -242,23 +251,23 @@ impl Lifecycle {
             return Ok(None);
         }
         // A person may have put data there, or taken back the line for which the old id was given up.
-        let has_other_data = ![applying.found, Former::Nothing].contains(&self.directory.former());
+        let has_other_data = ![applying.found, PriorData::Nothing].contains(&self.directory.prior_data());
         if has_other_data
-            || self.fate.is_some() && applying.line.is_some() && inputs.wanted.recovery().is_none()
+            || self.unusable.is_some() && applying.line.is_some() && inputs.wanted.recovery().is_none()
         {
-            self.fate = None;
+            self.unusable = None;
             return Ok(Some(Next::Retry));
         }
-        let next = match applying.applicant.decide(&inputs.wanted, answers) {
+        let next = match applying.joiner.decide(&inputs.wanted, answers) {
             Step::Wait(wait) => {
                 let has_waited = |time| wait != Wait::ForLeader && inputs.now >= applying.since + time;
-                let is_due = |fate: &mut Fate| match *fate == Fate::Damaged {
+                let is_due = |unusable: &mut UnusableData| match *unusable == UnusableData::Damaged {
                     // Other members may have come that can repair it.
                     true => has_waited(RETRY),
                     // The cluster that has looked like the survivor's may have been another one, and be gone.
                     false => applying.line.is_some() && has_waited(LOOK_AGAIN),
                 };
-                let next = self.fate.take_if(is_due).map(|_| Next::Retry);
+                let next = self.unusable.take_if(is_due).map(|_| Next::Retry);
                 applying.wait = Some(wait);
                 return Ok(next);
             }
@@ -279,14 +288,14 @@ impl Lifecycle {
                     "{} has no place to join",
                     place.node
                 );
-                // Without a fate the directory was empty, and whatever is there now has not been judged.
-                if self.fate.is_some() {
+                // If no data was found unusable, the directory was empty, and whatever is there now has not been judged.
+                if self.unusable.is_some() {
                     self.directory.set_aside()?;
                 }
                 Next::Join(place)
             }
         };
-        (self.state, self.fate) = (State::Placed, None);
+        (self.state, self.unusable) = (State::Placed, None);
         Ok(Some(if self.directory.has_data() {
             Next::Retry
         } else {
@@ -294,7 +303,7 @@ impl Lifecycle {
         }))
     }
 
-    /// The reason why an applicant waits.
+    /// The reason why a joiner waits.
     #[must_use]
     pub fn wait(&self) -> Option<&Wait> {
         self.applying()?.wait.as_ref()
@@ -327,8 +336,8 @@ impl Lifecycle {
             ));
         }
         let data = match self.applying()?.found {
-            Former::Nothing | Former::Declared => "no data",
-            Former::Unknown | Former::Cluster(_) => "damaged or outdated data",
+            PriorData::Nothing | PriorData::Declared => "no data",
+            PriorData::Unknown | PriorData::Cluster(_) => "damaged or outdated data",
         };
         Some(format!("{name} has {data}, and waits: {}", self.wait()?))
     }
@@ -372,7 +381,7 @@ impl Lifecycle {
             Remedy::DeleteFile { name, .. } => self.directory.delete_file(name).is_ok(),
             Remedy::ReplaceMember if wanted.members().len() == 1 => false,
             Remedy::ReplaceMember => {
-                self.fate = Some(Fate::Damaged);
+                self.unusable = Some(UnusableData::Damaged);
                 true
             }
         }
@@ -388,7 +397,7 @@ impl Lifecycle {
     ) -> Option<&'static str> {
         let running = State::Running(Box::new(Running {
             cluster,
-            keeper: Keeper::new(&self.name, cluster, election_timeout),
+            reconciler: Reconciler::new(&self.name, cluster, election_timeout),
             progress,
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free),
             is_held: false,
@@ -400,18 +409,18 @@ impl Lifecycle {
         (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
             0 => self.abandon(status),
             _ => self.stop(
-                Fate::Outdated,
+                UnusableData::Outdated,
                 "it was stopped before it had received the members",
             ),
         })
     }
 
     /// Begins a round of a running node. Returns the addresses to ask.
-    pub fn keeper_questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
+    pub fn reconciler_questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         let State::Running(running) = &mut self.state else {
             return Vec::new();
         };
-        let mut asked = running.keeper.questions(status, wanted, now);
+        let mut asked = running.reconciler.questions(status, wanted, now);
         if running.old_data.needs_answers(status) || self.recovery.pending(running.cluster, wanted).is_some()
         {
             asked.extend(wanted.members().iter().map(|member| member.address.clone()));
@@ -422,31 +431,33 @@ impl Lifecycle {
     }
 
     /// Ends a round of a running node, with the status after it.
-    pub fn keep(&mut self, status: &Status, wanted: &Wanted, answers: &Answers, now: Duration) -> Care {
+    pub fn reconcile(&mut self, status: &Status, wanted: &Wanted, answers: &Answers, now: Duration) -> Care {
         let mut care = Care::default();
         let State::Running(running) = &mut self.state else {
             return care;
         };
         let action = match self.recovery.stage(&self.name, running.cluster, wanted, answers) {
-            Stage::NotBegun => running.keeper.decide(status, wanted, answers, now),
+            Stage::NotBegun => running.reconciler.decide(status, wanted, answers, now),
             Stage::Unknown | Stage::Done => {
                 running.is_held = true;
                 care.stop = Some("its list names a survivor, which may have begun a new cluster");
                 return care;
             }
         };
-        care.findings = running.keeper.findings(status, wanted, answers, now);
+        care.findings = running.reconciler.findings(status, wanted, answers, now);
         running.old_data.tend(status, answers, &mut care);
         match action {
             None => {}
             Some(Action::Change(target)) => care.change = Some(target),
-            Some(Action::Halted) => care.halted = Some(running.keeper.advice(status, wanted, answers)),
-            Some(Action::GiveUp(reason)) => care.stop = Some(self.stop(Fate::Outdated, reason)),
+            Some(Action::Halted) => care.halted = Some(running.reconciler.advice(status, wanted, answers)),
+            Some(Action::GiveUp(reason)) => care.stop = Some(self.stop(UnusableData::Outdated, reason)),
             Some(Action::Abandon) => care.stop = Some(self.abandon(status)),
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
-                care.stop =
-                    Some(self.stop(Fate::Survivor(line), "it is named as the survivor of its cluster"));
+                care.stop = Some(self.stop(
+                    UnusableData::Survivor(line),
+                    "it is named as the survivor of its cluster",
+                ));
             }
         }
         care
@@ -459,13 +470,13 @@ impl Lifecycle {
         }
     }
 
-    /// The keeper of the running node.
+    /// The reconciler of the running node.
     #[must_use]
-    pub fn keeper(&self) -> Option<&Keeper> {
+    pub fn reconciler(&self) -> Option<&Reconciler> {
         let State::Running(running) = &self.state else {
             return None;
         };
-        Some(&running.keeper)
+        Some(&running.reconciler)
     }
 
     /// True if a node that has stopped by itself is to be followed by another.
@@ -480,7 +491,7 @@ impl Lifecycle {
         let needs_id =
             wanted.named(&self.name).is_some() && (stop == Stop::Removed || running.progress.is_retired());
         if needs_id && !running.is_held {
-            self.fate.get_or_insert(Fate::Outdated);
+            self.unusable.get_or_insert(UnusableData::Outdated);
         }
         // Even a member that is no longer listed may have to vote until it is removed.
         needs_id || running.is_held
@@ -489,22 +500,25 @@ impl Lifecycle {
     fn abandon(&mut self, status: &Status) -> &'static str {
         let (node, last) = (status.id, status.last);
         assert!(last.index.0 == 0, "{node} would delete a log up to {last}");
-        self.stop(Fate::Abandoned, "its log is empty, and no leader can fill it")
+        self.stop(
+            UnusableData::Abandoned,
+            "its log is empty, and no leader can fill it",
+        )
     }
 
-    fn stop(&mut self, fate: Fate, reason: &'static str) -> &'static str {
-        self.fate = Some(fate);
+    fn stop(&mut self, unusable: UnusableData, reason: &'static str) -> &'static str {
+        self.unusable = Some(unusable);
         reason
     }
 
-    /// Goes on as an applicant with a new id.
-    fn apply(&mut self, found: Former, inputs: &Inputs) {
-        let is_declared = found == Former::Nothing && inputs.expects_cluster;
-        let former = if is_declared { Former::Declared } else { found };
-        let mut applicant = Applicant::new(&self.name, inputs.fresh_id, former);
-        applicant.set_backup(inputs.backup.clone());
+    /// Goes on as a joiner with a new id.
+    fn apply(&mut self, found: PriorData, inputs: &Inputs) {
+        let is_declared = found == PriorData::Nothing && inputs.expects_cluster;
+        let prior_data = if is_declared { PriorData::Declared } else { found };
+        let mut joiner = Joiner::new(&self.name, inputs.fresh_id, prior_data);
+        joiner.set_backup(inputs.backup.clone());
         self.state = State::Applying(Box::new(Applying {
-            applicant,
+            joiner,
             found,
             since: inputs.now,
             line: inputs.wanted.recovery().cloned(),

@@ -1,7 +1,7 @@
 //! A cluster that manages its own members: it begins, replaces lost members, grows and shrinks (ADR 0059).
 //!
-//! Every process has the list of the [`Wanted`] members. It asks their addresses for their [`Standing`], and decides
-//! from the answers. Its [`Lifecycle`] does that with an [`Applicant`] while it has no usable data, and with a [`Keeper`]
+//! Every process has the list of the [`Wanted`] members. It asks their addresses for their [`ProcessStatus`], and decides
+//! from the answers. Its [`Lifecycle`] does that with a [`Joiner`] while it has no usable data, and with a [`Reconciler`]
 //! while it is a member.
 //!
 //! - A process draws a random id whenever it begins without data, and never stores it before it has a place. So an id
@@ -15,26 +15,26 @@
 //!
 //! Left out: sockets and clocks. All times are durations since any one moment.
 
-mod applicant;
 mod directory;
-mod keeper;
+mod joiner;
 mod leading;
 mod lifecycle;
 mod old_data;
+mod process_status;
+mod reconciler;
 mod recovery;
-mod standing;
 #[cfg(test)]
 mod tests;
 mod wanted;
 
 use std::time::Duration;
 
-pub use applicant::{Applicant, Backup, Place, Step, Wait};
 pub use directory::{Directory, Lock};
-pub use keeper::{Action, Keeper};
+pub use joiner::{Backup, Joiner, Place, Step, Wait};
 pub use lifecycle::{Care, Inputs, Lifecycle, Next, Stop};
 pub use old_data::{Examination, is_whole};
-pub use standing::{Answers, Former, Membership, QUESTION, Standing, State, Vacancy};
+pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
+pub use reconciler::{Action, Reconciler};
 pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
 
 /// The pause between two rounds of questions.

@@ -4,7 +4,7 @@
 //! takes part only while the survivor answers with the data of the old cluster, until its log has grown beyond the line.
 //! A member whose list lacks the line learns of the recovery from the survivor's refusal, and waits for a person.
 
-use super::{Answers, Former, Membership, Recovery, State, Wanted};
+use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
 
@@ -68,9 +68,9 @@ impl RecoveryWatch {
                 Stage::NotBegun
             }
             // It asks for a new id, and its newest data is still of the old cluster.
-            Some(State::Vacant(it)) if it.former == Former::Cluster(cluster) => Stage::NotBegun,
-            Some(State::Vacant(_)) | None if line.survivor == name => Stage::NotBegun,
-            Some(State::Vacant(_)) | None => Stage::Unknown,
+            Some(State::Unjoined(it)) if it.prior_data == PriorData::Cluster(cluster) => Stage::NotBegun,
+            Some(State::Unjoined(_)) | None if line.survivor == name => Stage::NotBegun,
+            Some(State::Unjoined(_)) | None => Stage::Unknown,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The list of members, the directory, and the encoding of standings. The simulator's profile `healing` tests the rest.
+//! The list of members, the directory, and the encoding of process statuses. The simulator's profile `healing` tests the rest.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -76,9 +76,13 @@ fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
 #[test]
 fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
     let wanted: Wanted = "a=h:1".parse().unwrap();
-    let [mut found, mut other] = [1, 2].map(|id| Applicant::new("a", NodeId(id), Former::Nothing));
+    let [mut found, mut other] = [1, 2].map(|id| Joiner::new("a", NodeId(id), PriorData::Nothing));
     let asked = other.questions(&wanted).into_iter();
-    let answers = Answers(asked.map(|address| (address, found.standing(&wanted))).collect());
+    let answers = Answers(
+        asked
+            .map(|address| (address, found.process_status(&wanted)))
+            .collect(),
+    );
     assert_eq!(other.decide(&wanted, &answers), Step::Wait(Wait::Displaced));
     for _ in 0..8 {
         assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
@@ -89,7 +93,7 @@ fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
 #[test]
 fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dials_it() {
     let (wanted, answers) = ("a=h:1".parse().unwrap(), Answers::default());
-    let mut alone = Applicant::new("a", NodeId(1), Former::Nothing);
+    let mut alone = Joiner::new("a", NodeId(1), PriorData::Nothing);
     for round in 0..100 {
         if round % 4 == 0 {
             alone.note_call(ClusterId(8));
@@ -133,9 +137,9 @@ fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
         ("a 8 12@2", Action::Halted),
     ] {
         let wanted = format!("a=h:1,b=h:2,c=h:3,recover {line}").parse().unwrap();
-        let mut keeper = Keeper::new("a", ClusterId(8), Duration::from_secs(1));
+        let mut reconciler = Reconciler::new("a", ClusterId(8), Duration::from_secs(1));
         let decide =
-            |second| keeper.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
+            |second| reconciler.decide(&status, &wanted, &Answers::default(), Duration::from_secs(second));
         assert_eq!([0, 4, 5].map(decide), [None, None, Some(expected)], "{line}");
     }
 }
@@ -289,23 +293,23 @@ fn data_that_was_set_aside_or_cannot_be_listed_counts_and_the_rest_of_a_restore_
     let disk = MemDisk::new();
     let directory = directory(&disk);
     fill(&disk, Directory::NEW_DATA, "half");
-    assert_eq!(directory.former(), Former::Nothing);
+    assert_eq!(directory.prior_data(), PriorData::Nothing);
     fill(&disk, "", "old");
     directory.set_aside().unwrap();
     assert_eq!(
-        (directory.has_data(), directory.former()),
-        (false, Former::Unknown)
+        (directory.has_data(), directory.prior_data()),
+        (false, PriorData::Unknown)
     );
     directory.forget(&["set-aside/1".into()]).unwrap();
     assert_eq!(disk.list(Path::new("")).unwrap(), [""; 0]);
     disk.open(Path::new("set-aside"), OpenMode::CreateNew).unwrap();
-    assert_eq!(directory.former(), Former::Unknown);
+    assert_eq!(directory.prior_data(), PriorData::Unknown);
 }
 
-fn examples() -> [Standing; 3] {
-    let vacancy = Vacancy {
+fn examples() -> [ProcessStatus; 3] {
+    let unjoined = Unjoined {
         candidate: NodeId(7),
-        former: Former::Cluster(ClusterId(8)),
+        prior_data: PriorData::Cluster(ClusterId(8)),
         wanted: 9,
         agreed: Some(ClusterId(10)),
     };
@@ -327,28 +331,29 @@ fn examples() -> [Standing; 3] {
         ..member.clone()
     };
     [
-        State::Vacant(vacancy),
+        State::Unjoined(unjoined),
         State::Member(member.into()),
         State::Member(later.into()),
     ]
-    .map(|state| Standing {
+    .map(|state| ProcessStatus {
         name: "a".into(),
         state,
     })
 }
 
 #[test]
-fn standings_are_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_release() {
+fn process_statuses_are_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_release() {
     let golden = include_str!("../../tests/golden/standing-v1.txt");
-    let hex =
-        |standing: &Standing| String::from_iter(standing.encode().iter().map(|byte| format!("{byte:02x}")));
+    let hex = |process_status: &ProcessStatus| {
+        String::from_iter(process_status.encode().iter().map(|byte| format!("{byte:02x}")))
+    };
     assert_eq!(
         Vec::from_iter(golden.lines().skip(1)),
         examples().each_ref().map(hex)
     );
-    for standing in examples() {
-        let with_new_field = [&standing.encode()[..], &[0x78, 1]].concat();
-        assert_eq!(Standing::decode(&with_new_field), Ok(standing));
+    for process_status in examples() {
+        let with_new_field = [&process_status.encode()[..], &[0x78, 1]].concat();
+        assert_eq!(ProcessStatus::decode(&with_new_field), Ok(process_status));
     }
 }
 
@@ -356,11 +361,11 @@ proptest! {
     #[test]
     fn no_bytes_make_the_parsers_panic(text in "[a-c=:,#0-9 \n\\[\\]]{0,40}|.*", at in 0..30usize, byte: u8) {
         let _ = text.parse::<Wanted>();
-        for standing in examples() {
-            let mut bytes = standing.encode().to_vec();
+        for process_status in examples() {
+            let mut bytes = process_status.encode().to_vec();
             let at = at % bytes.len();
             bytes[at] = byte;
-            let _ = Standing::decode(&bytes);
+            let _ = ProcessStatus::decode(&bytes);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
 
-use super::Former;
+use super::PriorData;
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
@@ -76,9 +76,9 @@ impl Wanted {
 
     /// False for the data of another cluster than `cluster`, unless this list has ended that. So a wrong address cannot
     /// wipe it.
-    pub(super) fn admits(&self, former: Former, cluster: ClusterId) -> bool {
+    pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
         let recovered = self.recovery().map(|recovery| recovery.cluster);
-        !matches!(former, Former::Cluster(of) if of != cluster && Some(of) != recovered)
+        !matches!(prior_data, PriorData::Cluster(of) if of != cluster && Some(of) != recovered)
     }
 
     /// The addresses of all members but the one with this name.

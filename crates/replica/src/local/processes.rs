@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_node::managed::{Answers, Standing};
+use quorate_node::managed::{Answers, ProcessStatus};
 use quorate_raft::NodeId;
 use quorate_wal::MemDisk;
 
 use super::LocalNetwork;
 
-/// Returns the standing of a process, if it gives one.
-pub(crate) type Answering = dyn Fn() -> Option<Standing> + Send + Sync;
+/// Returns the status of a process, if it gives one.
+pub(crate) type Answering = dyn Fn() -> Option<ProcessStatus> + Send + Sync;
 
 #[derive(Default)]
 pub(super) struct Process {

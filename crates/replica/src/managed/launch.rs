@@ -33,7 +33,7 @@ pub trait Launcher {
     /// The settings of a process without a node: its peer port, its certificates and its backup.
     fn prepare(&mut self) -> impl Future<Output = Result<Config, Self::Error>> + Send;
 
-    /// Starts a node and its [keeper](Managed::start_keeper), in a place or else from the directory. Returns `None` if
+    /// Starts a node and its [reconciler](Managed::start_reconciler), in a place or else from the directory. Returns `None` if
     /// the data has gone.
     fn launch(
         &mut self,
@@ -232,7 +232,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed
-            .start_keeper(&replica, PeerCredentials::of(self.config));
+            .start_reconciler(&replica, PeerCredentials::of(self.config));
         Ok(Some(replica))
     }
 

@@ -19,9 +19,9 @@
 //! # }
 //! ```
 
-mod keeping;
 mod launch;
 mod list;
+mod reconciling;
 mod restoring;
 mod waiting;
 

@@ -31,13 +31,13 @@ impl Managed {
         tracing::info!("{} asks the listed members for its place", shared.name);
         let backup = follow_backup(&config, shared)?;
         let port = Arc::new(Waiting {
-            standing: None.into(),
+            process_status: None.into(),
             caller: None.into(),
         });
         let (same, mut answering) = (Arc::clone(&port), JoinSet::new());
-        let standing: Arc<Answering> = Arc::new(move || same.standing.lock().clone());
+        let process_status: Arc<Answering> = Arc::new(move || same.process_status.lock().clone());
         match shared.local.get() {
-            Some(process) => process.answer(None, &standing),
+            Some(process) => process.answer(None, &process_status),
             None => {
                 answering =
                     transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
@@ -56,7 +56,7 @@ impl Managed {
             let (asking, same) = (inputs.clone(), Arc::clone(&port));
             let questions = self.decide(&config.data_dir, move |it| {
                 let questions = it.questions(&asking);
-                *same.standing.lock() = it.standing(&asking.wanted);
+                *same.process_status.lock() = it.process_status(&asking.wanted);
                 Ok(questions)
             });
             let answers = questioner.ask(questions.await?).await;
@@ -73,7 +73,7 @@ impl Managed {
                     .take()
                     .inspect(|cluster| it.note_call(*cluster));
                 let next = it.decide(&inputs, &answers)?;
-                *port.standing.lock() = it.standing(&inputs.wanted);
+                *port.process_status.lock() = it.process_status(&inputs.wanted);
                 Ok((next, it.waiting(&inputs.wanted)))
             });
             match decided.await? {

@@ -275,7 +275,7 @@ impl Connection {
                 Frame::Request(body) if body == QUESTION => {
                     let admitted = shared.check_stranger(self.certificate());
                     self.refuse_unless(admitted).await?;
-                    self.write(&shared.requests.standing()).await?;
+                    self.write(&shared.requests.process_status()).await?;
                 }
                 other => return Err(ConnectionError::Unexpected(other.name())),
             }

@@ -30,7 +30,7 @@ pub(super) async fn keep_sending(
     let mut backoff = Backoff::new(shared.timeout / 2);
     let arrival = shared.arrival_of(to);
     let mut down_since = Instant::now();
-    // A managed member's keeper looks at the listed addresses itself.
+    // A managed member's reconciler looks at the listed addresses itself.
     for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
         let (roster, has_leader) = (shared.roster(), shared.admission().has_leader());
         let fallback = roster.fallback(to).filter(|_| may_fall_back && !has_leader);

@@ -34,7 +34,7 @@ impl Signs {
 }
 
 /// Keeps the later members in the roster, for as long as the node runs.
-pub(super) async fn keep(shared: Arc<TransportContext>, roster: watch::Sender<Arc<Roster>>) {
+pub(super) async fn run(shared: Arc<TransportContext>, roster: watch::Sender<Arc<Roster>>) {
     let (signs, mut has_later) = (&shared.later_members, false);
     loop {
         let is_called = tokio::select! {

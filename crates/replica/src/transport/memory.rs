@@ -37,7 +37,7 @@ pub(crate) struct Memory {
 pub(super) struct StartChecks {
     pub(super) admission: Mutex<Admission>,
     pub(super) own: ProgressFile,
-    /// Ends the wait of [`keep`].
+    /// Ends the wait of [`run`].
     pub(super) save_now: Notify,
     /// The way to replace this member. `None` if that happens by itself.
     replace: Option<&'static str>,
@@ -129,7 +129,7 @@ impl StartChecks {
 }
 
 /// Writes changes at intervals, for as long as the node runs.
-pub(super) async fn keep(start_checks: Arc<StartChecks>) {
+pub(super) async fn run(start_checks: Arc<StartChecks>) {
     loop {
         let _ = tokio::time::timeout(SAVE_EVERY, start_checks.save_now.notified()).await;
         save_later(&start_checks);

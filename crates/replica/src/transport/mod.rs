@@ -32,6 +32,7 @@ mod memory;
 mod off_loop;
 mod peer_streams;
 mod ping;
+mod process_status;
 mod quorum;
 mod reach;
 mod receive;
@@ -42,7 +43,6 @@ mod send_queue;
 mod sending;
 mod signals;
 pub(crate) mod snapshot_repair;
-mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -69,10 +69,10 @@ pub(crate) use memory::Memory;
 use memory::StartChecks;
 use off_loop::OffLoop;
 use peer_streams::SendQueues;
+pub(crate) use process_status::{Questioner, Waiting, answer};
 pub(crate) use requests::{Listed, Requests};
 use roster::{Contact, Roster};
 pub(crate) use send_queue::weight;
-pub(crate) use standing::{Questioner, Waiting, answer};
 
 /// The receiver of everything that the transport brings. No method may block.
 pub(crate) trait Deliver: Send + Sync + 'static {
@@ -488,10 +488,10 @@ impl Transport {
             let security = Arc::clone(security);
             tokio::spawn(async move { security.keep_fresh().await });
         }
-        tokio::spawn(memory::keep(Arc::clone(&self.shared.start_checks)));
+        tokio::spawn(memory::run(Arc::clone(&self.shared.start_checks)));
         tokio::spawn(quorum::watch(Arc::clone(&self.shared), Arc::clone(&self.lanes)));
-        tokio::spawn(peer_streams::keep(Arc::clone(&self.shared), self.lanes));
-        tokio::spawn(later_members::keep(Arc::clone(&self.shared), self.roster));
+        tokio::spawn(peer_streams::run(Arc::clone(&self.shared), self.lanes));
+        tokio::spawn(later_members::run(Arc::clone(&self.shared), self.roster));
         tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
         tokio::spawn(requests::send(Arc::clone(&self.shared), self.requests));
         tokio::spawn(snapshot_repair::serve(Arc::clone(&self.shared)));

@@ -75,7 +75,7 @@ struct PeerStream {
 }
 
 /// Maintains a stream to each member for as long as the node runs.
-pub(super) async fn keep(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) {
+pub(super) async fn run(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) {
     let mut rosters = shared.rosters();
     let mut lines: BTreeMap<NodeId, PeerStream> = BTreeMap::new();
     loop {

@@ -60,8 +60,8 @@ pub(crate) struct Requests {
 
 /// What the transport of a managed member may ask. Both run on the loop's thread.
 pub(crate) struct Listed {
-    /// Encodes the member's standing.
-    pub(crate) standing: Box<dyn Fn() -> Bytes + Send + Sync>,
+    /// Encodes the member's process status.
+    pub(crate) process_status: Box<dyn Fn() -> Bytes + Send + Sync>,
     /// Returns the addresses in its list of members.
     pub(crate) addresses: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
@@ -115,10 +115,10 @@ impl Requests {
             .map_or_else(Vec::new, |listed| (listed.addresses)())
     }
 
-    /// The frame that answers the question for this member's standing.
-    pub(super) fn standing(&self) -> Frame {
+    /// The frame that answers the question for this member's process status.
+    pub(super) fn process_status(&self) -> Frame {
         match self.listed.get() {
-            Some(listed) => Frame::Response((listed.standing)()),
+            Some(listed) => Frame::Response((listed.process_status)()),
             None => Frame::Refusal(Refusal::because(
                 "it is starting, or was started without a list of members",
             )),

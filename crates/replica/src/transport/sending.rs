@@ -29,7 +29,7 @@ pub(super) async fn run(
     // The task ends when this is dropped.
     let mut signals = JoinSet::new();
     if connection.has_signals() {
-        signals.spawn(signals::keep(
+        signals.spawn(signals::run(
             Arc::clone(shared),
             to,
             address.to_owned(),

@@ -16,7 +16,7 @@ use super::send_queue::SendQueue;
 use crate::codec::{Frame, StreamKind, frame};
 
 /// Keeps a stream of signals to a peer. Returns if the link seems cut, so that the stream of messages is replaced too.
-pub(super) async fn keep(
+pub(super) async fn run(
     shared: Arc<TransportContext>,
     to: NodeId,
     address: String,

@@ -8,7 +8,7 @@ use quorate::{Configuration, MemberInfo, Precondition, Priority, Target};
 use crate::node::Node;
 
 /// Asks for a change whenever the configuration has another priority. It waits for other changes, and replaces none.
-pub(crate) async fn keep(node: Arc<Node>, priority: Priority) {
+pub(crate) async fn run(node: Arc<Node>, priority: Priority) {
     let (replica, own) = (node.replica(), node.replica().node());
     let differs = |members: &Configuration| {
         members.is_voter(own) && members.pending().is_none() && members.priority(own) != priority

@@ -30,7 +30,7 @@ pub(crate) use connections::Connected;
 use connections::{Closing, Connections};
 pub(crate) use metrics::BudgetMetrics;
 use pool::Pool;
-pub(crate) use review::keep;
+pub(crate) use review::enforce;
 
 /// The limits on clients, and what they hold.
 pub(crate) struct Budget {

@@ -15,7 +15,7 @@ use crate::background::beat::next_beat;
 use crate::node::Node;
 
 /// Reviews the budget for ever.
-pub(crate) async fn keep(node: Arc<Node>) {
+pub(crate) async fn enforce(node: Arc<Node>) {
     let shared = node.shared();
     let mut health = Overload::default();
     loop {

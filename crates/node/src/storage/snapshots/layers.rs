@@ -102,7 +102,7 @@ impl Layers {
 }
 
 impl Snapshots {
-    /// The memory of a node that starts.
+    /// Finds the highest layer number on disk.
     pub(super) fn open_layers(&self) -> Result<Layers, StorageError> {
         let last_number = self.layer_numbers()?.into_iter().max().unwrap_or(0);
         Ok(Layers {

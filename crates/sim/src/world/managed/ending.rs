@@ -272,7 +272,7 @@ impl World {
         is_vain
     }
 
-    /// Lists the members of a cluster again if the list leads to none of them: applicants ask only listed addresses.
+    /// Lists the members of a cluster again if the list leads to none of them: joiners ask only listed addresses.
     fn take_back_list(&mut self, intact: Option<ClusterId>) -> bool {
         let with_data = self.hosts().filter_map(|host| self.host(host).volume.data());
         let newest = with_data
@@ -463,7 +463,7 @@ impl World {
 const AFTERMATH: Duration = Duration::from_secs(3);
 /// The time within which the cluster must have the wanted members.
 const LIMIT: Duration = Duration::from_secs(30);
-/// The time for which it must then keep them, which is longer than a keeper's timeout.
+/// The time for which it must then keep them, which is longer than a reconciler's timeout.
 const STEADY: Duration = Duration::from_secs(6);
 /// The time in which a leader that has left is replaced.
 const ELECTION: Duration = Duration::from_secs(5);

@@ -192,7 +192,7 @@ impl World {
         }
     }
 
-    /// The ids of a host and of the applicants that have answered its last round.
+    /// The ids of a host and of the joiners that have answered its last round.
     fn agreed_with(&self, host: usize) -> impl Iterator<Item = NodeId> {
         let others = self
             .host(host)
@@ -200,14 +200,14 @@ impl World {
             .answers
             .0
             .values()
-            .filter_map(|standing| match &standing.state {
-                State::Vacant(vacancy) => Some(vacancy.candidate),
+            .filter_map(|process_status| match &process_status.state {
+                State::Unjoined(unjoined) => Some(unjoined.candidate),
                 State::Member(_) => None,
             });
         others.chain(self.host(host).candidate)
     }
 
-    /// Judges the decision of an applicant.
+    /// Judges the decision of a joiner.
     pub(super) fn judge_next(&mut self, host: usize, next: &Next, list: &Wanted) -> Checked {
         let ledger = &self.managed.ledger;
         let is_unlisted = match next {
@@ -215,7 +215,7 @@ impl World {
             Next::Begin(place) if ledger.clusters.iter().all(|history| history.id != place.cluster) => {
                 let founders = place.members.members();
                 let is_unlisted =
-                    self.judge_vacancy(host, &founders, list)? | self.judge_backup(host, &founders)?;
+                    self.judge_unjoined(host, &founders, list)? | self.judge_backup(host, &founders)?;
                 let had_writes = ledger
                     .clusters
                     .iter()
@@ -233,7 +233,7 @@ impl World {
                 ServiceRule::OneCluster.require(is_allowed, || {
                     format!("{} restores without permission", machine(host))
                 })?;
-                self.judge_vacancy(host, &self.agreed_with(host).collect(), list)?
+                self.judge_unjoined(host, &self.agreed_with(host).collect(), list)?
             }
             Next::Join(place) => {
                 let is_admitted = ledger.of(place.cluster).admitted.contains(&place.node);
@@ -261,7 +261,7 @@ impl World {
 
     /// No cluster begins, empty or restored, while a host that was asked has a write. True if one that nobody could ask
     /// has another cluster.
-    fn judge_vacancy(&self, host: usize, founders: &BTreeSet<NodeId>, list: &Wanted) -> Checked<bool> {
+    fn judge_unjoined(&self, host: usize, founders: &BTreeSet<NodeId>, list: &Wanted) -> Checked<bool> {
         let (ledger, name, mut is_unlisted) = (&self.managed.ledger, letter(self.host(host).name), false);
         let is_expected = self
             .host(host)

@@ -19,9 +19,9 @@ macro_rules! marks {
 marks! {
     Begun "begun" "A cluster began.";
     BegunAgain "begun-again" "An empty cluster began after all acknowledged writes were lost.";
-    Withdrawn "withdrawn" "An applicant gave up the cluster that it had agreed to.";
+    Withdrawn "withdrawn" "A joiner gave up the cluster that it had agreed to.";
     OtherList "other-list" "Empty processes waited because their lists differed.";
-    Joined "joined" "An applicant got a place in a running cluster.";
+    Joined "joined" "A joiner got a place in a running cluster.";
     Replaced "replaced" "A leader gave the place of a voter to a new id.";
     TwinChosen "twin-chosen" "It did so while the voter ran, because the name led to another process.";
     Removed "removed" "A leader left out a voter that its list lacked.";
@@ -29,7 +29,7 @@ marks! {
     SetAside "set-aside" "Old data was moved aside.";
     Forgotten "forgotten" "Old data was deleted.";
     GivenUp "given-up" "A process stopped its node.";
-    Abandoned "abandoned" "A keeper gave up a directory with an empty log.";
+    Abandoned "abandoned" "A reconciler gave up a directory with an empty log.";
     Retired "retired" "A handshake showed that a directory was an old copy.";
     LaterMembers "later-members" "A member let in a node that had joined after the end of its log.";
     Halted "halted" "A member reported that its cluster could not go on.";
@@ -53,7 +53,7 @@ marks! {
     BackupKept "backup-kept" "Empty processes waited because the backup had data that they must not restore.";
     ListMistyped "list-mistyped" "The person wrote a wrong list, and corrected it later.";
     CopyRefused "copy-refused" "A member refused a copy of a directory that ran at another address.";
-    Restored "restored" "An applicant restored the backup as a cluster of itself alone.";
+    Restored "restored" "A joiner restored the backup as a cluster of itself alone.";
     Interleaved "interleaved" "A loop of the backup made a step between two calls of another.";
     Expired "expired" "A cluster deleted an object of its own.";
     LineageTakenOver "lineage-taken-over" "A successor closed the lineage of another cluster.";

@@ -8,7 +8,7 @@
 //! links      carries the handshakes
 //! volume     what the judge knows of each disk
 //! backup     the continuous backup
-//! restoring  the applicants' looks at it, and the making of new clusters
+//! restoring  the joiners' looks at it, and the making of new clusters
 //! faults     what goes wrong, and the person who edits the lists
 //! mistakes   that person's mistakes
 //! records    the runs with the keyspace

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
 use quorate_node::managed::{
-    Answers, Care, Directory, Inputs, Lifecycle, Next, Place, ROUND, Standing, State, Stop, Wait, Wanted,
+    Answers, Care, Directory, Inputs, Lifecycle, Next, Place, ProcessStatus, ROUND, State, Stop, Wait, Wanted,
 };
 use quorate_node::storage::{Allowance, Damage, StorageError, identity};
 use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status};
@@ -245,7 +245,7 @@ impl World {
         let lifecycle = own.lifecycle.as_mut().expect("the process runs");
         let addresses = match node {
             _ if own.round.is_made.is_some() => own.list.others(letter(own.name)),
-            Some(status) => lifecycle.keeper_questions(&status, &own.list, inputs.now),
+            Some(status) => lifecycle.reconciler_questions(&status, &own.list, inputs.now),
             None => lifecycle.questions(&inputs),
         };
         own.round = Round {
@@ -268,25 +268,25 @@ impl World {
 
     fn note_candidate(&mut self, host: usize) {
         let own = self.host_mut(host);
-        let standing = own.lifecycle.as_ref().and_then(|it| it.standing(&own.list));
-        if let Some(State::Vacant(vacancy)) = standing.map(|it| it.state)
-            && own.candidate.replace(vacancy.candidate) != Some(vacancy.candidate)
+        let process_status = own.lifecycle.as_ref().and_then(|it| it.process_status(&own.list));
+        if let Some(State::Unjoined(unjoined)) = process_status.map(|it| it.state)
+            && own.candidate.replace(unjoined.candidate) != Some(unjoined.candidate)
         {
             own.called = None;
-            self.managed.ledger.drawn_by.insert(vacancy.candidate, host);
+            self.managed.ledger.drawn_by.insert(unjoined.candidate, host);
             self.tell(host, || {
                 format!(
                     "applies as {}, with the past {:?}",
-                    vacancy.candidate, vacancy.former
+                    unjoined.candidate, unjoined.prior_data
                 )
             });
         }
     }
 
-    fn standing_of(&self, host: usize) -> Option<Standing> {
+    fn process_status_of(&self, host: usize) -> Option<ProcessStatus> {
         let (own, cluster) = (self.host(host), self.servers[&machine(host)].owner.0);
         match self.node(host) {
-            Some(node) => Some(Standing::of_member(
+            Some(node) => Some(ProcessStatus::of_member(
                 letter(own.name),
                 cluster,
                 &node.driver.status(),
@@ -297,7 +297,7 @@ impl World {
                 .lifecycle
                 .as_ref()
                 .filter(|_| own.next.is_none())?
-                .standing(&own.list),
+                .process_status(&own.list),
         }
     }
 
@@ -306,7 +306,7 @@ impl World {
         let asked = found.unwrap_or(host);
         let back = self.latency().filter(|_| self.connects(host, asked));
         let is_paused = !self.pause_of(machine(asked)).is_zero();
-        let answer = found.and_then(|asked| self.standing_of(asked));
+        let answer = found.and_then(|asked| self.process_status_of(asked));
         let is_silent =
             is_paused || self.host(asked).lifecycle.is_none() && self.managed.person.dead_hosts_are_silent;
         let (now, round) = (self.now(), &mut self.host_mut(host).round);
@@ -314,10 +314,10 @@ impl World {
         let arrives = back
             .map(|back| now + back)
             .filter(|at| *at < deadline && !is_silent);
-        if let (Some(standing), Some(_)) = (answer, arrives) {
-            let standing =
-                Standing::decode(&standing.encode()).expect("a standing is read as it was written");
-            round.answers.0.insert(address, standing);
+        if let (Some(process_status), Some(_)) = (answer, arrives) {
+            let process_status =
+                ProcessStatus::decode(&process_status.encode()).expect("a status is read as it was written");
+            round.answers.0.insert(address, process_status);
         }
         round.ends = round.ends.max(arrives.unwrap_or(deadline));
         round.open -= 1;
@@ -345,7 +345,7 @@ impl World {
             return self.resume(host);
         }
         if self.node(host).is_some() {
-            return self.keep(host, &list, &answers);
+            return self.reconcile(host, &list, &answers);
         }
         let inputs = self.inputs(host, Arc::clone(&list));
         let (before, candidate) = (self.wait_of(host).cloned(), self.host(host).candidate);
@@ -387,7 +387,7 @@ impl World {
     }
 
     /// Ends the round of a running node.
-    fn keep(&mut self, host: usize, list: &Wanted, answers: &Answers) -> Checked {
+    fn reconcile(&mut self, host: usize, list: &Wanted, answers: &Answers) -> Checked {
         let node = self.running(machine(host));
         let (status, snapshots, now) = (node.driver.status(), node.snapshots.clone(), self.now());
         let is_stalled = self.servers[&machine(host)].stalled_until > now;
@@ -397,13 +397,13 @@ impl World {
             .as_mut()
             .zip(own.peers.as_mut())
             .expect("the node runs");
-        let mut care = lifecycle.keep(&status, list, answers, now.since(Time::START));
+        let mut care = lifecycle.reconcile(&status, list, answers, now.since(Time::START));
         peers.examination = peers.examination.take().or(care.examination.take());
         if let Some(mut examination) = peers.examination.take_if(|_| !is_stalled) {
             examination.step(&status, &snapshots);
             lifecycle.on_examined(examination);
         }
-        peers.set_moved(lifecycle.keeper().expect("the node runs").moved());
+        peers.set_moved(lifecycle.reconciler().expect("the node runs").moved());
         let is_removed = status.removed && status.role != RoleKind::Leader;
         peers.removed_since = is_removed.then(|| peers.removed_since.unwrap_or(now));
         let has_left = peers

@@ -1,4 +1,4 @@
-//! The applicants' looks at the backup, and the making of a new cluster from it or from old data.
+//! The joiners' looks at the backup, and the making of a new cluster from it or from old data.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -22,7 +22,7 @@ use crate::liveness::ServiceRule;
 use crate::replicated::Replicated;
 use crate::schedule::Time;
 
-/// An applicant's knowledge of the backup.
+/// A joiner's knowledge of the backup.
 pub(super) struct Look {
     pub(super) seen: Backup,
     /// The answer that is on its way, and the time of its arrival.
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// Gives an applicant the answer that has arrived, and asks for the next one.
+    /// Gives a joiner the answer that has arrived, and asks for the next one.
     pub(super) fn look_at_backup(&mut self, host: usize) {
         if self.managed.bucket.exists()
             && self.node(host).is_none()
@@ -175,5 +175,5 @@ fn chunks_of(machine: &mut Replicated) -> Vec<Bytes> {
 
 /// The longest time between two looks, as in production.
 const SLOWEST_LOOK: Duration = Duration::from_secs(3);
-/// The highest age of the look by which an applicant decides: two looks, and the rounds of questions around them.
+/// The highest age of the look by which a joiner decides: two looks, and the rounds of questions around them.
 const OLDEST_LOOK: Duration = Duration::from_secs(16);

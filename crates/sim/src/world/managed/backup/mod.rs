@@ -41,7 +41,7 @@ use crate::server::Death;
 
 /// The backup of a run.
 pub(super) struct Bucket {
-    /// What an applicant sees once it has data.
+    /// What a joiner sees once it has data.
     pub(super) with_data: Backup,
     store: Arc<Mutex<Store>>,
     keys: Keys,

@@ -49,7 +49,7 @@ impl Workspace<Replicated> for World {
 }
 
 impl World {
-    /// What an applicant finds at its URL.
+    /// What a joiner finds at its URL.
     pub(in crate::world::managed) fn look_at_bucket(&mut self, host: usize) -> Backup {
         let bucket = &self.managed.bucket;
         bucket.store.lock().now = self.now();

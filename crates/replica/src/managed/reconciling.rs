@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Care, Examination, Lifecycle, ROUND, Standing, is_whole};
+use quorate_node::managed::{Care, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
@@ -39,7 +39,7 @@ struct Keeping<M: Machine> {
 impl Managed {
     /// Looks after the members for as long as this node runs.
     #[doc(hidden)]
-    pub fn start_keeper<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
+    pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
         let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
         let Some((lifecycle, examined)) = slot.as_mut() else {
             return;
@@ -70,14 +70,14 @@ impl Managed {
         };
         let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
         let (status, is_whole) = (node.status.clone(), Arc::clone(&keeping.is_whole));
-        let standing = move || {
+        let process_status = move || {
             let (wanted, is_whole) = (shared.list.get(), is_whole.load(Ordering::Relaxed));
-            Standing::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
+            ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
         };
         if let Some(requests) = &node.requests {
-            let standing = standing.clone();
+            let process_status = process_status.clone();
             requests.set_listed(Listed {
-                standing: Box::new(move || standing().encode()),
+                process_status: Box::new(move || process_status().encode()),
                 addresses: Box::new(move || {
                     same.list
                         .get()
@@ -88,7 +88,7 @@ impl Managed {
                 }),
             });
         }
-        let answering: Arc<Answering> = Arc::new(move || Some(standing()));
+        let answering: Arc<Answering> = Arc::new(move || Some(process_status()));
         let local = self
             .shared
             .local
@@ -107,12 +107,12 @@ impl<M: Machine> Keeping<M> {
             let wanted = self.shared.list.refreshed().await;
             let same = Arc::clone(&wanted);
             let questions =
-                self.with(move |_, it, status| it.keeper_questions(status, &same, origin.elapsed()));
+                self.with(move |_, it, status| it.reconciler_questions(status, &same, origin.elapsed()));
             let answers = questioner.ask(questions.await?).await;
             let kept = self.with(move |own, it, status| {
                 own.is_whole.store(is_whole(&own.snapshots), Ordering::Relaxed);
-                own.carry_out(it.keep(status, &wanted, &answers, origin.elapsed()), status);
-                it.keeper().map(|keeper| keeper.moved().clone())
+                own.carry_out(it.reconcile(status, &wanted, &answers, origin.elapsed()), status);
+                it.reconciler().map(|reconciler| reconciler.moved().clone())
             });
             let found = kept.await??;
             if found != moved {

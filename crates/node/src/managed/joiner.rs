@@ -12,16 +12,16 @@ use std::fmt;
 
 use quorate_raft::{Configuration, MemberKind, NodeId};
 
-use super::{Answers, Former, Standing, State, Vacancy, Wanted, WantedMember};
+use super::{Answers, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
 use crate::health::Cause;
 
 /// A process that waits for a place, under one id.
 #[derive(Debug)]
-pub struct Applicant {
+pub struct Joiner {
     name: String,
     candidate: NodeId,
-    former: Former,
+    prior_data: PriorData,
     backup: Backup,
     /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
     agreed: Option<(Place, u32)>,
@@ -31,7 +31,7 @@ pub struct Applicant {
     quiet_rounds: u32,
 }
 
-/// What an applicant knows of the continuous backup in its settings.
+/// What a joiner knows of the continuous backup in its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backup {
     /// There is none, or it is empty.
@@ -55,12 +55,12 @@ pub struct Place {
     pub members: Configuration,
 }
 
-/// What an applicant does next.
+/// What a joiner does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Ask again.
     Wait(Wait),
-    /// Go on as a new applicant, with another id: the cluster that this one has agreed to cannot begin.
+    /// Go on as a new joiner, with another id: the cluster that this one has agreed to cannot begin.
     Withdraw,
     /// Start as one of the first members.
     Begin(Place),
@@ -70,7 +70,7 @@ pub enum Step {
     Restore,
 }
 
-/// The reason why an applicant waits. `Display` says what to do about it.
+/// The reason why a joiner waits. `Display` says what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// Its own list does not have its name, but these.
@@ -103,15 +103,15 @@ pub enum Wait {
     ForAgreement,
 }
 
-impl Applicant {
-    /// An applicant with this name. `candidate` must be drawn at random.
+impl Joiner {
+    /// A joiner with this name. `candidate` must be drawn at random.
     #[must_use]
-    pub fn new(name: &str, candidate: NodeId, former: Former) -> Self {
+    pub fn new(name: &str, candidate: NodeId, prior_data: PriorData) -> Self {
         let (name, agreed) = (name.to_owned(), None);
         Self {
             name,
             candidate,
-            former,
+            prior_data,
             backup: Backup::Absent,
             agreed,
             caller: None,
@@ -131,9 +131,9 @@ impl Applicant {
 
     /// The answer to others. It may change with each call of [`Self::decide`].
     #[must_use]
-    pub fn standing(&self, wanted: &Wanted) -> Standing {
-        let (name, state) = (self.name.clone(), State::Vacant(self.vacancy(wanted)));
-        Standing { name, state }
+    pub fn process_status(&self, wanted: &Wanted) -> ProcessStatus {
+        let (name, state) = (self.name.clone(), State::Unjoined(self.unjoined(wanted)));
+        ProcessStatus { name, state }
     }
 
     /// The addresses to ask in a round.
@@ -161,20 +161,22 @@ impl Applicant {
                 .filter(|member| has(self.state_of(member, wanted, answers)));
             those.map(|member| member.name.clone()).collect()
         };
-        let vacant = |has: &dyn Fn(Vacancy) -> bool| {
-            names(&|state| matches!(state, Some(State::Vacant(it)) if has(it)))
+        let unjoined_with = |has: &dyn Fn(Unjoined) -> bool| {
+            names(&|state| matches!(state, Some(State::Unjoined(it)) if has(it)))
         };
         let running = names(&|state| matches!(state, Some(State::Member(_))));
         let silent = names(&|state| state.is_none());
-        let with_past = vacant(&|vacancy| matches!(vacancy.former, Former::Unknown | Former::Cluster(_)));
-        let declared = vacant(&|vacancy| vacancy.former == Former::Declared);
-        let differing = vacant(&|vacancy| vacancy.wanted != wanted.digest());
+        let with_past = unjoined_with(&|unjoined| {
+            matches!(unjoined.prior_data, PriorData::Unknown | PriorData::Cluster(_))
+        });
+        let declared = unjoined_with(&|unjoined| unjoined.prior_data == PriorData::Declared);
+        let differing = unjoined_with(&|unjoined| unjoined.wanted != wanted.digest());
         Step::Wait(if wanted.named(&self.name).is_none() {
             Wait::NotListed(names(&|_| true))
         } else if self.is_displaced(wanted, answers) {
             Wait::Displaced
         } else if let Some(member) = answers.members().find(|member| member.has_leader) {
-            match wanted.admits(self.former, member.cluster) {
+            match wanted.admits(self.prior_data, member.cluster) {
                 true => Wait::ForLeader,
                 false => Wait::Foreign(member.cluster),
             }
@@ -199,7 +201,7 @@ impl Applicant {
         })
     }
 
-    /// The place that a running node has for this applicant.
+    /// The place that a running node has for this joiner.
     fn offered(&self, answers: &Answers) -> Option<Step> {
         answers.members().find_map(|member| match &self.agreed {
             Some((place, _)) if place.cluster == member.cluster => Some(Step::Begin(place.clone())),
@@ -215,16 +217,16 @@ impl Applicant {
 
     fn is_displaced(&self, wanted: &Wanted, answers: &Answers) -> bool {
         let own = wanted.named(&self.name).and_then(|own| answers.of(own));
-        own.is_some_and(|state| !matches!(state, State::Vacant(it) if it.candidate == self.candidate))
+        own.is_some_and(|state| !matches!(state, State::Unjoined(it) if it.candidate == self.candidate))
     }
 
     /// Works towards an empty or a restored cluster. All wanted members are without data, and have the same list.
     fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
-        let vacancy = |member| match self.state_of(member, wanted, answers)? {
-            State::Vacant(vacancy) => Some((vacancy.candidate, (member, vacancy.agreed))),
+        let unjoined = |member| match self.state_of(member, wanted, answers)? {
+            State::Unjoined(unjoined) => Some((unjoined.candidate, (member, unjoined.agreed))),
             State::Member(_) => None,
         };
-        let all: BTreeMap<_, _> = wanted.members().iter().filter_map(vacancy).collect();
+        let all: BTreeMap<_, _> = wanted.members().iter().filter_map(unjoined).collect();
         let restores = self.backup == Backup::Restorable;
         // Nobody may take the agreement to a restore for one to an empty cluster.
         let offset = CLUSTER_OFFSET + u64::from(restores);
@@ -268,19 +270,20 @@ impl Applicant {
 
     fn state_of(&self, member: &WantedMember, wanted: &Wanted, answers: &Answers) -> Option<State> {
         match member.name == self.name {
-            true => Some(State::Vacant(self.vacancy(wanted))),
+            true => Some(State::Unjoined(self.unjoined(wanted))),
             false => answers.of(member).cloned(),
         }
     }
 
-    fn vacancy(&self, wanted: &Wanted) -> Vacancy {
-        Vacancy {
+    fn unjoined(&self, wanted: &Wanted) -> Unjoined {
+        Unjoined {
             candidate: self.candidate,
-            former: match self.former {
-                Former::Nothing if self.backup != Backup::Absent => Former::Declared,
-                former @ (Former::Nothing | Former::Declared | Former::Unknown | Former::Cluster(_)) => {
-                    former
-                }
+            prior_data: match self.prior_data {
+                PriorData::Nothing if self.backup != Backup::Absent => PriorData::Declared,
+                prior_data @ (PriorData::Nothing
+                | PriorData::Declared
+                | PriorData::Unknown
+                | PriorData::Cluster(_)) => prior_data,
             },
             wanted: wanted.digest(),
             // The same ids with another list have other addresses, and must not pass for the same agreement.

@@ -1,4 +1,4 @@
-//! The question for the standing of a process, which comes before any handshake, and its answer.
+//! The question for the status of a process, which comes before any handshake, and its answer.
 //!
 //! Whoever may connect as a peer may ask. An answer counts only because the asker has dialed that address itself, and
 //! with TLS has checked the certificate for its host.
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorate_node::managed::{Answers, QUESTION, Standing};
+use quorate_node::managed::{Answers, ProcessStatus, QUESTION};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ use crate::local::LocalProcess;
 use crate::tls::{CertificateWatch, Security, Stream};
 use quorate_connections::LogThrottle;
 
-/// Asks other processes for their standing.
+/// Asks other processes for their status.
 #[derive(Clone)]
 pub(crate) struct Questioner {
     tls: PeerCredentials,
@@ -70,7 +70,7 @@ impl Questioner {
         }
         for (address, answer) in asking.join_all().await {
             match answer {
-                Ok(standing) => drop(answers.0.insert(address, standing)),
+                Ok(process_status) => drop(answers.0.insert(address, process_status)),
                 // A process that is not there is the usual case, and the caller says what follows from it.
                 Err(ConnectionError::Unreached(_) | ConnectionError::TimedOut | ConnectionError::Closed) => {}
                 Err(error) => self.complain(&address, &error),
@@ -86,7 +86,7 @@ impl Questioner {
     }
 }
 
-async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing, ConnectionError> {
+async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessStatus, ConnectionError> {
     // A name may lead to a new process, so no earlier address is remembered.
     let socket = Hosts::default().connect(address, TIMEOUT).await?;
     let mut stream = match security {
@@ -98,7 +98,7 @@ async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing,
     };
     write(&mut stream, &Frame::Request(Bytes::from_static(QUESTION))).await?;
     match read(&mut stream, MAX_ANSWER_BYTES).await? {
-        Frame::Response(body) => Ok(Standing::decode(&body)?),
+        Frame::Response(body) => Ok(ProcessStatus::decode(&body)?),
         Frame::Refusal(refusal) => Err(refusal.into()),
         other => Err(ConnectionError::Unexpected(other.name())),
     }
@@ -107,7 +107,7 @@ async fn ask_one(address: &str, security: Option<&Security>) -> Result<Standing,
 /// What a process without a node shares with the tasks that answer on its peer port.
 pub(crate) struct Waiting {
     /// `None` while it has usable data, and gives no answer.
-    pub(crate) standing: Mutex<Option<Standing>>,
+    pub(crate) process_status: Mutex<Option<ProcessStatus>>,
     /// The cluster of a node that has dialed this process as a member.
     pub(crate) caller: Mutex<Option<ClusterId>>,
 }
@@ -155,12 +155,12 @@ async fn answer_one(
         Some(security) => admitted(security, security.accept(socket, TIMEOUT).await?)?,
     };
     let frame = read(&mut stream, MAX_HANDSHAKE_BYTES).await?;
-    let standing = waiting.standing.lock().clone();
+    let process_status = waiting.process_status.lock().clone();
     let answer = match frame {
         Frame::Request(body) if body == QUESTION => {
-            Frame::Response(standing.ok_or(ConnectionError::Closed)?.encode())
+            Frame::Response(process_status.ok_or(ConnectionError::Closed)?.encode())
         }
-        _ if standing.is_none() => Frame::Refusal(Refusal::because("it waits, and its log says why")),
+        _ if process_status.is_none() => Frame::Refusal(Refusal::because("it waits, and its log says why")),
         other => {
             if let Frame::Hello(hello) = other {
                 *waiting.caller.lock() = Some(hello.cluster);

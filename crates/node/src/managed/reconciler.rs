@@ -12,15 +12,15 @@ use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, T
 
 use super::leading::Round;
 use super::recovery::has_survivor_begun;
-use super::{Answers, Former, Membership, Recovery, State, Wanted};
+use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
 use crate::roster::address_of;
 
-/// The care of one running member for the members of its cluster.
+/// Reconciles the membership with the list, on a running member.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct Reconciler {
     name: String,
     cluster: ClusterId,
     /// The time after which silence, or the lack of a leader, has consequences.
@@ -43,9 +43,9 @@ pub struct Keeper {
 pub enum Action {
     /// Change the members, on the condition that they are still those of the status.
     Change(Target),
-    /// Stop, and go on as an applicant that has old data. The text is the reason.
+    /// Stop, and go on as a joiner that has old data. The text is the reason.
     GiveUp(&'static str),
-    /// Stop, delete the directory, and go on as an applicant without a past. The log is empty, and no leader
+    /// Stop, delete the directory, and go on as a joiner without a past. The log is empty, and no leader
     /// will ever fill it.
     Abandon,
     /// Tell the operator that the members that answer can elect no leader, and how to name a survivor.
@@ -54,8 +54,8 @@ pub enum Action {
     Recover,
 }
 
-impl Keeper {
-    /// The keeper of a member that starts now.
+impl Reconciler {
+    /// The reconciler of a member that starts now.
     #[must_use]
     pub fn new(name: &str, cluster: ClusterId, election_timeout: Duration) -> Self {
         Self {
@@ -207,8 +207,8 @@ impl Keeper {
             .filter_map(|member| answers.0.get(&member.address));
         let is_foreign = |state: &State| match state {
             State::Member(it) if it.has_leader => it.cluster != self.cluster,
-            State::Member(it) => !wanted.admits(Former::Cluster(it.cluster), self.cluster),
-            State::Vacant(it) => !wanted.admits(it.former, self.cluster),
+            State::Member(it) => !wanted.admits(PriorData::Cluster(it.cluster), self.cluster),
+            State::Unjoined(it) => !wanted.admits(it.prior_data, self.cluster),
         };
         listed.find(|it| is_foreign(&it.state)).map(|it| it.name.as_str())
     }
@@ -346,10 +346,14 @@ impl Keeper {
     fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
         wanted.members().iter().any(|member| {
             let is_own = member.name == self.name;
-            match answers.0.get(&member.address).map(|standing| &standing.state) {
+            match answers
+                .0
+                .get(&member.address)
+                .map(|process_status| &process_status.state)
+            {
                 Some(state) if state.has_other_data(self.cluster) => true,
                 Some(State::Member(peer)) => is_own && peer.node != status.id,
-                Some(State::Vacant(_)) => is_own,
+                Some(State::Unjoined(_)) => is_own,
                 None => false,
             }
         })
@@ -371,8 +375,8 @@ fn is_left_out<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>)
 fn is_majority_lost(members: &Configuration, answers: &Answers, is_there: impl Fn(NodeId) -> bool) -> bool {
     let is_lost = |node| {
         let answer = address_of(members, node).and_then(|address| answers.0.get(&address));
-        // An applicant that has the id is about to start.
-        let is_starting = |state: &State| matches!(state, State::Vacant(it) if it.candidate == node);
+        // A joiner that has the id is about to start.
+        let is_starting = |state: &State| matches!(state, State::Unjoined(it) if it.candidate == node);
         answer.is_some_and(|answer| !is_there(node) && !is_starting(&answer.state))
     };
     !members.is_unknown() && members.cannot_have_quorum(is_lost)

@@ -12,12 +12,12 @@ use super::{Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
 use crate::codec::{DecodeError, WireConfiguration};
 
-/// The body of the request that asks a process for its [`Standing`].
+/// The body of the request that asks a process for its [`ProcessStatus`].
 pub const QUESTION: &[u8] = b"standing";
 
 /// A process's account of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct ProcessStatus {
     /// The name with which it was started.
     pub name: String,
     /// Whether it is a member.
@@ -28,7 +28,7 @@ pub struct Standing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// It has no data that it can use, and waits for a place.
-    Vacant(Vacancy),
+    Unjoined(Unjoined),
     /// It runs a node.
     Member(Box<Membership>),
 }
@@ -38,18 +38,18 @@ impl State {
     pub(super) fn has_other_data(&self, cluster: ClusterId) -> bool {
         match self {
             Self::Member(it) => it.cluster != cluster,
-            Self::Vacant(it) => matches!(it.former, Former::Cluster(of) if of != cluster),
+            Self::Unjoined(it) => matches!(it.prior_data, PriorData::Cluster(of) if of != cluster),
         }
     }
 }
 
 /// The account of a process that waits for a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Vacancy {
+pub struct Unjoined {
     /// The id under which it would join.
     pub candidate: NodeId,
     /// Its knowledge of an earlier cluster.
-    pub former: Former,
+    pub prior_data: PriorData,
     /// The checksum of its list of members.
     pub wanted: u32,
     /// The new cluster that it has agreed to begin. Under one id it agrees to one at most.
@@ -58,7 +58,7 @@ pub struct Vacancy {
 
 /// The knowledge that a process without usable data has of an earlier cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Former {
+pub enum PriorData {
     /// It knows of none.
     Nothing,
     /// It has no data, and its settings say that there is a cluster, or name a backup that may have one.
@@ -94,43 +94,47 @@ pub struct Membership {
 
 /// The answers of one round of questions, by address. An address that has not answered is missing.
 #[derive(Clone, Debug, Default)]
-pub struct Answers(pub BTreeMap<String, Standing>);
+pub struct Answers(pub BTreeMap<String, ProcessStatus>);
 
 impl Answers {
     /// True if a process has answered that runs a node, or has data of an earlier cluster.
     #[must_use]
     pub fn show_data(&self) -> bool {
-        self.0.values().any(|standing| match &standing.state {
-            State::Vacant(vacancy) => matches!(vacancy.former, Former::Unknown | Former::Cluster(_)),
+        self.0.values().any(|process_status| match &process_status.state {
+            State::Unjoined(unjoined) => {
+                matches!(unjoined.prior_data, PriorData::Unknown | PriorData::Cluster(_))
+            }
             State::Member(_) => true,
         })
     }
 
     /// The answer from the address of a wanted member, unless another process has given it.
     pub(super) fn of(&self, member: &WantedMember) -> Option<&State> {
-        let standing = self.0.get(&member.address)?;
-        (standing.name == member.name).then_some(&standing.state)
+        let process_status = self.0.get(&member.address)?;
+        (process_status.name == member.name).then_some(&process_status.state)
     }
 
     /// The node of `cluster` that has answered at an address, or the id under which the process there would join.
     pub(super) fn node_at(&self, address: &str, cluster: ClusterId) -> Option<NodeId> {
         match &self.0.get(address)?.state {
             State::Member(member) => (member.cluster == cluster).then_some(member.node),
-            State::Vacant(vacancy) => Some(vacancy.candidate),
+            State::Unjoined(unjoined) => Some(unjoined.candidate),
         }
     }
 
     /// The answers of running nodes, of whichever cluster.
     pub(super) fn members(&self) -> impl Iterator<Item = &Membership> + Clone {
-        self.0.values().filter_map(|standing| match &standing.state {
-            State::Member(member) => Some(&**member),
-            State::Vacant(_) => None,
-        })
+        self.0
+            .values()
+            .filter_map(|process_status| match &process_status.state {
+                State::Member(member) => Some(&**member),
+                State::Unjoined(_) => None,
+            })
     }
 }
 
-impl Standing {
-    /// The standing of a running node. See [`Membership::is_whole`].
+impl ProcessStatus {
+    /// The status of a running node. See [`Membership::is_whole`].
     #[must_use]
     pub fn of_member(
         name: &str,
@@ -161,16 +165,16 @@ impl Standing {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let state = match &self.state {
-            State::Vacant(vacancy) => WireState::Vacant(WireVacancy {
-                candidate: vacancy.candidate.0,
-                had_cluster: vacancy.former != Former::Nothing,
-                former: match vacancy.former {
-                    Former::Cluster(cluster) => Some(cluster.0),
-                    Former::Nothing | Former::Declared | Former::Unknown => None,
+            State::Unjoined(unjoined) => WireState::Unjoined(WireUnjoined {
+                candidate: unjoined.candidate.0,
+                had_cluster: unjoined.prior_data != PriorData::Nothing,
+                prior_data: match unjoined.prior_data {
+                    PriorData::Cluster(cluster) => Some(cluster.0),
+                    PriorData::Nothing | PriorData::Declared | PriorData::Unknown => None,
                 },
-                is_declared: vacancy.former == Former::Declared,
-                wanted: vacancy.wanted,
-                agreed: vacancy.agreed.map(|cluster| cluster.0),
+                is_declared: unjoined.prior_data == PriorData::Declared,
+                wanted: unjoined.wanted,
+                agreed: unjoined.agreed.map(|cluster| cluster.0),
             }),
             State::Member(member) => WireState::Member(Box::new(WireMembership {
                 cluster: member.cluster.0,
@@ -185,7 +189,7 @@ impl Standing {
             })),
         };
         let (name, state) = (self.name.clone(), Some(state));
-        [&[VERSION][..], &WireStanding { name, state }.encode_to_vec()]
+        [&[VERSION][..], &WireProcessStatus { name, state }.encode_to_vec()]
             .concat()
             .into()
     }
@@ -195,19 +199,19 @@ impl Standing {
     /// # Errors
     /// If they are of an unknown version, or malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let WireStanding { name, state } = match bytes {
+        let WireProcessStatus { name, state } = match bytes {
             [] => return Err(DecodeError::Empty),
-            [VERSION, body @ ..] => WireStanding::decode(body)?,
+            [VERSION, body @ ..] => WireProcessStatus::decode(body)?,
             [version, ..] => return Err(DecodeError::Kind(*version)),
         };
         let state = match state.ok_or(DecodeError::Missing("state"))? {
-            WireState::Vacant(wire) => State::Vacant(Vacancy {
+            WireState::Unjoined(wire) => State::Unjoined(Unjoined {
                 candidate: NodeId(wire.candidate),
-                former: match (wire.former, wire.had_cluster) {
-                    (Some(cluster), _) => Former::Cluster(ClusterId(cluster)),
-                    (None, true) if wire.is_declared => Former::Declared,
-                    (None, true) => Former::Unknown,
-                    (None, false) => Former::Nothing,
+                prior_data: match (wire.prior_data, wire.had_cluster) {
+                    (Some(cluster), _) => PriorData::Cluster(ClusterId(cluster)),
+                    (None, true) if wire.is_declared => PriorData::Declared,
+                    (None, true) => PriorData::Unknown,
+                    (None, false) => PriorData::Nothing,
                 },
                 wanted: wire.wanted,
                 agreed: wire.agreed.map(ClusterId),
@@ -229,7 +233,7 @@ impl Standing {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct WireStanding {
+struct WireProcessStatus {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(oneof = "WireState", tags = "2, 3")]
@@ -239,19 +243,19 @@ struct WireStanding {
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum WireState {
     #[prost(message, tag = "2")]
-    Vacant(WireVacancy),
+    Unjoined(WireUnjoined),
     #[prost(message, boxed, tag = "3")]
     Member(Box<WireMembership>),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-struct WireVacancy {
+struct WireUnjoined {
     #[prost(fixed64, tag = "1")]
     candidate: u64,
     #[prost(bool, tag = "2")]
     had_cluster: bool,
     #[prost(fixed64, optional, tag = "3")]
-    former: Option<u64>,
+    prior_data: Option<u64>,
     #[prost(fixed32, tag = "4")]
     wanted: u32,
     #[prost(fixed64, optional, tag = "5")]
