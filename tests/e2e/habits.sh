@@ -43,8 +43,12 @@ refuses() {
     finish n1 KILL
 }
 
+# Release 0.2.0 has a plain file without a token.
+as_released() { rm -r 1.data/member && echo "This is a data directory of Quorate." >1.data/member; }
+
 # restores FLAG...: the ways in which guides restore and wipe etcd.
 restores() {
+    local part
     rm -rf ./*.data backup.db
     serves "a new member" "" "$@"
     ctl 1 put key old >/dev/null
@@ -56,33 +60,43 @@ restores() {
     "$quorate" snapshot restore backup.db --data-dir restored.data --name n1 --initial-cluster "n1=http://$net.1:2380" \
         --initial-advertise-peer-urls "http://$net.1:2380" >/dev/null
 
-    rm -r 1.data/member
-    refuses "member is deleted" "was deleted.*empty the whole directory" "$@"
+    check "a copy of the database fails" 1 "$(cp 1.data/member/snap/db copy.db 2>/dev/null; echo $?)"
+    cp backup.db 1.data/member/snap/db
+    refuses "a backup is copied over the database" "has files of etcd's.*quorate snapshot restore" "$@"
+    for part in '/*' /wal '/wal/*.wal' /snap '/snap/*' /snap/db ''; do
+        # shellcheck disable=SC2086 # The part is a pattern.
+        rm -r 1.data && cp -r whole.data 1.data && rm -rf 1.data/member$part
+        refuses "member$part is deleted" "was deleted.*empty the whole directory" "$@"
+    done
     tar -C 1.data -xf member.tar
     refuses "member comes from a tar" "was replaced.*quorate snapshot restore" "$@"
-    rm -r 1.data/member && mkdir -p 1.data/member/{snap,wal}
-    refuses "member comes from etcdutl" "is a folder of etcd's" "$@"
+    rm -r 1.data/member && mkdir -p 1.data/member/{snap,wal} && cp backup.db 1.data/member/snap/db
+    refuses "member comes from etcdutl" "has files of etcd's" "$@"
     rm -rf 1.data/{member,GUARD}
     serves "the cure keeps the data" new "$@"
-    cp restored.data/member 1.data
+    cp -r restored.data/member 1.data
     finish n1 TERM
     refuses "member comes from a restore, before the stop" "was replaced" "$@"
     rm -r 1.data/* && tar -C 1.data -xf member.tar
     refuses "member is alone" "was put here without GUARD" "$@"
-    sed -i '/^token/d' 1.data/member
+    as_released
     refuses "member of release 0.2.0 is alone" "was put here without GUARD" "$@"
 
     rm -r 1.data && mv whole.data 1.data
     serves "a copy of the whole directory" new "$@"
     finish n1 KILL
-    sed '/^token/d' restored.data/member >1.data/member
+    # A crash while the markers are written leaves GUARD empty.
+    : >1.data/GUARD && rm -r 1.data/member/wal
+    serves "a crash has left half of member" new "$@"
+    finish n1 KILL
+    as_released && rm 1.data/GUARD
     tar -C 1.data -cf released.tar member
     serves "release 0.2.0 has run in between" new "$@"
     tar -C 1.data -cf member.tar member
     finish n1 KILL
     tar -C 1.data -xf member.tar
     refuses "member comes from a tar of the run that crashed" "was replaced" "$@"
-    tar -C 1.data -xf released.tar
+    rm -r 1.data/member && tar -C 1.data -xf released.tar
     refuses "member comes from a tar of release 0.2.0" "was replaced" "$@"
     tar -C 1.data -xf member.tar
     cp "$golden" 1.data/GUARD

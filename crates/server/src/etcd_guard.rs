@@ -1,14 +1,15 @@
-//! The file `member`, which guards a data directory against etcd and against scripts that were written for etcd.
+//! The folder `member`, which guards a data directory against etcd and against scripts that were written for etcd.
 //!
 //! etcd keeps its data in the folder `member`, and ignores everything beside it. In our directory it would begin an
-//! empty store, and serve that to clients. A plain file of that name makes it end at once.
+//! empty store, and serve that to clients. Ours has a folder in place of etcd's database, so etcd ends at once.
 //!
-//! Scripts restore or wipe etcd by replacing or deleting `member`, which changes none of our data. So the file ends with
-//! a random token, the file `GUARD` has the same, and a member does not start if they differ (ADR 0069).
+//! Scripts restore or wipe etcd by replacing or deleting `member` or a part of it, which changes none of our data. So it
+//! has one marker file where etcd has its log, and one where etcd has its database. The first ends with a random token,
+//! and the file `GUARD` has the same. A member does not start if they differ, or if a marker is gone (ADR 0069).
 //!
 //! - The token changes at each start and stop, so that an earlier copy of the same file differs too.
 //! - `GUARD` also has the times at which both files were created. They show a copy with the same token, or with none.
-//! - A damaged token proves nothing. Nor does a missing one, because release 0.2.0 removes it.
+//! - A damaged token proves nothing. Nor does a missing one, because release 0.2.0 has a plain file `member` without it.
 
 use std::io;
 use std::path::Path;
@@ -24,7 +25,7 @@ use crate::server::StartError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     Nothing,
-    Folder,
+    EtcdData,
     NoToken,
     Token(u64),
 }
@@ -38,16 +39,18 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let has_data = ["IDENTITY", "wal", "set-aside"]
         .iter()
         .any(|name| path.join(name).exists());
-    let what = match (read(&directory, FILE), read(&directory, TWIN)) {
-        (Found::Folder, _) if has_data => "is a folder of etcd's, which cannot be read",
-        (Found::Nothing, Found::Token(_)) if has_data => "was deleted",
+    let what = match (read_member(&directory), read(&directory, TWIN)) {
+        // Storage refuses a directory that is all etcd's, with the steps of a migration.
+        (Found::EtcdData, Found::Nothing) if !has_data => return Ok(()),
+        (Found::EtcdData, _) => "has files of etcd's, which cannot be read",
+        (Found::Nothing, Found::Token(_)) if has_data => "was deleted, wholly or in part",
         (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
         _ if is_created_again(&directory) => "was replaced",
         (Found::Token(_), Found::Nothing) => "was put here without GUARD",
         (Found::NoToken, Found::Nothing) if !has_data => "was put here without GUARD",
         _ => return Ok(()),
     };
-    let [file, twin] = [FILE, TWIN].map(|name| word(&path.join(name)));
+    let [file, twin] = [MEMBER, TWIN].map(|name| word(&path.join(name)));
     Err(StartError::MemberFile(format!(
         "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
          wiped. To restore, move the whole directory away on every member, and run `quorate snapshot restore BACKUP --data-dir {}` with \
@@ -62,28 +65,32 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     )))
 }
 
-/// The names and the contents of both files, with a new token.
-pub(crate) fn files() -> [(&'static str, String); 2] {
-    let line = line(TOKEN, getrandom::u64().unwrap_or_default());
-    [(FILE, format!("{TEXT}\n{line}")), (TWIN, line)]
-}
-
-/// Writes both files into a data directory. A member runs without them too, so a failure is only logged.
+/// Writes `member` and `GUARD` with a new token. A member runs without them too, so a failure is only logged.
 pub(crate) fn place(directory: &OsDisk) {
-    // While the twin is empty, any `member` passes. So a crash in between does no harm.
-    let [(_, text), (_, token)] = files();
-    let time = |name| {
-        created(directory, name)
-            .map(|time| line(name, time))
-            .unwrap_or_default()
-    };
-    let written = write(directory, TWIN, "")
-        .and_then(|()| write(directory, FILE, &text))
-        .and_then(|()| write(directory, TWIN, &[time(FILE), time(TWIN), token].concat()));
-    if let Err(error) = written {
-        let path = directory.root().join(FILE);
+    if let Err(error) = try_place(directory) {
+        let path = directory.root().join(MEMBER);
         tracing::warn!(%error, "{} could not be written: it may not stop etcd, or a script that replaces it", path.display());
     }
+}
+
+/// Writes `member` and `GUARD` with a new token.
+pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
+    // While the twin is empty, a `member` passes with any token or marker missing. So a crash in between stops no start.
+    write(directory, TWIN, "")?;
+    if token_file(directory) == MEMBER {
+        directory.remove(Path::new(MEMBER))?;
+    }
+    let token = line(TOKEN, getrandom::u64().unwrap_or_default());
+    for (marker, text) in [(DATABASE_MARKER, TEXT), (LOG_MARKER, &format!("{TEXT}\n{token}"))] {
+        directory.create_dir(folder_of(Path::new(marker)))?;
+        write(directory, marker, text)?;
+    }
+    let time = |label, name| created(directory, name).map_or(String::new(), |time| line(label, time));
+    write(
+        directory,
+        TWIN,
+        &[time(MEMBER, LOG_MARKER), time(TWIN, TWIN), token].concat(),
+    )
 }
 
 /// Changes the token at a stop, unless a file was touched while the member ran.
@@ -91,7 +98,7 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
     let (done, ended) = tokio::sync::oneshot::channel();
     // A runtime would wait for ever for its own thread on a disk that hangs.
     let _ = std::thread::Builder::new().spawn(move || {
-        let found = read(&directory, FILE);
+        let found = read_member(&directory);
         if matches!(found, Found::Token(_))
             && found == read(&directory, TWIN)
             && !is_created_again(&directory)
@@ -103,11 +110,11 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
     let _ = tokio::time::timeout(RENEW_TIMEOUT, ended).await;
 }
 
-/// True if `member` is another file than it was, while `GUARD` is the same. In a copy of the directory both are new.
+/// True if the file with the token is another one than it was, while `GUARD` is the same. In a copy of the directory both are new.
 fn is_created_again(directory: &OsDisk) -> bool {
     let recorded = text_of(directory, TWIN).unwrap_or_default();
-    let is_same = |name| Some(number_in(&recorded, name)? == created(directory, name)?);
-    is_same(TWIN) == Some(true) && is_same(FILE) == Some(false)
+    let is_same = |label, name| Some(number_in(&recorded, label)? == created(directory, name)?);
+    is_same(TWIN, TWIN) == Some(true) && is_same(MEMBER, token_file(directory)) == Some(false)
 }
 
 /// The time of a file's creation in nanoseconds, if the file system keeps it.
@@ -116,11 +123,37 @@ fn created(directory: &OsDisk, name: &str) -> Option<u64> {
     time.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 
+/// The file that holds the token of `member`.
+fn token_file(directory: &OsDisk) -> &'static str {
+    match directory.root().join(MEMBER).is_file() {
+        true => MEMBER,
+        false => LOG_MARKER,
+    }
+}
+
+fn read_member(directory: &OsDisk) -> Found {
+    let has_other_files = |marker: &str| {
+        let marker = Path::new(marker);
+        let names = directory.list(folder_of(marker)).unwrap_or_default();
+        // File managers and a failed start of etcd leave hidden files.
+        names
+            .iter()
+            .any(|name| !marker.ends_with(name) && !name.starts_with('.'))
+    };
+    let database = directory.root().join(DATABASE_MARKER);
+    if folder_of(&database).is_file() || has_other_files(LOG_MARKER) || has_other_files(DATABASE_MARKER) {
+        return Found::EtcdData;
+    }
+    match token_file(directory) {
+        LOG_MARKER if read(directory, DATABASE_MARKER) == Found::Nothing => Found::Nothing,
+        name => read(directory, name),
+    }
+}
+
 fn read(directory: &OsDisk, name: &str) -> Found {
     match text_of(directory, name) {
         Ok(text) => number_in(&text, TOKEN).map_or(Found::NoToken, Found::Token),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
-        Err(_) if directory.root().join(name).is_dir() => Found::Folder,
         Err(_) => Found::NoToken,
     }
 }
@@ -150,16 +183,24 @@ fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
     file.write_at(0, text.as_bytes())?;
     file.set_len(text.len() as u64)?;
     file.sync_data()?;
-    directory.sync_dir(Path::new(""))
+    let mut folders = Path::new(name).ancestors().skip(1);
+    folders.try_for_each(|folder| directory.sync_dir(folder))
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
 }
 
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 const TOKEN: &str = "token";
-const FILE: &str = "member";
+const MEMBER: &str = "member";
+/// Scripts delete etcd's log by the pattern `*.wal`.
+const LOG_MARKER: &str = "member/wal/README.wal";
+const DATABASE_MARKER: &str = "member/snap/db/README";
 const TWIN: &str = "GUARD";
 const TEXT: &str = "\
 This is a data directory of Quorate. etcd cannot read it, and would serve an empty store from it.
-This file is here to keep etcd from starting: do not remove it.
+The folder `member` is here to keep etcd from starting: do not change it.
 It holds no data. To copy, restore or wipe this member, take the whole directory.
 
 To go back to etcd with all data (docs/3-run/migrating.md has the steps for a cluster):

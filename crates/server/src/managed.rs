@@ -107,6 +107,8 @@ impl ManagedServer {
     fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
             self.config().check()?;
+            // Storage would take a `member` that is alone for etcd's.
+            crate::etcd_guard::check(&self.config.data_dir)?;
             if self.config.peer_tls.is_none() {
                 self.managed.refuse_https()?;
             }

@@ -106,7 +106,7 @@ pub enum StartError {
     /// The data directory was taken over by another member or cluster while this member started.
     #[error(transparent)]
     Foreign(quorate::StartError),
-    /// The file `member` in the data directory was replaced or deleted, as scripts do with etcd's data.
+    /// The folder `member` in the data directory was replaced or deleted, as scripts do with etcd's data.
     #[error("{0}")]
     MemberFile(String),
     /// The data is damaged.
@@ -209,10 +209,10 @@ impl Server {
         let (managed, given) = managed.map(|start| (start.managed, start.identity)).unzip();
         let told = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
+        crate::etcd_guard::check(&config.data_dir)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
         // in use".
         quorate::storage::inspect(&config.data_dir).map_err(quorate::StartError::from)?;
-        crate::etcd_guard::check(&config.data_dir)?;
         let reuse = config.reuse_port;
         // Ports are bound before the data is opened, so that a start which fails on a port has changed
         // nothing.

@@ -289,15 +289,16 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plain_file_keeps_etcd_out_of_new_and_older_directories() -> anyhow::Result<()> {
+async fn a_folder_in_place_of_its_database_keeps_etcd_out_of_new_and_older_directories() -> anyhow::Result<()>
+{
     let mut cluster = started(1, TIMING).await?;
-    let file = cluster.data_dir(0).join("member");
+    let member = cluster.data_dir(0).join("member");
     for _ in 0..2 {
         cluster.leader().await?;
         cluster.terminate(0)?;
-        ensure!(fs::read_to_string(&file)?.contains("etcdutl snapshot restore"));
-        fs::remove_file(&file)?;
-        fs::remove_file(file.with_file_name("GUARD"))?;
+        ensure!(fs::read_to_string(member.join("snap/db/README"))?.contains("etcdutl snapshot restore"));
+        fs::remove_dir_all(&member)?;
+        fs::remove_file(member.with_file_name("GUARD"))?;
         cluster.restart(0)?;
     }
     Ok(())

@@ -165,8 +165,8 @@ fn defragment_directory(directory: &Path) -> Result<(), Failure> {
         let message = format!("Failed to defragment etcd data[{shown}] ({why})");
         Failure::error(message)
     };
-    // In a directory of Quorate's, `member` is a file that keeps etcd out.
-    if directory.join("member").is_dir() {
+    // With `GUARD` beside it, `member` is Quorate's, and only keeps etcd out.
+    if directory.join("member").is_dir() && !directory.join("GUARD").exists() {
         return Err(cannot("it belongs to etcd: use etcdutl defrag"));
     }
     if !directory.join("IDENTITY").exists() {

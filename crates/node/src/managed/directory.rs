@@ -53,7 +53,7 @@ impl Directory {
     /// True if the directory has anything of a node, usable or not, or files beside which no node starts.
     pub(super) fn has_data(&self) -> bool {
         let is_used = |names| identity::used_by(names, "").is_some();
-        let has_etcd_data = self.disk.list(Path::new("member")).is_ok();
+        let has_etcd_data = self.disk.list(Path::new("member")).is_ok() && !self.exists(identity::GUARD);
         self.exists(identity::FILE) || has_etcd_data || self.disk.list(Path::new("")).map_or(true, is_used)
     }
 

@@ -219,6 +219,8 @@ fn field<T, E>(
 const TITLE: &str = "quorate data directory";
 /// The name of the file in the data directory.
 pub const FILE: &str = "IDENTITY";
+/// The file which says that the folder `member` beside it is the server's, and not etcd's. The server checks that folder.
+pub const GUARD: &str = "GUARD";
 const TEMPORARY: &str = "IDENTITY.tmp";
 const MAX_BYTES: usize = 4096;
 /// Files that only exist in a directory that a node has used.
@@ -230,7 +232,7 @@ const OWN: [&str; 5] = [
     super::peers::FILE,
 ];
 /// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
-/// interrupted. The server puts the files `member` and `GUARD` beside its data, which keep etcd out.
+/// interrupted. The server puts `member` and `GUARD` beside its data, which keep etcd out.
 const HARMLESS: [&str; 7] = [
     TEMPORARY,
     super::room::RESERVE,
@@ -238,5 +240,5 @@ const HARMLESS: [&str; 7] = [
     "lost+found",
     "tls",
     "member",
-    "GUARD",
+    GUARD,
 ];

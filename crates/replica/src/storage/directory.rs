@@ -63,14 +63,11 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
     if is_used(path) {
         return Ok(());
     }
-    if ["wal", "snap"]
-        .iter()
-        .any(|part| path.join("member").join(part).exists())
-    {
-        return Err(StorageError::EtcdData { directory });
-    }
-    // Only the plain file of this name is ours.
-    if path.join("member").is_dir() {
+    let member = path.join("member");
+    if member.is_dir() && !path.join(identity::GUARD).exists() {
+        if ["wal", "snap"].iter().any(|part| member.join(part).exists()) {
+            return Err(StorageError::EtcdData { directory });
+        }
         let found = "member".to_owned();
         return Err(StorageError::NotEmpty { directory, found });
     }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use quorate::backup::{Staging, refuse_unless_empty};
 use quorate::segments::Segments;
 use quorate::storage::predecessor::{self, Predecessor};
+use quorate::storage::{OsDisk, StorageError};
 use quorate::tuning::CHUNK_BYTES;
 use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Snapshot, Storage};
@@ -188,8 +189,7 @@ fn begin_cluster(
         ..member.clone()
     };
     let (salt, predecessor) = (salt.to_file(), predecessor.map(|it| it.format()));
-    let (mut files, guard) = (vec![(salt::FILE, &salt[..])], crate::etcd_guard::files());
-    files.extend(guard.iter().map(|(name, text)| (*name, text.as_bytes())));
+    let mut files = vec![(salt::FILE, &salt[..])];
     files.extend(
         predecessor
             .iter()
@@ -211,7 +211,13 @@ fn begin_cluster(
             (keyspace.revision().0, keyspace.size().keys, orphans);
         Ok(Box::new(State::of(keyspace)))
     });
-    written.map(|()| restored).map_err(RestoreError::Write)
+    written.map_err(RestoreError::Write)?;
+    let guarded =
+        OsDisk::open(&member.data_dir).and_then(|directory| crate::etcd_guard::try_place(&directory));
+    guarded.map(|()| restored).map_err(|source| {
+        let path = member.data_dir.display().to_string();
+        RestoreError::Write(StorageError::Io { path, source }.into())
+    })
 }
 
 fn of_staging(error: quorate::BackupError) -> RestoreError {
