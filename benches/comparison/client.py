@@ -24,6 +24,7 @@ class Client:
         words = [
             f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}") for name, value in flags.items()
         ]
+        words += cluster.tls.client_flags() if cluster.tls else []
         self.process = spawn([*cluster.system.client, workload, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()

@@ -14,6 +14,7 @@ import time
 from pathlib import Path
 
 from .process import Failure, cpu_seconds, spawn, wait_until
+from .tls import Certificates
 
 HOST = "127.0.0.1"
 # These are below the ports of outgoing connections, so a member finds its own free when it restarts.
@@ -37,6 +38,7 @@ class Cluster:
         self.members = range(size)
         self.ports = [{use: free_port() for use in ("client", "peer", "election")} for _ in self.members]
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent))
+        self.tls = Certificates(self.directory, HOST) if system.has_tls else None
         self.processes = {}
         # The figures of writing the keys for lists, once they are there.
         self.loaded = None
@@ -110,8 +112,9 @@ class EtcdCluster(Cluster):
     """etcd or Quorate: both get the same flags."""
 
     def command(self, member):
-        client, peer = (f"http://{self.address(member, use)}" for use in ("client", "peer"))
-        peers = ",".join(f"m{other}=http://{self.address(other, 'peer')}" for other in self.members)
+        scheme = "https" if self.tls else "http"
+        client, peer = (f"{scheme}://{self.address(member, use)}" for use in ("client", "peer"))
+        peers = ",".join(f"m{other}={scheme}://{self.address(other, 'peer')}" for other in self.members)
         return [
             *self.system.server,
             f"--name=m{member}",
@@ -122,10 +125,15 @@ class EtcdCluster(Cluster):
             f"--initial-advertise-peer-urls={peer}",
             f"--initial-cluster={peers}",
             *([f"--snapshot-count={self.snapshot_count}"] if self.snapshot_count else []),
+            *(self.tls.server_flags() if self.tls else []),
         ]
 
     def request(self, member, path, body=None):
-        with contextlib.closing(http.client.HTTPConnection(self.address(member), timeout=30)) as connection:
+        if self.tls:
+            connection = http.client.HTTPSConnection(self.address(member), timeout=30, context=self.tls.context)
+        else:
+            connection = http.client.HTTPConnection(self.address(member), timeout=30)
+        with contextlib.closing(connection):
             connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body))))
             response = connection.getresponse()
             text = response.read().decode()

@@ -31,6 +31,8 @@ def parse():
     options = parser.parse_args()
     if "baseline" in options.systems + options.growth_systems and not options.baseline:
         parser.error("the system baseline needs its program: give --baseline")
+    if options.tls and {"zookeeper", "empty"} & set(options.systems):
+        parser.error("--tls is for Quorate and etcd only: add --headline, or name them in --systems")
     return options
 
 
@@ -57,6 +59,7 @@ def define():
         help="ZooKeeper's warm-up (default: %(default)s)",
     )
     add("--headline", action="store_true", help="measure and print only the first table of docs/6-reference/performance.md")
+    add("--tls", action="store_true", help="use mutual TLS for clients and between members; needs OpenSSL 3")
     add("--quick", action="store_true", help="a smoke run of Quorate and the installed etcd, without plots")
     add("--quorate", type=program, metavar="BINARY", help="measure this Quorate instead of building one")
     add("--baseline", type=program, metavar="BINARY", help="measure another Quorate too")

@@ -15,15 +15,16 @@ class System:
     cluster: type
     server: list
     client: list
+    has_tls: bool = False
 
 
 def prepare(name, options):
     """Installs or builds a system."""
     client = [options.client or options.quorate, "bench"]
     if name == "quorate":
-        return System(name, "Quorate", EtcdCluster, [options.quorate, "start"], client)
+        return System(name, "Quorate", EtcdCluster, [options.quorate, "start"], client, options.tls)
     if name == "baseline":
-        return System(name, "Quorate, baseline", EtcdCluster, [options.baseline, "start"], client)
+        return System(name, "Quorate, baseline", EtcdCluster, [options.baseline, "start"], client, options.tls)
     if name == "empty":
         return System(name, "empty gRPC server", EmptyServer, [install.ours("rig", options), "empty-server"], client)
     if name == "zookeeper":
@@ -36,4 +37,4 @@ def prepare(name, options):
         program = options.etcd or install.newer_etcd()
     else:
         program = install.debian("etcd-server") / "usr/bin/etcd"
-    return System(name, f"etcd {install.version(program)}", EtcdCluster, [program], client)
+    return System(name, f"etcd {install.version(program)}", EtcdCluster, [program], client, options.tls)
