@@ -18,7 +18,7 @@ use quorate_raft::{Envelope, Event, NodeId, RoleKind, Term};
 
 use crate::invariant::{Invariant, Violation, require};
 use crate::ports::Input;
-use crate::safety::Step;
+use crate::safety::StepOutputs;
 
 /// The leader that one process has heard from, and the inputs of the process's next turn.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl DisruptionCheck {
     }
 
     /// Checks a finished turn: the core is in state `after`, and `step` holds its outputs.
-    pub(crate) fn turned(&mut self, after: &View, step: &Step) -> Result<(), Violation> {
+    pub(crate) fn turned(&mut self, after: &View, step: &StepOutputs) -> Result<(), Violation> {
         let mut turn = std::mem::take(&mut self.turn);
         for event in &step.events {
             if let Event::LeaderSilent { leader, .. } = event {
@@ -308,9 +308,9 @@ mod tests {
         for input in inputs {
             disruption.given(&view(1, Some(LEADER)), &input);
         }
-        let step = Step {
+        let step = StepOutputs {
             events,
-            ..Step::default()
+            ..StepOutputs::default()
         };
         disruption.turned(&view(term, None), &step)
     }
@@ -320,7 +320,7 @@ mod tests {
         let mut disruption = DisruptionCheck::new(10);
         let before = view(1, Some(LEADER));
         disruption.given(&before, &heartbeat(LEADER, 1));
-        disruption.turned(&before, &Step::default()).unwrap();
+        disruption.turned(&before, &StepOutputs::default()).unwrap();
         disruption
     }
 
@@ -398,9 +398,9 @@ mod tests {
         turn(&mut disruption, Vec::new(), 1, Vec::new()).unwrap();
         let (term, verdict) = (Term(2), PreVerdict::Granted);
         let grant = Message::PreVoteResponse(PreVoteResponse { term, verdict });
-        let step = Step {
+        let step = StepOutputs {
             sends: vec![envelope(ME, OTHER, 1, grant)],
-            ..Step::default()
+            ..StepOutputs::default()
         };
         assert!(broken(disruption.turned(&view(1, None), &step)));
     }

@@ -12,7 +12,7 @@ use quorate_raft::{Configuration, EntryId, Envelope, Event, Index, ReadLog, Send
 use crate::clients::{RequestId, SessionReply};
 use crate::history::{Key, Value};
 use crate::registers::Response;
-use crate::safety::Step;
+use crate::safety::StepOutputs;
 
 /// A query, and its caller.
 pub(crate) type PendingQuery = Reading<Key, Caller>;
@@ -46,7 +46,7 @@ pub(crate) struct Caller {
 /// The outputs of a driver since they were last taken.
 #[derive(Debug, Default)]
 pub(crate) struct DriverOutputs {
-    pub(crate) step: Step,
+    pub(crate) step: StepOutputs,
     pub(crate) jobs: Vec<LogJob>,
     pub(crate) tasks: Vec<Task>,
     pub(crate) log_reads: Vec<ReadLog>,

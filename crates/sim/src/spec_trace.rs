@@ -17,7 +17,7 @@ use quorate_raft::{
 };
 
 use crate::expected_log::{Change, ExpectedLog, changes};
-use crate::safety::Step;
+use crate::safety::StepOutputs;
 
 /// The recorded part of a run.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl SpecTrace {
     }
 
     /// Records the outputs of a node's core after an input.
-    pub(crate) fn stepped(&mut self, node: NodeId, step: &Step) {
+    pub(crate) fn stepped(&mut self, node: NodeId, step: &StepOutputs) {
         step.writes.iter().for_each(|write| self.learn(write));
         let Some(seen) = self.nodes.get_mut(&node) else {
             return;

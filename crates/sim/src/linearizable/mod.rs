@@ -119,7 +119,7 @@ struct Search {
     deepest: (usize, Option<usize>),
 }
 
-struct Step {
+struct Choice {
     edge: usize,
     before: Option<Value>,
 }
@@ -160,7 +160,7 @@ impl Search {
         let head = self.edges.len();
         let mut seen: BTreeSet<(usize, Vec<u64>, Option<Value>)> = BTreeSet::new();
         let mut memory = 0;
-        let mut steps: Vec<Step> = Vec::new();
+        let mut steps: Vec<Choice> = Vec::new();
         let mut value = None;
         let mut at = self.next[head];
         while self.missing > 0 {
@@ -169,7 +169,7 @@ impl Search {
                 let (skipped, rest) = self.taken_set();
                 memory += rest.len() * 8 + 64;
                 if seen.insert((skipped, rest, after)) {
-                    steps.push(Step {
+                    steps.push(Choice {
                         edge: at,
                         before: value,
                     });

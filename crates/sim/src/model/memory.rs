@@ -38,7 +38,7 @@ pub(super) enum Stimulus {
 
 /// The result of a machine's step.
 #[derive(Debug)]
-pub(super) struct Step {
+pub(super) struct Transition {
     pub(super) next: MachineId,
     pub(super) sends: Vec<MessageId>,
 }
@@ -88,7 +88,7 @@ pub(super) struct Memory {
     messages: Vec<Envelope>,
     labels: Vec<Label>,
     message_ids: BTreeMap<Digest, MessageId>,
-    steps: BTreeMap<(MachineId, Stimulus), Rc<Step>>,
+    steps: BTreeMap<(MachineId, Stimulus), Rc<Transition>>,
 }
 
 impl Memory {
@@ -119,7 +119,7 @@ impl Memory {
     }
 
     /// The result of `stimulus` for a machine, which is computed only the first time.
-    pub(super) fn step(&mut self, id: MachineId, stimulus: Stimulus) -> Result<Rc<Step>, Violation> {
+    pub(super) fn step(&mut self, id: MachineId, stimulus: Stimulus) -> Result<Rc<Transition>, Violation> {
         // The receiver cannot tell a message that will come again from one that will not.
         let stimulus = if let Stimulus::Repeat(message) = stimulus {
             Stimulus::Deliver(message)
@@ -133,7 +133,7 @@ impl Memory {
         let next = self.remember(machine);
         let sends = effect.sends.into_iter();
         let sends = sends.map(|envelope| self.remember_message(envelope)).collect();
-        let step = Rc::new(Step { next, sends });
+        let step = Rc::new(Transition { next, sends });
         self.steps.insert((id, stimulus), Rc::clone(&step));
         Ok(step)
     }
@@ -193,7 +193,7 @@ impl Stimulus {
     }
 }
 
-impl Step {
+impl Transition {
     /// A step that changes nothing.
     pub(super) fn nothing(id: MachineId) -> Self {
         Self {

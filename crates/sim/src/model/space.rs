@@ -7,7 +7,7 @@ use quorate_raft::{Envelope, Event, NodeId, RoleKind};
 
 use super::laws::{self, CommittedHistory};
 use super::machine::Machine;
-use super::memory::{MachineId, Memory, MessageId, Step, Stimulus};
+use super::memory::{MachineId, Memory, MessageId, Stimulus, Transition};
 use super::{Bounds, Counterexample, Coverage, Findings, Flaw, Order, Start, opening};
 use crate::digest::Digest;
 use crate::invariant::Violation;
@@ -209,7 +209,7 @@ impl Space {
     fn after(&mut self, state: &State, node: usize, stimulus: Stimulus) -> Result<Option<State>, Violation> {
         let before = state.machines[node];
         let step = if stimulus.is_loss() {
-            Rc::new(Step::nothing(before))
+            Rc::new(Transition::nothing(before))
         } else {
             self.memory.step(before, stimulus)?
         };

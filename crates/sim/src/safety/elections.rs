@@ -4,7 +4,7 @@ use quorate_raft::invariants::View;
 use quorate_raft::{Envelope, Event, HardState, NodeId, Term};
 
 use super::membership::is_quorum;
-use super::{OwnLog, Safety, Step};
+use super::{OwnLog, Safety, StepOutputs};
 use crate::invariant::{Invariant, Violation, require};
 
 impl Safety {
@@ -36,7 +36,12 @@ impl Safety {
     /// Checks that each new term began with a candidate (paper §5.1), or with a node that left the term before it
     /// because it fetched another log. Such a node must leave, since its log no longer holds what it acknowledged
     /// in that term (ADR 0008).
-    pub(super) fn check_terms(&mut self, node: NodeId, step: &Step, before: Term) -> Result<(), Violation> {
+    pub(super) fn check_terms(
+        &mut self,
+        node: NodeId,
+        step: &StepOutputs,
+        before: Term,
+    ) -> Result<(), Violation> {
         for event in &step.events {
             if let Event::BecameCandidate { term } = event {
                 self.campaigned = self.campaigned.max(*term);

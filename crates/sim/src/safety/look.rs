@@ -172,7 +172,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::safety::Step;
+    use crate::safety::StepOutputs;
 
     const LEADER: NodeId = NodeId(1);
     const PEER: NodeId = NodeId(2);
@@ -187,9 +187,9 @@ mod tests {
         append(&mut safety, LEADER, leads);
         let index = Index(1);
         let events = vec![Event::Committed { index }];
-        let step = Step {
+        let step = StepOutputs {
             events,
-            ..Step::default()
+            ..StepOutputs::default()
         };
         safety.stepped(LEADER, &step).unwrap();
         safety
@@ -198,10 +198,10 @@ mod tests {
     /// A candidate whose term and vote are on its disk.
     fn stands(safety: &mut Safety, node: NodeId, term: u64) {
         let (term, vote) = (Term(term), Some(node));
-        let step = Step {
+        let step = StepOutputs {
             events: vec![Event::BecameCandidate { term }],
             writes: vec![write(Some(HardState { term, vote }), Vec::new())],
-            ..Step::default()
+            ..StepOutputs::default()
         };
         safety.stepped(node, &step).unwrap();
         safety.synced(node, 1);
@@ -210,10 +210,10 @@ mod tests {
     /// The entry 1@1 comes to the node's disk.
     fn append(safety: &mut Safety, node: NodeId, event: Event) {
         let (id, payload) = (EntryId::new(Index(1), Term(1)), Payload::Noop);
-        let step = Step {
+        let step = StepOutputs {
             events: vec![event],
             writes: vec![write(None, vec![Entry { id, payload }])],
-            ..Step::default()
+            ..StepOutputs::default()
         };
         safety.stepped(node, &step).unwrap();
         safety.synced(node, 1);

@@ -68,7 +68,7 @@ pub(crate) struct Safety {
 
 /// The outputs of one flush of a driver.
 #[derive(Debug, Default)]
-pub(crate) struct Step {
+pub(crate) struct StepOutputs {
     pub(crate) events: Vec<Event>,
     pub(crate) sends: Vec<Envelope>,
     pub(crate) writes: Vec<Write>,
@@ -177,7 +177,7 @@ impl Safety {
     }
 
     /// Checks the outputs of a node's core after one or more inputs.
-    pub(crate) fn stepped(&mut self, node: NodeId, step: &Step) -> Result<(), Violation> {
+    pub(crate) fn stepped(&mut self, node: NodeId, step: &StepOutputs) -> Result<(), Violation> {
         // Writes show only the final log of a step. The entries of a leader can be told from those of a later one
         // only if nothing was replaced after its leadership ended.
         let led = self.nodes[&node].leads;

@@ -15,7 +15,7 @@ use super::operator::Ending;
 use super::problem::{Kind, Problem};
 use super::program::Release;
 use super::reference::Reference;
-use super::script::{self, Action, Shape, Step};
+use super::script::{self, Action, ScriptStep, Shape};
 use super::search::Run;
 use super::{Setup, Summary, panics};
 use crate::incident::{Incidents, Kept};
@@ -60,7 +60,7 @@ pub(super) struct Failed {
 }
 
 pub(super) enum Event {
-    Step(Step),
+    Step(ScriptStep),
     /// A member that is down starts.
     Start(NodeId),
     Process(NodeId, Life, Work),
@@ -103,7 +103,7 @@ impl<'a> Cluster<'a> {
     fn new(
         setup: &'a Setup,
         seed: u64,
-        steps: &[Step],
+        steps: &[ScriptStep],
         record: &'a mut Record,
         summary: &'a mut Summary,
     ) -> Result<Self, Problem> {
@@ -132,7 +132,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    fn run(mut self, steps: Vec<Step>) -> Result<(), Problem> {
+    fn run(mut self, steps: Vec<ScriptStep>) -> Result<(), Problem> {
         self.nodes().into_iter().try_for_each(|node| self.start(node))?;
         let end = steps.iter().map(|step| step.at + step.lasts).max();
         for step in steps {

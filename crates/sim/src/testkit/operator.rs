@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Event};
 use super::panics;
 use super::problem::{Kind, Problem};
 use super::program::Release;
-use super::script::{Action, Step};
+use super::script::{Action, ScriptStep};
 use crate::cut::Cut;
 use crate::rng::{Rng, Stream};
 use crate::server::Death;
@@ -38,8 +38,8 @@ impl Ending {
 }
 
 impl Cluster<'_> {
-    pub(super) fn take_step(&mut self, step: Step) -> Result<(), Problem> {
-        let Step {
+    pub(super) fn take_step(&mut self, step: ScriptStep) -> Result<(), Problem> {
+        let ScriptStep {
             number,
             member: node,
             lasts,

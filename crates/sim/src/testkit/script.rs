@@ -15,7 +15,7 @@ use crate::server::Death;
 
 /// One step of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Step {
+pub(super) struct ScriptStep {
     pub(super) number: u64,
     /// The time since the start of the run.
     pub(super) at: Duration,
@@ -56,7 +56,7 @@ pub(super) struct Shape {
 }
 
 /// Draws the steps of a seed, in the order of their times.
-pub(super) fn draw(seed: u64, shape: Shape) -> Vec<Step> {
+pub(super) fn draw(seed: u64, shape: Shape) -> Vec<ScriptStep> {
     let rng = &mut Rng::new(seed, Stream::Faults);
     let members: Vec<NodeId> = (1..=shape.members).map(NodeId).collect();
     let faults: Vec<u64> = (0..FAULTS).filter(|_| rng.coin()).collect();
@@ -84,7 +84,7 @@ pub(super) fn draw(seed: u64, shape: Shape) -> Vec<Step> {
         } else {
             Action::Propose
         };
-        Step {
+        ScriptStep {
             number,
             at,
             member,

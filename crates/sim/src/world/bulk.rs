@@ -14,7 +14,7 @@ use quorate_node::storage::StorageError;
 use quorate_node::transfer::{Out, Received, Sender, Sent, Stream, TransferError};
 use quorate_raft::{Delivery, EntryId, NodeId, SendSnapshot};
 
-use super::damage::Step;
+use super::damage::StorageStep;
 use super::links::Cargo;
 use super::{ScheduledEvent, World};
 use crate::invariant::Violation;
@@ -265,7 +265,7 @@ impl World {
         let offers_data =
             matches!(&frame, Frame::SnapshotOffer(offer) | Frame::ListOffer(offer) if offer.chunks > 0);
         if self.server(node).rng.below(4) == 0 {
-            self.enter(node, Step::Receive);
+            self.enter(node, StorageStep::Receive);
         }
         let received = self
             .running(node)

@@ -28,12 +28,12 @@ pub(super) struct DamageState {
     /// The nodes that were sent a snapshot in which a record is lost.
     pub(super) heirs: BTreeSet<NodeId>,
     /// The kinds of step of which the next one breaks, on whichever node.
-    breaking: BTreeMap<Step, (Duration, Rng)>,
+    breaking: BTreeMap<StorageStep, (Duration, Rng)>,
 }
 
 /// Work that makes several calls to the disk in one event. A crash between events never interrupts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum StorageStep {
     Background,
     FinishSnapshot,
     Receive,
@@ -49,12 +49,17 @@ pub(super) enum Overwrite {
 
 impl World {
     pub(super) fn break_a_step(&mut self, lasts: Duration, rng: &mut Rng) {
-        let step = *rng.pick(&[Step::Background, Step::FinishSnapshot, Step::Receive, Step::Start]);
+        let step = *rng.pick(&[
+            StorageStep::Background,
+            StorageStep::FinishSnapshot,
+            StorageStep::Receive,
+            StorageStep::Start,
+        ]);
         self.damage.breaking.insert(step, (lasts, rng.clone()));
     }
 
     /// Begins a step. If it is to break, the disk fails or fills up at one of the next calls.
-    pub(super) fn enter(&mut self, node: NodeId, step: Step) {
+    pub(super) fn enter(&mut self, node: NodeId, step: StorageStep) {
         let Some((lasts, mut rng)) = self
             .damage
             .breaking

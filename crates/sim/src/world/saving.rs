@@ -7,7 +7,7 @@ use quorate_node::storage::StorageError;
 use quorate_node::tuning::KEEP_HOUSE_EVERY;
 use quorate_raft::{EntryId, NodeId};
 
-use super::damage::Step;
+use super::damage::StorageStep;
 use super::{ScheduledEvent, World};
 use crate::invariant::Violation;
 use crate::marks::Mark;
@@ -74,7 +74,7 @@ impl World {
             self.check_safety(node, |safety, node| safety.in_state(node, meta.id.index, state))?;
             self.check_safety(node, |safety, node| safety.holds(node, meta.id.index, content))?;
         } else if matches!(step, SaveStep::Finish) {
-            self.enter(node, Step::FinishSnapshot);
+            self.enter(node, StorageStep::FinishSnapshot);
         }
         let (now, process) = (self.now().since(Time::START), self.running(node));
         let outputs = process

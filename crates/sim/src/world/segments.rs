@@ -13,7 +13,7 @@ use quorate_segments::{Load, Position};
 use quorate_wal::Disk;
 
 use super::World;
-use super::damage::Step;
+use super::damage::StorageStep;
 use crate::digest::Digest;
 use crate::invariant::{Invariant, Violation, require};
 use crate::keyspace::draw_budget;
@@ -30,7 +30,7 @@ impl World {
         let Some(records) = self.records_of(node) else {
             return Ok(());
         };
-        self.enter(node, Step::Background);
+        self.enter(node, StorageStep::Background);
         if let Err(error) = self.maintain(node, &records, rng) {
             return self.stop_failed(node, &error);
         }

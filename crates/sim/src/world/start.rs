@@ -7,7 +7,7 @@ use quorate_node::sessions::Sessions;
 use quorate_node::storage::Opened;
 use quorate_raft::{Configuration, EntryId, MemberInfo, MemberKind, NodeId, Priority};
 
-use super::damage::Step;
+use super::damage::StorageStep;
 use super::{ScheduledEvent, Wiring, World};
 use crate::digest::Digest;
 use crate::invariant::Violation;
@@ -91,7 +91,7 @@ impl World {
         if server.process.is_some() || server.is_lost() {
             return Ok(());
         }
-        self.enter(node, Step::Start);
+        self.enter(node, StorageStep::Start);
         self.server(node).begin_life();
         let keeps_data = self.servers[&node].kind == MemberKind::Full;
         let machine = Replicated {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::{Checked, Event, HealingMark, World, letter, machine};
-use super::store::Place;
+use super::store::BucketContents;
 use crate::clock::Direction;
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
@@ -66,7 +66,7 @@ impl World {
     /// Empties the bucket. If it is a folder, one that the person has prepared takes its place.
     pub(super) fn renew_bucket(&mut self) {
         let mut store = self.managed.bucket.store.lock();
-        (store.places[0], store.overwrites) = (Place::default(), false);
+        (store.places[0], store.overwrites) = (BucketContents::default(), false);
         let first = store.is_folder.then(|| "lineage-000001".to_owned());
         store.places[0].folders.extend(first);
         drop(store);
@@ -84,7 +84,7 @@ impl World {
                 .cloned(),
         );
         let (mark, name) = if names.is_empty() || rng.below(4) == 0 {
-            store.places[0] = Place::default();
+            store.places[0] = BucketContents::default();
             (HealingMark::BucketEmptied, "")
         } else {
             let name = rng.pick(&names);

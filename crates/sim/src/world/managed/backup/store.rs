@@ -22,7 +22,7 @@ thread_local! {
 #[derive(Clone)]
 pub(super) struct Store {
     /// What is at the cluster's URL, and at another one.
-    pub(super) places: [Place; 2],
+    pub(super) places: [BucketContents; 2],
     pub(super) is_folder: bool,
     /// True if it ignores the condition that a name is free.
     pub(super) overwrites: bool,
@@ -39,7 +39,7 @@ pub(super) struct Store {
 
 /// The contents of a bucket.
 #[derive(Clone, Default)]
-pub(super) struct Place {
+pub(super) struct BucketContents {
     /// Each object, with the time of its creation.
     pub(super) objects: BTreeMap<String, (Bytes, Time)>,
     /// The folders in the root of a file system.
@@ -56,7 +56,7 @@ pub(super) struct Change {
     pub(super) name: String,
     pub(super) is_deletion: bool,
     pub(super) by: ClusterId,
-    /// The entry of its lineage in [`Place::owners`] before.
+    /// The entry of its lineage in [`BucketContents::owners`] before.
     pub(super) owner: Option<(ClusterId, Time)>,
 }
 
@@ -118,7 +118,7 @@ impl Store {
     }
 }
 
-impl Place {
+impl BucketContents {
     /// The entry of a lineage in `owners`, while it has any object.
     fn owner_of(&self, lineage: u64) -> Option<(ClusterId, Time)> {
         let mut later = self.objects.range(format!("lineage-{lineage:06}")..);
