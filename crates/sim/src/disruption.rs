@@ -16,7 +16,7 @@ use quorate_raft::invariants::View;
 use quorate_raft::message::{Campaign, Message, PreVerdict};
 use quorate_raft::{Envelope, Event, NodeId, RoleKind, Term};
 
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::ports::Input;
 use crate::safety::StepOutputs;
 
@@ -117,7 +117,7 @@ impl DisruptionCheck {
         let heard = self
             .heard
             .filter(|heard| heard.leader == leader && is_recent(heard));
-        require(heard.is_none(), Invariant::LeaderSheltered, || {
+        Invariant::LeaderSheltered.require(heard.is_none(), || {
             format!("{node} takes {leader} for gone and has heard of {heard:?}")
         })
     }
@@ -138,15 +138,14 @@ impl DisruptionCheck {
     ) -> Result<(), Violation> {
         if let Event::BecamePreCandidate { term } = event {
             self.asked = true;
-            return require(
-                leader_to_respect.is_none_or(|heard| heard.term != *term),
-                Invariant::LeaderSheltered,
-                || format!("{node} asks for pre-votes in term {term} and has heard of {leader_to_respect:?}"),
-            );
+            return Invariant::LeaderSheltered
+                .require(leader_to_respect.is_none_or(|heard| heard.term != *term), || {
+                    format!("{node} asks for pre-votes in term {term} and has heard of {leader_to_respect:?}")
+                });
         }
         if let Event::BecameCandidate { term } = event {
             let asked = std::mem::take(&mut self.asked);
-            return require(asked || turn.called, Invariant::LeaderSheltered, || {
+            return Invariant::LeaderSheltered.require(asked || turn.called, || {
                 format!("{node} campaigns in term {term} and has asked nobody whether it could win")
             });
         }
@@ -224,7 +223,7 @@ fn speaks_as_leader(message: &Message) -> bool {
 fn check_encouragement(envelope: &Envelope, heard: HeardLeader) -> Result<(), Violation> {
     let encourages = matches!(&envelope.message, Message::PreVoteResponse(answer) if answer.verdict == PreVerdict::Granted);
     let is_another = envelope.to != heard.leader && envelope.term == heard.term;
-    require(!encourages || !is_another, Invariant::LeaderSheltered, || {
+    Invariant::LeaderSheltered.require(!encourages || !is_another, || {
         format!(
             "{} encourages {} and has heard of {heard:?}",
             envelope.from, envelope.to
@@ -242,7 +241,7 @@ fn check_term(after: &View, turn: &TurnInputs, heard: HeardLeader) -> Result<(),
     let ignored = ignored.count();
     let terms = turn.news[ignored..].iter().map(|news| news.envelope.term);
     let allowed = terms.max().unwrap_or(heard.term);
-    require(after.term <= allowed, Invariant::LeaderSheltered, || {
+    Invariant::LeaderSheltered.require(after.term <= allowed, || {
         let campaigns = turn.news[..ignored].iter().map(|news| news.envelope.to_string());
         let campaigns: Vec<_> = campaigns.collect();
         format!("{after} listens to {campaigns:?} and has heard of {heard:?}")

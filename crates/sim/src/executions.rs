@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use quorate_raft::{Index, NodeId};
 
 use crate::history::{Action, Answer, Ending, History, Key, Value};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::server::Life;
 
 /// A command that a state machine carried out.
@@ -46,7 +46,7 @@ impl Executions {
             left,
         } = execution;
         let first = *self.done.entry(wanted).or_insert(index);
-        require(first == index, Invariant::OnceOnly, || {
+        Invariant::OnceOnly.require(first == index, || {
             format!(
                 "{node} carries out the request for {} at {index}, it was at {first}",
                 wanted.0
@@ -70,7 +70,7 @@ impl Executions {
         let span = self.lifetime(key, found);
         let floor = self.floors.entry((node, life)).or_default();
         let goes_forward = span.is_some_and(|(_, end)| end.is_none_or(|end| end > *floor));
-        require(goes_forward, Invariant::PastState, || {
+        Invariant::PastState.require(goes_forward, || {
             format!(
                 "{node} reads {found:?} of key {} locally, which was there in {span:?}, after a state of {floor}",
                 key.0
@@ -93,7 +93,7 @@ impl Executions {
     /// Checks the answer to a request: the entry at `index` is the one that carried it out.
     pub(crate) fn answered(&self, wanted: Value, index: Index) -> Result<(), Violation> {
         let done = self.done.get(&wanted);
-        require(done == Some(&index), Invariant::OnceOnly, || {
+        Invariant::OnceOnly.require(done == Some(&index), || {
             format!(
                 "the request for {} is answered by {index}, it was carried out at {done:?}",
                 wanted.0
@@ -114,7 +114,7 @@ impl Executions {
             let (Action::Write(wanted) | Action::Swap { new: wanted, .. }) = operation.action else {
                 continue;
             };
-            require(self.done.contains_key(&wanted), Invariant::OnceOnly, || {
+            Invariant::OnceOnly.require(self.done.contains_key(&wanted), || {
                 format!("no state machine carried out: {operation}")
             })?;
         }

@@ -169,17 +169,20 @@ pub(crate) struct Violation {
     pub(crate) detail: String,
 }
 
-/// Fails with `detail` unless `holds`.
-pub(crate) fn require(
-    holds: bool,
-    invariant: Invariant,
-    detail: impl FnOnce() -> String,
-) -> Result<(), Violation> {
-    if holds {
-        return Ok(());
+impl Invariant {
+    /// Fails with `detail` unless `holds`.
+    pub(crate) fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<(), Violation> {
+        if holds {
+            Ok(())
+        } else {
+            Err(self.violation(detail()))
+        }
     }
-    Err(Violation {
-        invariant,
-        detail: detail(),
-    })
+
+    pub(crate) fn violation(self, detail: String) -> Violation {
+        Violation {
+            invariant: self,
+            detail,
+        }
+    }
 }

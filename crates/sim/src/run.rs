@@ -116,10 +116,7 @@ fn run_world(world: &mut World, seed: u64, options: &Options) -> Result<Report, 
     let ran = catch_unwind(AssertUnwindSafe(|| world.run(options.duration)));
     let verdict = match ran {
         Ok(verdict) => verdict.and_then(|()| check_history(world)),
-        Err(panic) => Err(Violation {
-            invariant: Invariant::Assertion,
-            detail: message_of(panic.as_ref()),
-        }),
+        Err(panic) => Err(Invariant::Assertion.violation(message_of(panic.as_ref()))),
     };
     let lines = world.trace().lines().map(str::to_owned).collect();
     match verdict {
@@ -157,18 +154,14 @@ fn check_history(world: &World) -> Result<(), Violation> {
         // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
         // reported it, or if no member could notice it.
         return match linearizable::check(history) {
-            Err(error) if !(world.is_loss_reported() || world.is_loss_undetectable()) => Err(Violation {
-                invariant: Invariant::SilentLoss,
-                detail: error.to_string(),
-            }),
+            Err(error) if !(world.is_loss_reported() || world.is_loss_undetectable()) => {
+                Err(Invariant::SilentLoss.violation(error.to_string()))
+            }
             Err(_) | Ok(()) => Ok(()),
         };
     }
     world.executions().check_answers(history)?;
-    linearizable::check(history).map_err(|error| Violation {
-        invariant: Invariant::Linearizable,
-        detail: error.to_string(),
-    })
+    linearizable::check(history).map_err(|error| Invariant::Linearizable.violation(error.to_string()))
 }
 
 /// The command that runs `seed` again with the same options.

@@ -36,7 +36,7 @@ use quorate_wal::{Disk, DiskOp, MemDisk};
 use crate::clients::outcomes::Outcomes;
 use crate::clock::Clock;
 use crate::disruption::DisruptionCheck;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::keyspace::Rescue;
 use crate::marks::Mark;
 use crate::ports::{Caller, DriverOutputs, Input, LogJob, Outbox, SimDriver, Task};
@@ -434,7 +434,7 @@ impl Server {
     /// Checks that a process that stops because of its disk has reason to: the disk was made to refuse a call, and
     /// is not merely full.
     pub(crate) fn noticed_failure(&self, error: &dyn Display) -> Result<(), Violation> {
-        require(self.may_stop(), Invariant::Recovery, || {
+        Invariant::Recovery.require(self.may_stop(), || {
             format!(
                 "{} stops though its disk refuses nothing but room: {error}",
                 self.id

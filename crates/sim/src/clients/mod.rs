@@ -19,7 +19,7 @@ use quorate_node::sessions::TimeToLive;
 use quorate_raft::{Index, NodeId};
 
 use crate::history::{Action, Answer, History, Key, OperationId, Value};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::profile::{ClientProfile, SessionProfile};
 use crate::registers::{Command, Response};
 use crate::rng::{Chance, Rng, Stream};
@@ -267,17 +267,13 @@ impl Clients {
         let requester = self.close(request)?;
         if let Some(current) = self.current_of(requester, request) {
             // Revisions must follow real time (H2): a write acknowledged before this one began has a lower index.
-            require(
-                response.id.index > current.floor,
-                Invariant::RevisionOrder,
-                || {
-                    let floor = current.floor;
-                    format!(
-                        "a write is acknowledged at {}, an earlier one was at {floor}",
-                        response.id
-                    )
-                },
-            )?;
+            Invariant::RevisionOrder.require(response.id.index > current.floor, || {
+                let floor = current.floor;
+                format!(
+                    "a write is acknowledged at {}, an earlier one was at {floor}",
+                    response.id
+                )
+            })?;
         }
         self.acknowledged = self.acknowledged.max(response.id.index);
         Ok(self.finish(requester, request, response.answer))
@@ -395,7 +391,7 @@ impl Clients {
 
     fn close(&mut self, request: RequestId) -> Result<Requester, Violation> {
         let closed = self.requests.remove(&request);
-        require(closed.is_some(), Invariant::AnsweredOnce, || {
+        Invariant::AnsweredOnce.require(closed.is_some(), || {
             format!("request {} is answered twice, or after its node died", request.0)
         })?;
         Ok(closed.expect("required above").requester)

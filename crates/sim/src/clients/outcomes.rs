@@ -17,7 +17,7 @@ use quorate_raft::invariants::View;
 use quorate_raft::{Event, Term};
 
 use super::RequestId;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::ports::{DriverOutputs, Input, Reply};
 use crate::replicated::Replicated;
 
@@ -83,22 +83,18 @@ impl Outcomes {
                 && let Some(command) = self.open.remove(request)
             {
                 let is_told = !command.has_twin && command.term.is_some_and(|term| term < told_in_time);
-                require(
-                    !is_told || *failure != Failure::Unknown,
-                    Invariant::OutcomeTold,
-                    || {
-                        format!(
-                            "{after} does not know what became of a command of {:?}, and was told entries of {}",
-                            command.term, self.told
-                        )
-                    },
-                )?;
+                Invariant::OutcomeTold.require(!is_told || *failure != Failure::Unknown, || {
+                    format!(
+                        "{after} does not know what became of a command of {:?}, and was told entries of {}",
+                        command.term, self.told
+                    )
+                })?;
             }
         }
         for command in self.open.values_mut() {
             // Proposals are taken in at the end of a turn, after everything that can change the term.
             let term = *command.term.get_or_insert(after.term);
-            require(term >= self.told, Invariant::OutcomeTold, || {
+            Invariant::OutcomeTold.require(term >= self.told, || {
                 format!(
                     "{after} has not said what became of a command of {term}, and was told entries of {}",
                     self.told

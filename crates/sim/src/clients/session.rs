@@ -125,12 +125,9 @@ impl Clients {
         if matches!(refusal, Refusal::UnknownSession(_)) {
             return Ok(self.session_ended(client));
         }
-        Err(Violation {
-            invariant: Invariant::OnceOnly,
-            detail: format!(
-                "client {client} has one command under way, and its session refuses it: {refusal}"
-            ),
-        })
+        Err(Invariant::OnceOnly.violation(format!(
+            "client {client} has one command under way, and its session refuses it: {refusal}"
+        )))
     }
 
     fn session_ended(&mut self, client: u64) -> Wake {

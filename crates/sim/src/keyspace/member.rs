@@ -17,7 +17,7 @@ use quorate_segments::Segments;
 use super::peers::Peers;
 use super::reads::Read;
 use super::{Model, Sizes};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::marks::{Mark, Marks};
 
 #[derive(derive_more::Debug)]
@@ -123,7 +123,7 @@ impl Member {
         let mut proposals = Vec::new();
         for (id, epoch) in self.leases.expired(self.now, usize::MAX) {
             let deadline = model.deadlines[&epoch];
-            require(self.now >= deadline, Invariant::KeyLeases, || {
+            Invariant::KeyLeases.require(self.now >= deadline, || {
                 format!(
                     "{} ends the lease {id}, which lasts until {deadline:?}",
                     self.node
@@ -244,7 +244,7 @@ impl Member {
     }
 
     pub(super) fn check_unreadable(&self, error: &Error) -> Result<(), Violation> {
-        require(self.peers.has_missed(), Invariant::RecordsReadable, || {
+        Invariant::RecordsReadable.require(self.peers.has_missed(), || {
             format!(
                 "{} fails to read, and has asked no member in vain: {error}",
                 self.node
@@ -259,9 +259,7 @@ impl Member {
         found: &T,
         expected: &T,
     ) -> Result<(), Violation> {
-        require(found == expected, invariant, || {
-            self.difference(what, found, expected)
-        })
+        invariant.require(found == expected, || self.difference(what, found, expected))
     }
 
     /// Shows two values around their first difference, since they can be long.

@@ -11,7 +11,7 @@ use quorate_kv::{
 };
 
 use super::{Member, Model, Workload};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::marks::{Mark, Marks};
 
 #[derive(Default)]
@@ -161,7 +161,7 @@ impl WatchClient {
                     let is_gone = compacted <= model.at(member.index).compacted
                         || member.unreadable.contains(&compacted.prev());
                     let is_true = next < compacted && is_gone;
-                    require(is_true, Invariant::WatchResumable, || {
+                    Invariant::WatchResumable.require(is_true, || {
                         format!(
                             "watcher {id} needs revision {next}, and is canceled for a compaction at {compacted}"
                         )
@@ -169,19 +169,15 @@ impl WatchClient {
                 }
             }
             WatchOutput::Refused { reason, .. } => {
-                return Err(Violation {
-                    invariant: Invariant::WatchResumable,
-                    detail: format!("a watcher is refused: {reason}"),
-                });
+                return Err(Invariant::WatchResumable.violation(format!("a watcher is refused: {reason}")));
             }
         }
         Ok(())
     }
 
     fn watcher(&mut self, id: WatchId) -> Result<&mut Watcher, Violation> {
-        self.watchers.get_mut(&id).ok_or_else(|| Violation {
-            invariant: Invariant::WatchOrdered,
-            detail: format!("watcher {id} gets a response after its end"),
+        self.watchers.get_mut(&id).ok_or_else(|| {
+            Invariant::WatchOrdered.violation(format!("watcher {id} gets a response after its end"))
         })
     }
 }
@@ -248,7 +244,7 @@ impl Watcher {
     }
 
     fn check_progress(&mut self, model: &Model, revision: Revision) -> Result<(), Violation> {
-        require(revision.next() >= self.next(), Invariant::WatchOrdered, || {
+        Invariant::WatchOrdered.require(revision.next() >= self.next(), || {
             format!("progress goes back to {revision} for {:?}", self.spec)
         })?;
         self.check_has_all(model, revision, Invariant::WatchBookmarkable)?;

@@ -64,7 +64,7 @@ impl ServiceRule {
     pub(crate) fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<(), Violation> {
         let of_safety = OF_SAFETY.into_iter().find(|(rule, _)| *rule == self);
         let invariant = of_safety.map_or(Invariant::Progress, |(_, invariant)| invariant);
-        crate::invariant::require(holds, invariant, || format!("{self}: {}", detail()))
+        invariant.require(holds, || format!("{self}: {}", detail()))
     }
 
     /// The rule that the details of a failure begin with, and the rest of them.

@@ -6,7 +6,7 @@ use quorate_raft::{EntryId, Index, NodeId, RoleKind, Term};
 
 use super::machine::Facts;
 use super::memory::{Label, Promise};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 /// The facts that no later state may contradict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) fn check_promise(
         Promise::Nothing => Ok(()),
         Promise::Match(index) => {
             let durable = sender.durable.len() as u64;
-            require(index.0 <= durable, Invariant::DurablePromise, || {
+            Invariant::DurablePromise.require(index.0 <= durable, || {
                 format!("{} acknowledges {index}, its disk ends at {durable}", label.from)
             })?;
             // An acknowledgment from an earlier term refers to the log as it was then.
@@ -45,7 +45,7 @@ pub(super) fn check_promise(
             let written = sender.log.iter().map(|(id, _)| id).take(up_to);
             let is_current = label.term == sender.term;
             let is_kept = !is_current || written.eq(sender.durable.iter().take(up_to));
-            require(is_kept, Invariant::DurablePromise, || {
+            Invariant::DurablePromise.require(is_kept, || {
                 let (log, durable) = (&sender.log, &sender.durable);
                 format!(
                     "{} acknowledges {index} of {log:?}, its disk holds {durable:?}",
@@ -56,7 +56,7 @@ pub(super) fn check_promise(
         Promise::Vote => {
             let state = sender.durable_state;
             let keeps = state.term > label.term || (state.term == label.term && state.vote == Some(label.to));
-            require(keeps, Invariant::DurablePromise, || {
+            Invariant::DurablePromise.require(keeps, || {
                 format!(
                     "{} votes for {} in term {}, its disk holds {state:?}",
                     label.from, label.to, label.term
@@ -66,7 +66,7 @@ pub(super) fn check_promise(
                 other.promise == Promise::Vote && other.from == label.from && other.term == label.term
             });
             let contrary = others.find(|other| other.to != label.to);
-            require(contrary.is_none(), Invariant::Monotone, || {
+            Invariant::Monotone.require(contrary.is_none(), || {
                 format!(
                     "{} votes for {} in term {}, and voted: {contrary:?}",
                     label.from, label.to, label.term
@@ -87,7 +87,7 @@ fn check_leader(node: &Facts, past: &mut CommittedHistory) -> Result<(), Violati
         past.leaders.sort_unstable();
         return Ok(());
     };
-    require(*leader == node.id, Invariant::ElectionSafety, || {
+    Invariant::ElectionSafety.require(*leader == node.id, || {
         format!("{leader} and {} both lead term {}", node.id, node.term)
     })
 }
@@ -98,16 +98,12 @@ fn check_logs(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
         let mut pairs = node.log.iter().zip(&other.log);
         let agree = pairs.rposition(|((mine, _), (theirs, _))| mine == theirs);
         let up_to = agree.map_or(0, |place| place + 1);
-        require(
-            node.log[..up_to] == other.log[..up_to],
-            Invariant::LogMatching,
-            || {
-                format!(
-                    "{} holds {:?}, {} holds {:?}",
-                    node.id, node.log, other.id, other.log
-                )
-            },
-        )?;
+        Invariant::LogMatching.require(node.log[..up_to] == other.log[..up_to], || {
+            format!(
+                "{} holds {:?}, {} holds {:?}",
+                node.id, node.log, other.id, other.log
+            )
+        })?;
     }
     Ok(())
 }
@@ -122,7 +118,7 @@ fn check_matches(all: &[&Facts], leader: &Facts) -> Result<(), Violation> {
             continue;
         };
         let (ours, theirs) = (held(&leader.log, *index), held(&follower.log, *index));
-        require(ours == theirs, Invariant::MatchIsDurable, || {
+        Invariant::MatchIsDurable.require(ours == theirs, || {
             format!(
                 "{} takes {peer} to have {ours:?}, which has {theirs:?} there",
                 leader.id
@@ -148,7 +144,7 @@ fn check_commit(all: &[&Facts], node: &Facts, past: &mut CommittedHistory) -> Re
     }
     for (committed, _) in past.committed.iter().filter(|(id, _)| id.index <= node.commit) {
         let held = held(&node.log, committed.index);
-        require(held == Some(*committed), Invariant::StateMachineSafety, || {
+        Invariant::StateMachineSafety.require(held == Some(*committed), || {
             format!(
                 "{} commits {held:?} as {}, committed is {committed}",
                 node.id, committed.index
@@ -161,7 +157,7 @@ fn check_commit(all: &[&Facts], node: &Facts, past: &mut CommittedHistory) -> Re
 fn check_first_commit(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
     let id = held(&node.log, node.commit);
     let is_own = node.role == RoleKind::Leader && id.is_some_and(|id| id.term == node.term);
-    require(is_own, Invariant::OwnTermCommit, || {
+    Invariant::OwnTermCommit.require(is_own, || {
         format!(
             "{} commits {id:?} first, {:?} in term {}",
             node.id, node.role, node.term
@@ -171,7 +167,7 @@ fn check_first_commit(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
         .iter()
         .filter(|other| id.is_some_and(|id| other.durable.contains(&id)));
     let count = holders.count();
-    require(2 * count > all.len(), Invariant::DurableOnQuorum, || {
+    Invariant::DurableOnQuorum.require(2 * count > all.len(), || {
         format!(
             "{} commits {id:?}, which is on {count} of {} disks",
             node.id,
@@ -188,7 +184,7 @@ fn check_completeness(leader: &Facts, past: &CommittedHistory) -> Result<(), Vio
     let before = past.committed.iter().filter(|(_, by)| *by < leader.term);
     for (committed, _) in before {
         let held = held(&leader.log, committed.index);
-        require(held == Some(*committed), Invariant::LeaderCompleteness, || {
+        Invariant::LeaderCompleteness.require(held == Some(*committed), || {
             format!(
                 "{} leads term {} without committed {committed}: {held:?}",
                 leader.id, leader.term

@@ -144,10 +144,7 @@ impl Machine {
         let acted = catch_unwind(AssertUnwindSafe(|| next.act(happening, flaw)));
         match acted {
             Ok(effect) => Ok((next, effect)),
-            Err(panic) => Err(Violation {
-                invariant: Invariant::Assertion,
-                detail: message_of(panic.as_ref()),
-            }),
+            Err(panic) => Err(Invariant::Assertion.violation(message_of(panic.as_ref()))),
         }
     }
 

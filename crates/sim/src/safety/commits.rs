@@ -7,7 +7,7 @@ use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
 use super::Safety;
 use super::logs::place_of;
 use super::membership::is_quorum;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 /// The entry committed at an index.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ impl Safety {
     pub(crate) fn acknowledged(&self, id: EntryId) -> Result<(), Violation> {
         let committed = self.committed_at(id.index);
         let is_committed = committed.is_some_and(|committed| committed.id == id);
-        require(is_committed, Invariant::QuorumLog, || {
+        Invariant::QuorumLog.require(is_committed, || {
             format!("{id} is acknowledged, committed is {committed:?}")
         })?;
         // Later members were committed by a quorum of their own, whose logs hold everything before.
@@ -38,7 +38,7 @@ impl Safety {
         let members = committed.map(|committed| &committed.counted_by);
         let mut counted = members.into_iter().chain(later.map(|(_, members)| members));
         let lacking = counted.find(|members| !self.is_on_disks(id, members));
-        require(lacking.is_none(), Invariant::QuorumLog, || {
+        Invariant::QuorumLog.require(lacking.is_none(), || {
             format!(
                 "{id} is acknowledged, and on the disks of {:?} only, no quorum of {lacking:?}",
                 self.holders(id)
@@ -50,7 +50,7 @@ impl Safety {
     pub(super) fn advanced(&mut self, node: NodeId, index: Index) -> Result<(), Violation> {
         let watched = self.watched(node);
         let before = std::mem::replace(&mut watched.commit, index);
-        require(before <= index, Invariant::Monotone, || {
+        Invariant::Monotone.require(before <= index, || {
             format!("{node} goes back from commit index {before} to {index}")
         })?;
         if index > self.commit_index() {
@@ -58,18 +58,16 @@ impl Safety {
         }
         let written = &self.nodes[&node].written;
         let committed = self.committed_id(index);
-        require(
-            committed.is_none_or(|id| written.holds(id)),
-            Invariant::StateMachineSafety,
-            || format!("{node} commits up to {index}, which is {committed:?}, and holds {written:?}"),
-        )
+        Invariant::StateMachineSafety.require(committed.is_none_or(|id| written.holds(id)), || {
+            format!("{node} commits up to {index}, which is {committed:?}, and holds {written:?}")
+        })
     }
 
     /// Checks entries that no node has committed before. The leader had committed up to `before`.
     fn committed_first(&mut self, node: NodeId, before: Index, index: Index) -> Result<(), Violation> {
         let watched = &self.nodes[&node];
         let (term, leads) = (watched.written.term_at(index), watched.leads);
-        require(leads.is_some() && leads == term, Invariant::OwnTermCommit, || {
+        Invariant::OwnTermCommit.require(leads.is_some() && leads == term, || {
             format!("{node} commits {index} of term {term:?} first, and leads {leads:?}")
         })?;
         let by = term.expect("a leader's term, as checked above");
@@ -102,7 +100,7 @@ impl Safety {
         let counted_by = in_effect
             .into_iter()
             .find(|members| self.is_on_disks(id, members));
-        require(counted_by.is_some(), Invariant::DurableOnQuorum, || {
+        Invariant::DurableOnQuorum.require(counted_by.is_some(), || {
             format!(
                 "{node} commits {id}, which is on the disks of {:?}, members {before}, then {now}",
                 self.holders(id)
@@ -115,7 +113,7 @@ impl Safety {
         let mut holders = self.holders(id).into_iter();
         let is_voter = |node| counted_by.is_voter(node) || settled.is_voter(node);
         let has_data = holders.any(|node| is_voter(node) && !self.witnesses.contains(&node));
-        require(has_data, Invariant::DurableOnQuorum, || {
+        Invariant::DurableOnQuorum.require(has_data, || {
             format!(
                 "{node} commits {id}, of which only witnesses among {counted_by} have anything: {:?}",
                 self.holders(id)
@@ -128,7 +126,7 @@ impl Safety {
     fn check_later_leaders(&self, id: EntryId) -> Result<(), Violation> {
         for (node, watched) in &self.nodes {
             let lacks = watched.leads.is_some_and(|term| term > id.term) && !watched.written.holds(id);
-            require(!lacks, Invariant::LeaderCompleteness, || {
+            Invariant::LeaderCompleteness.require(!lacks, || {
                 format!(
                     "{id} is committed, and {node} leads {:?} without it",
                     watched.leads

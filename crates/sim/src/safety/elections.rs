@@ -5,7 +5,7 @@ use quorate_raft::{Envelope, Event, HardState, NodeId, Term};
 
 use super::membership::is_quorum;
 use super::{OwnLog, Safety, StepOutputs};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 impl Safety {
     /// Checks a node's state after a step. The term and vote are those that it has written, also in its last life
@@ -13,16 +13,14 @@ impl Safety {
     pub(crate) fn seen(&self, view: &View) -> Result<(), Violation> {
         let written = self.nodes[&view.id].written.hard_state();
         let agrees = written.term == view.term && written.vote == view.vote;
-        require(agrees, Invariant::Monotone, || {
-            format!("{view} has written {written:?}")
-        })?;
+        Invariant::Monotone.require(agrees, || format!("{view} has written {written:?}"))?;
         self.check_promises()
     }
 
     /// Checks a new leader: its term has no other, and it has the votes and all committed entries.
     pub(super) fn elected(&mut self, node: NodeId, term: Term, log: OwnLog) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
-        require(leader == node, Invariant::ElectionSafety, || {
+        Invariant::ElectionSafety.require(leader == node, || {
             format!("{leader} and {node} both lead term {term}")
         })?;
         self.watched(node).leads = Some(term);
@@ -59,7 +57,7 @@ impl Safety {
             self.campaigned = self.campaigned.max(left.next());
         }
         let term = terms.into_iter().max().unwrap_or_default();
-        require(term <= self.campaigned, Invariant::TermsByCampaign, || {
+        Invariant::TermsByCampaign.require(term <= self.campaigned, || {
             format!(
                 "{node} is in term {term}, nobody has stood in a term after {}",
                 self.campaigned
@@ -72,11 +70,9 @@ impl Safety {
     fn check_completeness(&self, node: NodeId, term: Term) -> Result<(), Violation> {
         let last = self.last_committed_before(term);
         let log = &self.nodes[&node].written;
-        require(
-            last.is_none_or(|id| log.holds(id)),
-            Invariant::LeaderCompleteness,
-            || format!("{node} leads term {term} without committed {last:?}: {log:?}"),
-        )
+        Invariant::LeaderCompleteness.require(last.is_none_or(|id| log.holds(id)), || {
+            format!("{node} leads term {term} without committed {last:?}: {log:?}")
+        })
     }
 
     /// Checks that a quorum of the members named by the candidate's log voted for it. No other votes count.
@@ -90,7 +86,7 @@ impl Safety {
             let sent = self.votes.get(&(voter, term)) == Some(&node);
             sent || (voter == node && keeps_vote(own, term, node))
         };
-        require(is_quorum(members, votes), Invariant::VotersOnly, || {
+        Invariant::VotersOnly.require(is_quorum(members, votes), || {
             let voters = members.members().into_iter().filter(|voter| votes(*voter));
             format!(
                 "{node} leads term {term} by the votes of {:?}, members by entry {index}: {members}",
@@ -103,11 +99,11 @@ impl Safety {
     pub(super) fn voted(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         let (node, term, to) = (envelope.from, envelope.term, envelope.to);
         let first = *self.votes.entry((node, term)).or_insert(to);
-        require(first == to, Invariant::Monotone, || {
+        Invariant::Monotone.require(first == to, || {
             format!("{node} votes for {first} and for {to} in term {term}")
         })?;
         let durable = self.nodes[&node].durable.hard_state();
-        require(keeps_vote(durable, term, to), Invariant::DurablePromise, || {
+        Invariant::DurablePromise.require(keeps_vote(durable, term, to), || {
             format!("{node} votes for {to} in term {term}, its disk holds {durable:?}")
         })
     }
@@ -129,7 +125,7 @@ impl Safety {
             RoleChange::Candidate(term) => Some(term),
             RoleChange::Follower | RoleChange::Leader(_) | RoleChange::SteppedDown(_) => None,
         };
-        require(is_possible, Invariant::StateTransitions, || {
+        Invariant::StateTransitions.require(is_possible, || {
             format!("{node} {event}, while it stands for {stands:?} and leads {leads:?}")
         })
     }

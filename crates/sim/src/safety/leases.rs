@@ -7,7 +7,7 @@ use quorate_raft::{Envelope, Event, Index, NodeId, Term};
 
 use super::Safety;
 use super::membership::is_quorum;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::schedule::Time;
 
 /// The leases that leaders hold, by true time.
@@ -88,7 +88,7 @@ impl Safety {
         };
         let binds = |(to, ends): Promised| to != Some(candidate) && ends > leases.now + ROUNDING && !is_free;
         let broken = leases.bound.filter(|promised| binds(*promised));
-        require(broken.is_none(), Invariant::PromiseKept, || {
+        Invariant::PromiseKept.require(broken.is_none(), || {
             format!("{node} {event} at {}, and has promised {broken:?}", leases.now)
         })
     }
@@ -106,18 +106,17 @@ impl Safety {
                 });
                 node != *holder && !is_bound
             };
-            require(!is_quorum(members, is_free), Invariant::LeaseIsPromised, || {
+            Invariant::LeaseIsPromised.require(!is_quorum(members, is_free), || {
                 format!(
                     "{holder} serves reads by a lease until {until}; promised is {:?}",
                     self.leases.promised
                 )
             })?;
             let called = self.leases.called.get(holder);
-            require(
-                called.is_none() || called.copied() != watched.leads,
-                Invariant::LeaseIsPromised,
-                || format!("{holder} serves reads by a lease and has told a successor to campaign"),
-            )?;
+            Invariant::LeaseIsPromised
+                .require(called.is_none() || called.copied() != watched.leads, || {
+                    format!("{holder} serves reads by a lease and has told a successor to campaign")
+                })?;
         }
         Ok(())
     }
@@ -131,7 +130,7 @@ impl Safety {
             held.filter(|(holder, until)| leads && **holder != node && **until > self.leases.now)
         {
             let known = self.nodes[holder].commit;
-            require(index <= known, Invariant::LeaseExcludes, || {
+            Invariant::LeaseExcludes.require(index <= known, || {
                 format!(
                     "{node} commits {index}, and {holder} serves reads at {known} by a lease until {until}"
                 )

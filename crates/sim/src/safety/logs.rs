@@ -7,7 +7,7 @@ use quorate_raft::{Entry, EntryId, NodeId, Payload, Stored, Term, Write};
 use super::Safety;
 use crate::digest::Digest;
 use crate::expected_log::{ExpectedLog, changes};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 impl Safety {
     /// Checks a write of a node's core. The node led term `leads` before it; entries of a later leader, if the
@@ -42,11 +42,11 @@ impl Safety {
             return Ok(());
         };
         let before = self.nodes[&node].written.hard_state();
-        require(before.term <= after.term, Invariant::Monotone, || {
+        Invariant::Monotone.require(before.term <= after.term, || {
             format!("{node} goes back from term {} to {}", before.term, after.term)
         })?;
         let keeps = before.term < after.term || before.vote.is_none() || before.vote == after.vote;
-        require(keeps, Invariant::Monotone, || {
+        Invariant::Monotone.require(keeps, || {
             format!(
                 "{node} changes its vote in term {} from {:?} to {:?}",
                 after.term, before.vote, after.vote
@@ -59,7 +59,7 @@ impl Safety {
             return Ok(());
         };
         let last = self.nodes[&node].written.last();
-        require(first.id.index > last.index, Invariant::LeaderAppendOnly, || {
+        Invariant::LeaderAppendOnly.require(first.id.index > last.index, || {
             format!(
                 "{node} leads term {term} and replaces {last} from {} on",
                 first.id
@@ -72,7 +72,7 @@ impl Safety {
         let log = &self.nodes[&node].written;
         if let Some(meta) = &write.reset {
             let committed = self.committed_id(meta.id.index);
-            require(committed == Some(meta.id), Invariant::PermittedLogChanges, || {
+            Invariant::PermittedLogChanges.require(committed == Some(meta.id), || {
                 format!(
                     "{node} replaces its log by snapshot {}, committed is {committed:?}",
                     meta.id
@@ -80,23 +80,19 @@ impl Safety {
             })?;
             let members = self.committed_configuration(meta.id.index);
             let is_of_then = members.is_some_and(|(_, members)| *members == meta.configuration);
-            require(is_of_then, Invariant::ConfigurationOfLog, || {
+            Invariant::ConfigurationOfLog.require(is_of_then, || {
                 format!(
                     "{node} takes snapshot {} of {}, committed was {members:?}",
                     meta.id, meta.configuration
                 )
             })?;
-            return require(
-                meta.id.index > log.base().index,
-                Invariant::PermittedLogChanges,
-                || {
-                    format!(
-                        "{node} goes back from base {} to snapshot {}",
-                        log.base(),
-                        meta.id
-                    )
-                },
-            );
+            return Invariant::PermittedLogChanges.require(meta.id.index > log.base().index, || {
+                format!(
+                    "{node} goes back from base {} to snapshot {}",
+                    log.base(),
+                    meta.id
+                )
+            });
         }
         let Some(first) = write.entries.first() else {
             return Ok(());
@@ -105,7 +101,7 @@ impl Safety {
         let loses = self
             .committed_id(index)
             .is_some_and(|id| log.term_at(index) == Some(id.term));
-        require(!loses, Invariant::PermittedLogChanges, || {
+        Invariant::PermittedLogChanges.require(!loses, || {
             format!("{node} replaces committed entry {index} by {}", first.id)
         })
     }
@@ -122,7 +118,7 @@ impl Safety {
             // Witnesses receive entries without their data.
             let is_bare = is_stripped(entry) && self.witnesses.contains(&node);
             let is_same = known == found || (is_bare && known.0 == found.0);
-            require(is_same && prev.is_some(), Invariant::LogMatching, || {
+            Invariant::LogMatching.require(is_same && prev.is_some(), || {
                 format!("{node} writes {id} after term {prev:?}: {found:?}, another wrote {known:?}")
             })?;
             if let Payload::Configuration(configuration) = &entry.payload {
@@ -148,21 +144,16 @@ impl Safety {
             .filter(|((index, term), _)| *index > snapshot.index && found.term_at(*index) == Some(*term));
         let expected = in_log.map(|((index, _), members)| (*index, Arc::clone(members)));
         let expected: Vec<_> = expected.collect();
-        require(
-            expected == stored.configurations,
-            Invariant::ConfigurationOfLog,
-            || {
-                format!(
-                    "{node} finds the configurations {:?} after snapshot {snapshot}, its log has {expected:?}",
-                    stored.configurations
-                )
-            },
-        )?;
+        Invariant::ConfigurationOfLog.require(expected == stored.configurations, || {
+            format!(
+                "{node} finds the configurations {:?} after snapshot {snapshot}, its log has {expected:?}",
+                stored.configurations
+            )
+        })?;
         let before = self.committed_configuration(snapshot.index);
         let in_snapshot = &stored.snapshot.configuration;
-        require(
+        Invariant::ConfigurationOfLog.require(
             in_snapshot.is_unknown() || before.is_none_or(|(_, members)| members == in_snapshot),
-            Invariant::ConfigurationOfLog,
             || format!("{node} finds snapshot {snapshot} of {in_snapshot}, committed was {before:?}"),
         )
     }

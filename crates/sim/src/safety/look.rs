@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_raft::{EntryId, Index, NodeId, RoleKind, Status, Term};
 
 use super::{Safety, Watched};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 /// The match indexes of a leader when it was last looked at.
 #[derive(Debug)]
@@ -21,37 +21,25 @@ impl Safety {
     pub(crate) fn looked(&mut self, status: &Status) -> Result<(), Violation> {
         let node = status.id;
         let watched = &self.nodes[&node];
-        require(
-            watched.has_on_disk(status.durable_index),
-            Invariant::DurablePromise,
-            || {
-                format!(
-                    "{node} takes {} for durable, its disk holds {:?}",
-                    status.durable_index, watched.durable
-                )
-            },
-        )?;
+        Invariant::DurablePromise.require(watched.has_on_disk(status.durable_index), || {
+            format!(
+                "{node} takes {} for durable, its disk holds {:?}",
+                status.durable_index, watched.durable
+            )
+        })?;
         let (index, members) = watched.members.latest();
-        require(
-            status.configuration == *members,
-            Invariant::ConfigurationOfLog,
-            || {
-                format!(
-                    "{node} goes by {}, its log says {members} at {index}",
-                    status.configuration
-                )
-            },
-        )?;
-        require(
-            watched.leads == leads(status),
-            Invariant::StateTransitions,
-            || {
-                format!(
-                    "{node} is {:?} in term {}, it was seen to lead {:?}",
-                    status.role, status.term, watched.leads
-                )
-            },
-        )?;
+        Invariant::ConfigurationOfLog.require(status.configuration == *members, || {
+            format!(
+                "{node} goes by {}, its log says {members} at {index}",
+                status.configuration
+            )
+        })?;
+        Invariant::StateTransitions.require(watched.leads == leads(status), || {
+            format!(
+                "{node} is {:?} in term {}, it was seen to lead {:?}",
+                status.role, status.term, watched.leads
+            )
+        })?;
         self.check_load(status)?;
         if status.role == RoleKind::Leader {
             self.check_matches(status)?;
@@ -70,7 +58,7 @@ impl Safety {
             && load.window_bytes <= limits.window_bytes + unevictable
             && load.applying_bytes <= 2 * limits.max_applying_bytes + message
             && load.pending_reads <= limits.max_pending_reads;
-        require(within, Invariant::Bounded, || {
+        Invariant::Bounded.require(within, || {
             format!(
                 "{} holds {load:?} with {unevictable} bytes that may not be on its disk, its limits are {limits:?}",
                 status.id
@@ -91,7 +79,7 @@ impl Safety {
             let has_moved_on = follower
                 .is_some_and(|follower| follower.written.hard_state().term > status.term)
                 && !self.is_committed_in(leader, index);
-            require(is_on_disk || has_moved_on, Invariant::MatchIsDurable, || {
+            Invariant::MatchIsDurable.require(is_on_disk || has_moved_on, || {
                 format!(
                     "{} leads term {} and counts {peer} up to {index}, whose disk holds {:?}",
                     status.id,
@@ -124,7 +112,7 @@ impl Safety {
             let shrunk = indexes.iter().find(|(peer, index)| {
                 stayed(**peer) && earlier.indexes.get(peer).is_some_and(|before| before > *index)
             });
-            require(shrunk.is_none(), Invariant::MonotonicMatch, || {
+            Invariant::MonotonicMatch.require(shrunk.is_none(), || {
                 format!(
                     "{node} leads term {term} and counts {shrunk:?} after {:?}",
                     earlier.indexes

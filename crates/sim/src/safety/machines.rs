@@ -5,25 +5,24 @@ use quorate_raft::{Entry, EntryId, Index, NodeId};
 use super::Safety;
 use super::logs::{digest_of, is_stripped, place_of};
 use crate::digest::Digest;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 impl Safety {
     /// Checks an entry that is handed to a node's state machine.
     pub(crate) fn applying(&mut self, node: NodeId, entry: &Entry) -> Result<(), Violation> {
         let id = entry.id;
         let committed = self.committed_id(id.index);
-        require(committed == Some(id), Invariant::StateMachineSafety, || {
+        Invariant::StateMachineSafety.require(committed == Some(id), || {
             format!("{node} applies {id}, committed is {committed:?}")
         })?;
         let known = self.entries.get(&place_of(id)).map(|(_, digest)| *digest);
-        require(
+        Invariant::StateMachineSafety.require(
             known == Some(digest_of(entry)) || (is_stripped(entry) && self.witnesses.contains(&node)),
-            Invariant::StateMachineSafety,
             || format!("{node} applies another {id} than was written"),
         )?;
         let watched = self.watched(node);
         let applied = watched.applied;
-        require(id.index == applied.next(), Invariant::Monotone, || {
+        Invariant::Monotone.require(id.index == applied.next(), || {
             format!("{node} applies {id} after {applied}")
         })?;
         watched.applied = id.index;
@@ -33,12 +32,12 @@ impl Safety {
     /// Checks a snapshot that is handed to a node's state machine.
     pub(crate) fn restoring(&mut self, node: NodeId, id: EntryId) -> Result<(), Violation> {
         let committed = self.committed_id(id.index);
-        require(committed == Some(id), Invariant::StateMachineSafety, || {
+        Invariant::StateMachineSafety.require(committed == Some(id), || {
             format!("{node} installs snapshot {id}, committed is {committed:?}")
         })?;
         let watched = self.watched(node);
         let applied = watched.applied;
-        require(id.index >= applied, Invariant::Monotone, || {
+        Invariant::Monotone.require(id.index >= applied, || {
             format!("{node} installs snapshot {id} after it applied {applied}")
         })?;
         watched.applied = id.index;
@@ -51,7 +50,7 @@ impl Safety {
             return Ok(());
         }
         let first = *self.states.entry(index).or_insert(state);
-        require(first == state, Invariant::EqualState, || {
+        Invariant::EqualState.require(first == state, || {
             format!("{node} is in state {state} after {index}, another node was in {first}")
         })
     }
@@ -62,7 +61,7 @@ impl Safety {
             return Ok(());
         }
         let first = *self.contents.entry(index).or_insert(content);
-        require(first == content, Invariant::EqualState, || {
+        Invariant::EqualState.require(first == content, || {
             format!("{node} holds {content} at snapshot {index}, another node held {first}")
         })
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, EntryId, Index, NodeId, Payload, Stage, Stored, Term, Write};
 
 use super::{Safety, Watched};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 
 /// The configurations in a node's log.
 ///
@@ -132,7 +132,7 @@ impl Safety {
     /// Checks that no change of the members in a write allows two separate quorums.
     pub(super) fn check_changes(&self, node: NodeId, changes: &[(Named, Named)]) -> Result<(), Violation> {
         changes.iter().try_for_each(|((before, old), (index, new))| {
-            require(quorums_meet(old, new), Invariant::QuorumsIntersect, || {
+            Invariant::QuorumsIntersect.require(quorums_meet(old, new), || {
                 format!("{node} writes configuration {index} ({new}) after {before} ({old}): both could decide alone")
             })
         })
@@ -159,7 +159,7 @@ impl Safety {
                 watched.is_none_or(|watched| !watched.durable.holds(to_reach))
             };
             let lagging = new.voters().iter().filter(is_new).find(lags);
-            require(lagging.is_none(), Invariant::CaughtUp, || {
+            Invariant::CaughtUp.require(lagging.is_none(), || {
                 format!("{node} lets {lagging:?} vote by entry {index} ({new}), which lacks {to_reach}")
             })?;
             // A change begins here: before its learners vote, they must have what is committed by now.
@@ -184,7 +184,7 @@ impl Safety {
         // The commit index of a new leader may lag behind, so this goes by what any node has committed.
         let unsettled = watched.members.unsettled(|index| self.is_settled(watched, index));
         let is_fine = watched.leads.is_none() || unsettled.len() <= 1;
-        require(is_fine, Invariant::OneChange, || {
+        Invariant::OneChange.require(is_fine, || {
             format!(
                 "{node} leads with uncommitted changes of the voters at {unsettled:?}, commit {}",
                 watched.commit

@@ -30,7 +30,7 @@ use quorate_raft::{
 
 use crate::digest::Digest;
 use crate::expected_log::{Change, ExpectedLog};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use commits::Committed;
 pub(crate) use electable::Electable;
 use leases::Leases;
@@ -135,7 +135,7 @@ impl Safety {
             let mut possible = watched.possible_after_crash(snapshot);
             possible.any(|expected_log| expected_log.agrees_with(&found))
         });
-        require(is_possible, Invariant::Recovery, || {
+        Invariant::Recovery.require(is_possible, || {
             format!("{node} found {found:?} and snapshot {snapshot}; synced {known:?}")
         })?;
         let members_found = &stored.snapshot.configuration;
@@ -171,7 +171,7 @@ impl Safety {
         let found = ExpectedLog::recovered(stored);
         let mut durable = self.nodes[&node].durable.clone();
         durable.settle_on(stored.snapshot.id);
-        require(durable.agrees_with(&found), Invariant::Recovery, || {
+        Invariant::Recovery.require(durable.agrees_with(&found), || {
             format!("{node} synced {durable:?}, its disk holds {found:?}")
         })
     }
@@ -235,10 +235,10 @@ impl Safety {
             return self.advanced(node, *index);
         }
         if let Event::LeaderLacksCommitted(_) = event {
-            return require(false, Invariant::LeaderCompleteness, || format!("{node} {event}"));
+            return Invariant::LeaderCompleteness.require(false, || format!("{node} {event}"));
         }
         let is_alone = !matches!(event, Event::SecondLeader { .. });
-        require(is_alone, Invariant::ElectionSafety, || format!("{node} {event}"))
+        Invariant::ElectionSafety.require(is_alone, || format!("{node} {event}"))
     }
 
     fn sent(&mut self, envelope: &Envelope) -> Result<(), Violation> {
@@ -267,7 +267,7 @@ impl Safety {
         } else {
             *match_index <= durable.last().index
         };
-        require(is_on_disk, Invariant::DurablePromise, || {
+        Invariant::DurablePromise.require(is_on_disk, || {
             format!("{node} acknowledges {match_index}, its disk holds {durable:?}")
         })
     }

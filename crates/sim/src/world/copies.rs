@@ -16,7 +16,7 @@ use quorate_wal::{Disk, MemDisk, OpenMode};
 
 use super::{ScheduledEvent, World};
 use crate::cut::Cut;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::network::NetworkFaultId;
 use crate::rng::Rng;
@@ -154,11 +154,9 @@ impl World {
             state.disputes.retain(|of, own| *of != node || *own >= *index);
         }
         let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !state.changed.contains(&node);
-        require(
-            !(is_replaced && state.disputes.contains_key(&node)),
-            Invariant::SilentLoss,
-            || format!("{node} {event}, and a leader has lacked its committed entries"),
-        )
+        Invariant::SilentLoss.require(!(is_replaced && state.disputes.contains_key(&node)), || {
+            format!("{node} {event}, and a leader has lacked its committed entries")
+        })
     }
 
     /// Records what an event of a node means for a loss: it reports it, or it hides it.
@@ -196,11 +194,7 @@ impl World {
 
     /// Checks that a node that refuses its own directory has reason to.
     pub(super) fn refused_to_start(&mut self, node: NodeId, detail: String) -> Result<(), Violation> {
-        require(
-            self.forgetting.changed.contains(&node),
-            Invariant::Recovery,
-            || detail.clone(),
-        )?;
+        Invariant::Recovery.require(self.forgetting.changed.contains(&node), || detail.clone())?;
         self.retire(node, &detail);
         Ok(())
     }
@@ -209,7 +203,7 @@ impl World {
     /// something.
     pub(super) fn noticed_own_loss(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         let has_forgotten = self.forgetting.changed.contains(&node) || self.forgetting.unnoticed;
-        require(has_forgotten, Invariant::Recovery, || {
+        Invariant::Recovery.require(has_forgotten, || {
             format!("{node} {event}, and no disk has lost anything")
         })?;
         self.retire(node, &format!("it {event}"));
@@ -250,7 +244,7 @@ impl World {
             };
             if let Err(found) = process.admission.starts.meet(peer, &start) {
                 let was_changed = self.forgetting.changed.contains(&peer) || self.forgetting.unnoticed;
-                require(was_changed, Invariant::Recovery, || {
+                Invariant::Recovery.require(was_changed, || {
                     format!("{node} takes the whole directory of {peer} for an older copy: {found}")
                 })?;
                 self.retire(peer, &format!("{node} says: {found}"));

@@ -15,7 +15,7 @@ use quorate_raft::{Limits, NodeId};
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
 use super::{ScheduledEvent, World};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::liveness::ServiceRule;
 use crate::rng::Rng;
 use crate::server::{Death, DiskFailure};
@@ -185,9 +185,7 @@ impl World {
     /// Checks that a receiver finds fault only with what a sender has read from a disk that rots.
     pub(super) fn check_not_wrong(&self, sender: NodeId, error: &TransferError) -> Result<(), Violation> {
         let is_excused = !matches!(error, TransferError::Wrong(_)) || self.may_have_damage(sender);
-        require(is_excused, Invariant::RecordsReadable, || {
-            format!("{sender} sends a wrong snapshot: {error}")
-        })
+        Invariant::RecordsReadable.require(is_excused, || format!("{sender} sends a wrong snapshot: {error}"))
     }
 
     pub(super) fn has_rotten_snapshot(&self, node: NodeId) -> bool {
@@ -203,7 +201,7 @@ impl World {
             .keyspace_of(node)
             .is_some_and(|(member, ..)| member.peers.has_asked());
         let is_sound = !has_asked && records.segments().usage().damaged_records == 0;
-        require(is_sound, Invariant::RecordsReadable, || {
+        Invariant::RecordsReadable.require(is_sound, || {
             let (damages, notices) = (records.segments().damages(), records.store().notices());
             format!(
                 "{node} finds damage, and its disk does not rot: {:?} {notices:?}",
@@ -247,10 +245,7 @@ impl World {
                 self.restart_later(node, detail)
             }
             _ => {
-                return Err(Violation {
-                    invariant: Invariant::Assertion,
-                    detail,
-                });
+                return Err(Invariant::Assertion.violation(detail));
             }
         }
         Ok(())

@@ -100,9 +100,8 @@ impl World {
         if server.disk_rng.below(SYNCS_PER_LOOK) != 0 || self.has_rotten_snapshot(node) {
             return Ok(());
         }
-        let invariant = Invariant::Recovery;
         let stored = self.server(node).found_if_power_failed(&profile);
-        let stored = stored.map_err(|detail| Violation { invariant, detail })?;
+        let stored = stored.map_err(|detail| Invariant::Recovery.violation(detail))?;
         self.check_safety(node, |safety, node| safety.holds_on_disk(node, &stored))
     }
 
@@ -116,9 +115,8 @@ impl World {
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };
-        let entries = process.reader.read(&request).map_err(|error| Violation {
-            invariant: Invariant::Recovery,
-            detail: format!("{node} cannot read its log for {request:?}: {error}"),
+        let entries = process.reader.read(&request).map_err(|error| {
+            Invariant::Recovery.violation(format!("{node} cannot read its log for {request:?}: {error}"))
         })?;
         let mark = if entries.is_ok() {
             Mark::LogRead

@@ -9,7 +9,7 @@ use quorate_node::transfer::{Goal, Receiver};
 use quorate_raft::NodeId;
 
 use super::{ScheduledEvent, World};
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::keyspace::{Fetched, Rescue, Source, search};
 use crate::marks::Mark;
 use crate::replicated::Replicated;
@@ -33,7 +33,7 @@ impl World {
         let Start { healing, answers, .. } = start;
         // Healing would hide that a crash has cost a node its data.
         let is_excused = healing.is_empty() || self.has_rotten_snapshot(node) || self.has_forgotten(node);
-        require(is_excused, Invariant::Recovery, || {
+        Invariant::Recovery.require(is_excused, || {
             format!("{node} finds damage at its start, and its disk does not rot: {healing:?}")
         })?;
         for step in &healing {

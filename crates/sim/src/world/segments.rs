@@ -15,7 +15,7 @@ use quorate_wal::Disk;
 use super::World;
 use super::damage::StorageStep;
 use crate::digest::Digest;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::keyspace::draw_budget;
 use crate::marks::Mark;
 use crate::rng::Rng;
@@ -100,7 +100,7 @@ impl World {
             disk.clear_faults();
             Snapshots::of(Arc::new(disk)).ids().ok()?.pop()
         });
-        require(seen == durable, Invariant::Recovery, || {
+        Invariant::Recovery.require(seen == durable, || {
             format!("{node} starts from the snapshot {seen:?}, and a power failure would leave {durable:?}")
         })
     }
@@ -146,10 +146,8 @@ impl World {
     /// Lets the background work come to its end. Then a snapshot must survive a power failure with all its records and
     /// without help, and the directory must hold no other segments.
     fn audit_files(&mut self, node: NodeId, versions: usize) -> Result<(), Violation> {
-        let failed = |error: &dyn Display| Violation {
-            invariant: Invariant::RecordsReadable,
-            detail: format!("{node} at rest: {error}"),
-        };
+        let failed =
+            |error: &dyn Display| Invariant::RecordsReadable.violation(format!("{node} at rest: {error}"));
         let records = self.records_of(node).expect("a keyspace has records");
         let abandoned = self.running(node).receiver.lock().abandon();
         abandoned.map_err(|error| failed(&error))?;
@@ -186,9 +184,8 @@ impl World {
             record.map_err(|error| failed(&error))?;
         }
         let usage = listed.usage();
-        require(
+        Invariant::Reclaimed.require(
             (usage.live_records, usage.segments) == (versions, files.len()),
-            Invariant::Reclaimed,
             || format!("{node} needs {versions} versions, lists {usage:?}, and keeps {files:?}"),
         )
     }

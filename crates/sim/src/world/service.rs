@@ -107,10 +107,9 @@ impl World {
         });
         let replies = outbox.take();
         let [Reply::Read(_, found)] = replies[..] else {
-            return Err(Violation {
-                invariant: Invariant::AnsweredOnce,
-                detail: format!("{node} answers a local read with {replies:?}"),
-            });
+            return Err(
+                Invariant::AnsweredOnce.violation(format!("{node} answers a local read with {replies:?}"))
+            );
         };
         match self.have_guarantees_ended() {
             true => Ok(()),

@@ -8,7 +8,7 @@ use quorate_raft::{Index, MemberKind, NodeId, RoleKind, Status, Term};
 use super::filling::Filling;
 use super::{ScheduledEvent, Wiring, World};
 use crate::digest::Digest;
-use crate::invariant::{Invariant, Violation, require};
+use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::replicated::content;
 use crate::safety::Electable;
@@ -137,7 +137,7 @@ impl World {
         self.could_settle |=
             is_still && hope == Electable::Some && self.safety.can_bear(|node| self.is_left(node));
         let is_overdue = self.now().since(since) >= TIMEOUT;
-        require(!is_overdue, Invariant::Progress, || {
+        Invariant::Progress.require(!is_overdue, || {
             format!("the cluster is not at rest {TIMEOUT:?} after the faults ended: {what}")
         })
     }
@@ -181,11 +181,11 @@ impl World {
             voters.any(|voter| self.is_left(*voter) && self.servers[voter].kind == MemberKind::Full)
         };
         let leader = self.leader().filter(can_commit);
-        require(leader.is_none(), Invariant::FalseProgress, || {
+        Invariant::FalseProgress.require(leader.is_none(), || {
             format!("too much is lost to elect anyone, and {leader:?} leads")
         })?;
         let now_done = self.done();
-        require(done == now_done, Invariant::FalseProgress, || {
+        Invariant::FalseProgress.require(done == now_done, || {
             format!("too much is lost to decide anything: {done:?} became {now_done:?}")
         })?;
         if self.now().since(since) >= SILENCE {

@@ -228,10 +228,9 @@ fn decode(packet: &Packet) -> Result<Option<Envelope>, Violation> {
         (Ok(Some(frame::Frame::Message(envelope))), State::Whole) => Ok(Some(envelope)),
         // If the altered byte made the length larger, the decoder waits for more bytes.
         (Ok(None) | Err(_), State::Altered) => Ok(None),
-        (other, _) => Err(Violation {
-            invariant: Invariant::Assertion,
-            detail: format!("a message came out of the codec as {other:?}"),
-        }),
+        (other, _) => {
+            Err(Invariant::Assertion.violation(format!("a message came out of the codec as {other:?}")))
+        }
     }
 }
 
