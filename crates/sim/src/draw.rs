@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_node::SessionLimits;
 use quorate_raft::{DriftBound, Limits};
 
-use crate::fault::{Fault, Manner};
+use crate::fault::Fault::{self, *};
 use crate::profile::{
     ClientProfile, DiskProfile, Kind, Load, Losses, NetworkProfile, NodeProfile, Options, Ordering, Profile,
     SessionProfile, Size,
@@ -45,27 +45,23 @@ impl Profile {
             Scenario::Limping => half_and(rng, &LIMPING, &BESIDE_LIMPING),
             Scenario::Filling => half_and(rng, &FILLING, &[]),
         };
-        if nodes == 1 && !faults.contains(&Fault::Reconfigure) {
+        if nodes == 1 && !faults.contains(&Reconfigure) {
             faults.retain(|fault| Fault::ALONE.contains(fault));
         }
-        if nodes < 3 || faults.contains(&Fault::Reconfigure) {
+        if nodes < 3 || faults.contains(&Reconfigure) {
             // The disk that rots must never hold the only copy.
-            faults.remove(&Fault::Rot);
+            faults.remove(&Rot);
         }
         // Strikes choose among these even if a fault is left out, so that all others stay the same.
-        let strikes: Vec<Fault> = faults
-            .iter()
-            .copied()
-            .filter(|fault| fault.manner() == Manner::Strikes)
-            .collect();
+        let strikes: Vec<Fault> = faults.iter().copied().filter(|fault| fault.strikes()).collect();
         faults.retain(|fault| !options.edits.without.contains(fault));
         let mut profile = Self {
             nodes,
             strike_every: Duration::from_millis(rng.log_between(200, 5_000)),
             strike_lasts: Duration::from_millis(rng.log_between(100, 5_000)),
             losses: draw_losses(seed),
-            witnesses: draw_witnesses(seed),
-            wanted: draw_wanted(seed),
+            witnesses: draw_share(seed, Stream::Witnesses, &[10, 30, 50]),
+            wanted: draw_share(seed, Stream::Priorities, &[20, 50]),
             network: draw_network(rng, &faults),
             disk: DiskProfile {
                 latency: Duration::from_micros(rng.log_between(20, 5_000)),
@@ -108,7 +104,7 @@ impl Profile {
     fn favor_storage(&mut self, rng: &mut Rng) {
         self.strike_every = Duration::from_millis(rng.log_between(300, 1_500));
         self.strike_lasts = Duration::from_millis(rng.log_between(50, 2_000));
-        if self.strikes.contains(&Fault::Rot) {
+        if self.strikes.contains(&Rot) {
             self.witnesses = Chance::NEVER;
         }
         self.node.tick = Duration::from_millis(100);
@@ -127,7 +123,7 @@ impl Profile {
         self.client.keys = 1;
         self.client.think = Duration::from_millis(600);
         // A node that was away then replays commands whose values the others have long compacted.
-        if self.strikes.contains(&Fault::Rot) && rng.below(3) == 0 {
+        if self.strikes.contains(&Rot) && rng.below(3) == 0 {
             self.node.limits.retained_entries = Limits::default().retained_entries;
         }
     }
@@ -180,16 +176,7 @@ fn draw_nodes(rng: &mut Rng, options: &Options) -> u64 {
         (Size::Drawn, Kind::Lite) => 3,
         (Size::Drawn, Kind::Keyspace) => drawn.min(3),
         (Size::Drawn, Kind::Partial | Kind::Forgetting | Kind::Fetch) => drawn.max(3),
-        (
-            Size::Drawn,
-            Kind::Swarm
-            | Kind::Membership
-            | Kind::Calm
-            | Kind::OneFault
-            | Kind::Disk
-            | Kind::Clock
-            | Kind::Performance,
-        ) => drawn,
+        (Size::Drawn, _) => drawn,
     }
 }
 
@@ -199,73 +186,38 @@ fn draw_faults(rng: &mut Rng, kind: Kind) -> BTreeSet<Fault> {
         Kind::Calm => BTreeSet::new(),
         Kind::Lite => [*rng.pick(&Fault::ALL), *rng.pick(&Fault::ALL)].into(),
         Kind::OneFault => [*rng.pick(&Fault::ALL)].into(),
-        Kind::Partial => half_and(
-            rng,
-            &Fault::PARTIAL,
-            &[Fault::Crash, Fault::Drop, Fault::Transfer, Fault::Comeback],
-        ),
-        Kind::Fetch => half_and(rng, &Fault::PARTIAL, &[Fault::Crash]),
+        Kind::Partial => half_and(rng, &Fault::PARTIAL, &[Crash, Drop, Transfer, Comeback]),
+        Kind::Fetch => half_and(rng, &Fault::PARTIAL, &[Crash]),
         Kind::Keyspace => draw_storage_faults(rng),
         Kind::Membership => {
-            let more = [
-                Fault::Crash,
-                Fault::Isolate,
-                Fault::Drop,
-                Fault::Transfer,
-                Fault::Halves,
-                Fault::OneWay,
-            ];
-            let mut faults = half_and(rng, &[Fault::LostDirectory, Fault::FalseReport], &more);
-            faults.insert(Fault::Reconfigure);
+            let more = [Crash, Isolate, Drop, Transfer, Halves, OneWay];
+            let mut faults = half_and(rng, &[LostDirectory, FalseReport], &more);
+            faults.insert(Reconfigure);
             faults
         }
-        Kind::Disk => half_and(rng, &Fault::DISK, &[Fault::Isolate]),
+        Kind::Disk => half_and(rng, &Fault::DISK, &[Isolate]),
         Kind::Forgetting => half_and(
             rng,
             &Fault::FORGETTING,
-            &[
-                Fault::Crash,
-                Fault::RestartLoop,
-                Fault::Isolate,
-                Fault::Halves,
-                Fault::Transfer,
-            ],
+            &[Crash, RestartLoop, Isolate, Halves, Transfer],
         ),
-        Kind::Clock => half_and(rng, &Fault::CLOCK, &[Fault::Transfer, Fault::Isolate]),
+        Kind::Clock => half_and(rng, &Fault::CLOCK, &[Transfer, Isolate]),
         // Many clients leave long tails in the log of a leader that is cut off.
-        Kind::Performance => half_and(
-            rng,
-            &[
-                Fault::SlowNode,
-                Fault::Clog,
-                Fault::Isolate,
-                Fault::Halves,
-                Fault::Blackhole,
-                Fault::Comeback,
-            ],
-            &[Fault::SlowTail, Fault::Pause, Fault::Crash],
-        ),
+        Kind::Performance => half_and(rng, &SLOWING, &[SlowTail, Pause, Crash]),
     }
 }
 
 fn draw_storage_faults(rng: &mut Rng) -> BTreeSet<Fault> {
-    let often = [
-        Fault::Rot,
-        Fault::BrokenStep,
-        Fault::Crash,
-        Fault::PowerLoss,
-        Fault::Blackhole,
-        Fault::BrokenSnapshot,
-    ];
+    let often = [Rot, BrokenStep, Crash, PowerLoss, Blackhole, BrokenSnapshot];
     let more = [
-        Fault::DiskFull,
-        Fault::DiskStall,
-        Fault::RestartLoop,
-        Fault::Isolate,
-        Fault::SlowNode,
-        Fault::Duplicate,
-        Fault::Transfer,
-        Fault::Reconfigure,
+        DiskFull,
+        DiskStall,
+        RestartLoop,
+        Isolate,
+        SlowNode,
+        Duplicate,
+        Transfer,
+        Reconfigure,
     ];
     half_and(rng, &often, &more)
 }
@@ -288,15 +240,15 @@ fn draw_network(rng: &mut Rng, faults: &BTreeSet<Fault>) -> NetworkProfile {
         }
     };
     NetworkProfile {
-        drop: chance(Fault::Drop, 300_000),
-        duplicate: chance(Fault::Duplicate, 500_000),
-        slow: chance(Fault::SlowTail, 50_000),
-        corrupt: chance(Fault::Corrupt, 20_000),
-        replay: chance(Fault::Replay, 50_000),
-        break_transfer: chance(Fault::BrokenSnapshot, 500_000),
+        drop: chance(Drop, 300_000),
+        duplicate: chance(Duplicate, 500_000),
+        slow: chance(SlowTail, 50_000),
+        corrupt: chance(Corrupt, 20_000),
+        replay: chance(Replay, 50_000),
+        break_transfer: chance(BrokenSnapshot, 500_000),
         latency: Duration::from_micros(rng.log_between(50, 3_000)),
         jitter: Duration::from_micros(rng.log_between(10, 3_000)),
-        ordering: if faults.contains(&Fault::Reorder) {
+        ordering: if faults.contains(&Reorder) {
             Ordering::Free
         } else {
             Ordering::Kept
@@ -311,7 +263,7 @@ fn draw_node(rng: &mut Rng, kind: Kind, faults: &BTreeSet<Fault>) -> NodeProfile
     let drift = u32::try_from(rng.log_between(1_000, 200_000)).expect("below a million");
     let drawn = NodeProfile {
         tick: Duration::from_millis(*rng.pick(&[10, 20, 50, 50])),
-        drift: if faults.contains(&Fault::Drift) { drift } else { 0 },
+        drift: if faults.contains(&Drift) { drift } else { 0 },
         election_ticks: ticks(election_ticks),
         heartbeat_ticks: ticks(heartbeat_ticks),
         leases: None,
@@ -377,6 +329,7 @@ fn draw_client(rng: &mut Rng, options: &Options) -> ClientProfile {
         (Load::Drawn, Kind::Performance) => (clients * 4, think.min(Duration::from_millis(50))),
         (Load::Drawn, _) => (clients, think),
     };
+    let most = options.edits.clients.unwrap_or(u64::MAX);
     ClientProfile {
         // With fewer keys than clients, histories would have too much concurrency to be judged.
         keys: if options.kind == Kind::Performance {
@@ -384,12 +337,9 @@ fn draw_client(rng: &mut Rng, options: &Options) -> ClientProfile {
         } else {
             drawn.keys
         },
-        clients: options.edits.clients.map_or(clients, |most| most.min(clients)),
+        clients: clients.min(most),
         readers: if options.load == Load::Drawn {
-            options
-                .edits
-                .clients
-                .map_or(drawn.readers, |most| most.min(drawn.readers))
+            drawn.readers.min(most)
         } else {
             0
         },
@@ -407,21 +357,10 @@ fn draw_losses(seed: u64) -> Losses {
     }
 }
 
-/// The chance that a node is a witness. Three quarters of the runs have none.
-fn draw_witnesses(seed: u64) -> Chance {
-    let rng = &mut Rng::new(seed, Stream::Witnesses);
-    let newcomers = Chance::percent(*rng.pick(&[10, 30, 50]));
-    if rng.chance(Chance::percent(25)) {
-        newcomers
-    } else {
-        Chance::NEVER
-    }
-}
-
-/// The chance that a member has a higher priority as leader. In three quarters of the runs none has.
-fn draw_wanted(seed: u64) -> Chance {
-    let rng = &mut Rng::new(seed, Stream::Priorities);
-    let each = Chance::percent(*rng.pick(&[20, 50]));
+/// The chance that a node is a witness, or has a higher priority as leader. In three quarters of the runs it is zero.
+fn draw_share(seed: u64, stream: Stream, percentages: &[u32]) -> Chance {
+    let rng = &mut Rng::new(seed, stream);
+    let each = Chance::percent(*rng.pick(percentages));
     if rng.chance(Chance::percent(25)) {
         each
     } else {
@@ -455,29 +394,10 @@ fn draw_session_limits(seed: u64) -> SessionLimits {
     limits
 }
 
-const LIMPING: [Fault; 5] = [
-    Fault::DiskStall,
-    Fault::SlowNode,
-    Fault::Clog,
-    Fault::Blackhole,
-    Fault::Pause,
-];
-const BESIDE_LIMPING: [Fault; 7] = [
-    Fault::DiskFull,
-    Fault::Crash,
-    Fault::Isolate,
-    Fault::Halves,
-    Fault::OneWay,
-    Fault::Bridge,
-    Fault::Transfer,
-];
-const FILLING: [Fault; 5] = [
-    Fault::Crash,
-    Fault::PowerLoss,
-    Fault::Isolate,
-    Fault::DiskStall,
-    Fault::DiskFull,
-];
+const SLOWING: [Fault; 6] = [SlowNode, Clog, Isolate, Halves, Blackhole, Comeback];
+const LIMPING: [Fault; 5] = [DiskStall, SlowNode, Clog, Blackhole, Pause];
+const BESIDE_LIMPING: [Fault; 7] = [DiskFull, Crash, Isolate, Halves, OneWay, Bridge, Transfer];
+const FILLING: [Fault; 5] = [Crash, PowerLoss, Isolate, DiskStall, DiskFull];
 
 #[cfg(test)]
 mod tests {
@@ -524,23 +444,12 @@ mod tests {
             assert!(faults(Kind::Calm).is_empty());
             assert!(faults(Kind::OneFault).len() <= 1);
             assert!(faults(Kind::Lite).len() <= 2);
-            has_one_of(
-                Kind::Partial,
-                &Fault::PARTIAL,
-                &[Fault::DiskError, Fault::DiskStall],
-            );
-            has_one_of(Kind::Membership, &[Fault::Reconfigure], &Fault::CLOCK);
-            has_one_of(Kind::Disk, &Fault::DISK, &[Fault::Reconfigure]);
-            has_one_of(Kind::Clock, &Fault::CLOCK, &[Fault::Reconfigure]);
-            let slow = [
-                Fault::SlowNode,
-                Fault::Clog,
-                Fault::Isolate,
-                Fault::Halves,
-                Fault::Blackhole,
-                Fault::Comeback,
-            ];
-            has_one_of(Kind::Performance, &slow, &[Fault::Reconfigure]);
+            has_one_of(Kind::Partial, &Fault::PARTIAL, &[DiskError, DiskStall]);
+            has_one_of(Kind::Membership, &[Reconfigure], &Fault::CLOCK);
+            has_one_of(Kind::Disk, &Fault::DISK, &[Reconfigure]);
+            has_one_of(Kind::Clock, &Fault::CLOCK, &[Reconfigure]);
+            let slow = [SlowNode, Clog, Isolate, Halves, Blackhole, Comeback];
+            has_one_of(Kind::Performance, &slow, &[Reconfigure]);
         }
         let mut swarmed = BTreeSet::new();
         for seed in 0..50 {

@@ -7,152 +7,160 @@ use quorate_node::driver::Failure;
 use quorate_node::sessions::Refusal;
 use quorate_raft::{Event, Rejection, StepDown};
 
+use crate::name::named_enum;
 use crate::world::HealingMark;
 
-/// An event that must happen in some runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
-#[display(rename_all = "kebab-case")]
-pub enum Mark {
-    /// A leader was replaced by one of a higher term.
-    LeaderReplaced,
-    /// A leader heard from no quorum and stepped down.
-    QuorumLost,
-    /// A pre-candidate gave up without campaigning.
-    PreVoteLost,
-    /// A candidate gave up.
-    ElectionLost,
-    /// Entries that conflicted with a leader's were replaced.
-    LogTruncated,
-    /// A follower was so far behind that it needed a snapshot.
-    SnapshotNeeded,
-    /// A received snapshot replaced a log.
-    SnapshotInstalled,
-    /// A node was offered a snapshot that it already had, or while it was writing that or receiving another.
-    SnapshotBusy,
-    /// A transfer of a snapshot broke off.
-    SnapshotBroken,
-    /// A chunk of a snapshot arrived again after it had been written.
-    ChunkAgain,
-    /// Entries were compacted while a follower still lacked them: the log could not be read.
-    LogGone,
-    /// Entries that were no longer in memory were read from the log.
-    LogRead,
-    /// A leader handed over its leadership as asked.
-    TransferDone,
-    /// A transfer of leadership was given up.
-    TransferAborted,
-    /// A proposal came while a leader was handing over its leadership.
-    ProposedInTransfer,
-    /// A proposal was refused because too much was waiting.
-    ProposalOverloaded,
-    /// A request was refused because no leader was known.
-    NoLeader,
-    /// A request was passed on to a node that did not lead.
-    NotLeader,
-    /// Leadership was lost while a proposal was under way.
-    OutcomeUnknown,
-    /// A follower answered a read.
-    ReadAtFollower,
-    /// A follower answered a write.
-    WriteAtFollower,
-    /// A start found an unfinished tail of the log, and cut it off.
-    TornTail,
-    /// A start found a snapshot.
-    StartedFromSnapshot,
-    /// A disk failed, and its node stopped.
-    DiskFailed,
-    /// A disk failed while its node started.
-    StartFailed,
-    /// Altered bytes were refused, and their connection was closed.
-    FrameRefused,
-    /// The members of a log changed.
-    MembersChanged,
-    /// A joint configuration took effect: a node decided by two majorities.
-    JointEntered,
-    /// A learner that was to become a voter had caught up.
-    LearnerCaughtUp,
-    /// A leader completed a change to members without itself, and stepped down.
-    LeaderRemoved,
-    /// A node learned that it is no longer a member.
-    NodeRemoved,
-    /// A change of members was done as asked.
-    ChangeDone,
-    /// A change of members was refused because another was under way.
-    ChangeInProgress,
-    /// A change of members was refused because the members were not those that it was meant for.
-    PreconditionFailed,
-    /// A change of members was replaced by another.
-    ChangeSuperseded,
-    /// A directory was lost.
-    DirectoryLost,
-    /// A driver found that a peer refused connections.
-    PeerGone,
-    /// A command of a session that may have been applied was repeated and answered.
-    CommandRepeated,
-    /// A session had expired before its client was done with it.
-    SessionEnded,
-    /// A session was refused because there were too many.
-    SessionRefused,
-    /// A command was repeated, but the first response to it had not been kept.
-    ResponseNotKept,
-    /// A received snapshot contained sessions.
-    SessionsRestored,
-    /// A witness granted a vote.
-    WitnessVoted,
-    /// A log held writes back because its disk was full.
-    LogFull,
-    /// A snapshot could not be written because its disk was full.
-    SnapshotFull,
-    /// A node started though its disk was full.
-    StartFull,
-    /// A log that had held writes back because its disk was full resumed them.
-    ResumedWithRoom,
-    /// So many disks were lost that the remaining nodes had to halt.
-    LossTooGreat,
-    /// A leader could serve reads by a lease.
-    LeaseHeld,
-    /// A pre-candidate fetched a log that it lacked (ADR 0008).
-    LogFetched,
-    /// A leader whose disk was stalled handed over.
-    LeaderStalled,
-    /// A node heard that its leader's process was gone (ADR 0009).
-    LeaderGone,
-    /// A node that had forgotten something was refused, or refused to start.
-    ForgottenNoticed,
-    /// A node that had forgotten something took part, because no node that it reached remembered more.
-    ForgottenUnnoticed,
-    /// A node refused to follow a leader that lacks what is committed.
-    LeaderRefused,
-    /// A user was refused a command.
-    PermissionDenied,
-    /// A lease of keys expired.
-    KeyLeaseExpired,
-    /// A reader was used after its revision had been compacted.
-    ReaderOutlivedCompaction,
-    /// A watcher got events.
-    WatchEvents,
-    /// A watcher was told its progress.
-    WatchProgress,
-    /// A watcher went on over a new stream.
-    WatchResumed,
-    /// A watcher was canceled because its history was compacted.
-    WatchCompacted,
-    /// A step rewrote or removed a segment.
-    RoomReclaimed,
-    /// A step of the storage engine found the disk full.
-    SegmentsFull,
-    /// The background work fetched a damaged record from another member.
-    RecordRepaired,
-    /// A member asked for a snapshot: it had to apply a command to a damaged value that no other member sent.
-    RecordLost,
-    /// A damaged snapshot was replaced at a start.
-    SnapshotRepaired,
-    /// A snapshot with a list of segments was received.
-    ListReceived,
-    /// Such a snapshot was received after its stream had broken.
-    ListResumed,
-    /// Such a snapshot was sent as a whole state.
-    ListExported,
+named_enum! {
+    /// An event that must happen in some runs.
+    pub enum Mark;
+
+    /// All but those of [`Self::KEYSPACE`], in the order of their declaration.
+    pub const ALL = [
+        /// A leader was replaced by one of a higher term.
+        LeaderReplaced,
+        /// A leader heard from no quorum and stepped down.
+        QuorumLost,
+        /// A pre-candidate gave up without campaigning.
+        PreVoteLost,
+        /// A candidate gave up.
+        ElectionLost,
+        /// Entries that conflicted with a leader's were replaced.
+        LogTruncated,
+        /// A follower was so far behind that it needed a snapshot.
+        SnapshotNeeded,
+        /// A received snapshot replaced a log.
+        SnapshotInstalled,
+        /// A node was offered a snapshot that it already had, or while it was writing that or receiving another.
+        SnapshotBusy,
+        /// A transfer of a snapshot broke off.
+        SnapshotBroken,
+        /// A chunk of a snapshot arrived again after it had been written.
+        ChunkAgain,
+        /// Entries were compacted while a follower still lacked them: the log could not be read.
+        LogGone,
+        /// Entries that were no longer in memory were read from the log.
+        LogRead,
+        /// A leader handed over its leadership as asked.
+        TransferDone,
+        /// A transfer of leadership was given up.
+        TransferAborted,
+        /// A proposal came while a leader was handing over its leadership.
+        ProposedInTransfer,
+        /// A proposal was refused because too much was waiting.
+        ProposalOverloaded,
+        /// A request was refused because no leader was known.
+        NoLeader,
+        /// A request was passed on to a node that did not lead.
+        NotLeader,
+        /// Leadership was lost while a proposal was under way.
+        OutcomeUnknown,
+        /// A follower answered a read.
+        ReadAtFollower,
+        /// A follower answered a write.
+        WriteAtFollower,
+        /// A start found an unfinished tail of the log, and cut it off.
+        TornTail,
+        /// A start found a snapshot.
+        StartedFromSnapshot,
+        /// A disk failed, and its node stopped.
+        DiskFailed,
+        /// A disk failed while its node started.
+        StartFailed,
+        /// Altered bytes were refused, and their connection was closed.
+        FrameRefused,
+        /// The members of a log changed.
+        MembersChanged,
+        /// A joint configuration took effect: a node decided by two majorities.
+        JointEntered,
+        /// A learner that was to become a voter had caught up.
+        LearnerCaughtUp,
+        /// A leader completed a change to members without itself, and stepped down.
+        LeaderRemoved,
+        /// A node learned that it is no longer a member.
+        NodeRemoved,
+        /// A change of members was done as asked.
+        ChangeDone,
+        /// A change of members was refused because another was under way.
+        ChangeInProgress,
+        /// A change of members was refused because the members were not those that it was meant for.
+        PreconditionFailed,
+        /// A change of members was replaced by another.
+        ChangeSuperseded,
+        /// A directory was lost.
+        DirectoryLost,
+        /// A driver found that a peer refused connections.
+        PeerGone,
+        /// A command of a session that may have been applied was repeated and answered.
+        CommandRepeated,
+        /// A session had expired before its client was done with it.
+        SessionEnded,
+        /// A session was refused because there were too many.
+        SessionRefused,
+        /// A command was repeated, but the first response to it had not been kept.
+        ResponseNotKept,
+        /// A received snapshot contained sessions.
+        SessionsRestored,
+        /// A witness granted a vote.
+        WitnessVoted,
+        /// A log held writes back because its disk was full.
+        LogFull,
+        /// A snapshot could not be written because its disk was full.
+        SnapshotFull,
+        /// A node started though its disk was full.
+        StartFull,
+        /// A log that had held writes back because its disk was full resumed them.
+        ResumedWithRoom,
+        /// So many disks were lost that the remaining nodes had to halt.
+        LossTooGreat,
+        /// A leader could serve reads by a lease.
+        LeaseHeld,
+        /// A pre-candidate fetched a log that it lacked (ADR 0008).
+        LogFetched,
+        /// A leader whose disk was stalled handed over.
+        LeaderStalled,
+        /// A node heard that its leader's process was gone (ADR 0009).
+        LeaderGone,
+        /// A node that had forgotten something was refused, or refused to start.
+        ForgottenNoticed,
+        /// A node that had forgotten something took part, because no node that it reached remembered more.
+        ForgottenUnnoticed,
+        /// A node refused to follow a leader that lacks what is committed.
+        LeaderRefused,
+    ];
+
+    /// The marks that only runs of the keyspace reach, in the order of their declaration.
+    pub const KEYSPACE = [
+        /// A user was refused a command.
+        PermissionDenied,
+        /// A lease of keys expired.
+        KeyLeaseExpired,
+        /// A reader was used after its revision had been compacted.
+        ReaderOutlivedCompaction,
+        /// A watcher got events.
+        WatchEvents,
+        /// A watcher was told its progress.
+        WatchProgress,
+        /// A watcher went on over a new stream.
+        WatchResumed,
+        /// A watcher was canceled because its history was compacted.
+        WatchCompacted,
+        /// A step rewrote or removed a segment.
+        RoomReclaimed,
+        /// A step of the storage engine found the disk full.
+        SegmentsFull,
+        /// The background work fetched a damaged record from another member.
+        RecordRepaired,
+        /// A member asked for a snapshot: it had to apply a command to a damaged value that no other member sent.
+        RecordLost,
+        /// A damaged snapshot was replaced at a start.
+        SnapshotRepaired,
+        /// A snapshot with a list of segments was received.
+        ListReceived,
+        /// Such a snapshot was received after its stream had broken.
+        ListResumed,
+        /// Such a snapshot was sent as a whole state.
+        ListExported,
+    ];
 }
 
 /// The number of times that each mark was reached.
@@ -163,84 +171,6 @@ pub struct Marks(
 );
 
 impl Mark {
-    /// All but those of [`Self::KEYSPACE`], in the order of their declaration.
-    pub const ALL: [Self; 55] = [
-        Self::LeaderReplaced,
-        Self::QuorumLost,
-        Self::PreVoteLost,
-        Self::ElectionLost,
-        Self::LogTruncated,
-        Self::SnapshotNeeded,
-        Self::SnapshotInstalled,
-        Self::SnapshotBusy,
-        Self::SnapshotBroken,
-        Self::ChunkAgain,
-        Self::LogGone,
-        Self::LogRead,
-        Self::TransferDone,
-        Self::TransferAborted,
-        Self::ProposedInTransfer,
-        Self::ProposalOverloaded,
-        Self::NoLeader,
-        Self::NotLeader,
-        Self::OutcomeUnknown,
-        Self::ReadAtFollower,
-        Self::WriteAtFollower,
-        Self::TornTail,
-        Self::StartedFromSnapshot,
-        Self::DiskFailed,
-        Self::StartFailed,
-        Self::FrameRefused,
-        Self::MembersChanged,
-        Self::JointEntered,
-        Self::LearnerCaughtUp,
-        Self::LeaderRemoved,
-        Self::NodeRemoved,
-        Self::ChangeDone,
-        Self::ChangeInProgress,
-        Self::PreconditionFailed,
-        Self::ChangeSuperseded,
-        Self::DirectoryLost,
-        Self::PeerGone,
-        Self::CommandRepeated,
-        Self::SessionEnded,
-        Self::SessionRefused,
-        Self::ResponseNotKept,
-        Self::SessionsRestored,
-        Self::WitnessVoted,
-        Self::LogFull,
-        Self::SnapshotFull,
-        Self::StartFull,
-        Self::ResumedWithRoom,
-        Self::LossTooGreat,
-        Self::LeaseHeld,
-        Self::LogFetched,
-        Self::LeaderStalled,
-        Self::LeaderGone,
-        Self::ForgottenNoticed,
-        Self::ForgottenUnnoticed,
-        Self::LeaderRefused,
-    ];
-
-    /// The marks that only runs of the keyspace reach, in the order of their declaration.
-    pub const KEYSPACE: [Self; 15] = [
-        Self::PermissionDenied,
-        Self::KeyLeaseExpired,
-        Self::ReaderOutlivedCompaction,
-        Self::WatchEvents,
-        Self::WatchProgress,
-        Self::WatchResumed,
-        Self::WatchCompacted,
-        Self::RoomReclaimed,
-        Self::SegmentsFull,
-        Self::RecordRepaired,
-        Self::RecordLost,
-        Self::SnapshotRepaired,
-        Self::ListReceived,
-        Self::ListResumed,
-        Self::ListExported,
-    ];
-
     /// The mark that an event of a core reaches.
     #[expect(
         clippy::wildcard_enum_match_arm,
@@ -248,22 +178,13 @@ impl Mark {
     )]
     pub(crate) fn of_event(event: &Event) -> Option<Self> {
         match event {
-            Event::SteppedDown {
-                reason: StepDown::HigherTerm,
-                ..
-            } => Some(Self::LeaderReplaced),
-            Event::SteppedDown {
-                reason: StepDown::LostQuorum,
-                ..
-            } => Some(Self::QuorumLost),
-            Event::SteppedDown {
-                reason: StepDown::Removed,
-                ..
-            } => Some(Self::LeaderRemoved),
-            Event::SteppedDown {
-                reason: StepDown::StalledDisk,
-                ..
-            } => Some(Self::LeaderStalled),
+            Event::SteppedDown { reason, .. } => match reason {
+                StepDown::HigherTerm => Some(Self::LeaderReplaced),
+                StepDown::LostQuorum => Some(Self::QuorumLost),
+                StepDown::Removed => Some(Self::LeaderRemoved),
+                StepDown::StalledDisk => Some(Self::LeaderStalled),
+                _ => None,
+            },
             Event::LogFetched { .. } => Some(Self::LogFetched),
             Event::LeaderGone { .. } => Some(Self::LeaderGone),
             Event::LeaderLacksCommitted(_) => Some(Self::LeaderRefused),
@@ -316,10 +237,7 @@ impl Marks {
     /// Counts of zero for all marks.
     #[must_use]
     pub fn new() -> Self {
-        Self(
-            [0; Mark::ALL.len() + Mark::KEYSPACE.len()],
-            [0; HealingMark::NAMES.len()],
-        )
+        Self([0; _], [0; _])
     }
 
     /// Counts a mark once more.
@@ -345,12 +263,8 @@ impl Marks {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        for (mine, theirs) in self
-            .0
-            .iter_mut()
-            .zip(other.0)
-            .chain(self.1.iter_mut().zip(other.1))
-        {
+        let counts = self.0.iter_mut().chain(&mut self.1);
+        for (mine, theirs) in counts.zip(other.0.iter().chain(&other.1)) {
             *mine += theirs;
         }
     }

@@ -4,6 +4,27 @@
 
 use std::fmt;
 
+/// Declares an enum with such names. Each variant is declared within a constant list, so no list can lack one.
+macro_rules! named_enum {
+    (
+        $(#[$meta:meta])* pub enum $name:ident;
+        $($(#[$list_meta:meta])* pub const $list:ident = [$($(#[$variant_meta:meta])* $variant:ident,)*];)*
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+        #[display(rename_all = "kebab-case")]
+        pub enum $name {
+            $($($(#[$variant_meta])* $variant,)*)*
+        }
+
+        impl $name {
+            $($(#[$list_meta])* pub const $list: [Self; [$($name::$variant),*].len()] = [$(Self::$variant),*];)*
+        }
+    };
+}
+
+pub(crate) use named_enum;
+
 /// The one of `known` that has this name. `what` is their kind, for the error.
 pub(crate) fn find<T: Copy + fmt::Display>(
     what: &'static str,

@@ -10,60 +10,48 @@ use quorate_raft::{DriftBound, Limits};
 
 use crate::fault::Fault;
 use crate::incident::Edits;
-use crate::name::{self, UnknownName};
+use crate::name::{self, UnknownName, named_enum};
 use crate::rng::Chance;
 
-/// The kind of a run, which decides its faults and the setup of its nodes and clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
-#[display(rename_all = "kebab-case")]
-pub enum Kind {
-    /// A random half of all faults, at random rates.
-    #[default]
-    Swarm,
-    /// Nothing goes wrong; the nodes are set up as in production.
-    Calm,
-    /// Three nodes and at most two faults.
-    Lite,
-    /// At most one fault, undisturbed by any other.
-    OneFault,
-    /// Networks in which only some nodes reach each other: bridges, rings, chains, single links and single
-    /// directions.
-    Partial,
-    /// Members that come and go, and directories that are lost.
-    Membership,
-    /// Crashes, and disks that stall, fail or are full.
-    Disk,
-    /// Clocks that drift, jump and flicker, and processes that stand still.
-    Clock,
-    /// Many clients against narrow bounds and slow nodes.
-    Performance,
-    /// Older copies of directories that are put back, and logs that lose their end.
-    Forgetting,
-    /// Links that fail and heal as quickly as leaders are replaced, and entries that travel one by one. Nodes
-    /// fetch each other's logs while leaders come back.
-    Fetch,
-    /// The real keyspace on segments, with watchers, leases and users. Nodes crash or are away, disks fill up, and
-    /// files rot.
-    Keyspace,
+named_enum! {
+    /// The kind of a run, which decides its faults and the setup of its nodes and clients.
+    #[derive(Default)]
+    pub enum Kind;
+
+    /// All of them.
+    pub const ALL = [
+        /// A random half of all faults, at random rates.
+        #[default]
+        Swarm,
+        /// Nothing goes wrong; the nodes are set up as in production.
+        Calm,
+        /// Three nodes and at most two faults.
+        Lite,
+        /// At most one fault, undisturbed by any other.
+        OneFault,
+        /// Networks in which only some nodes reach each other: bridges, rings, chains, single links and single
+        /// directions.
+        Partial,
+        /// Members that come and go, and directories that are lost.
+        Membership,
+        /// Crashes, and disks that stall, fail or are full.
+        Disk,
+        /// Clocks that drift, jump and flicker, and processes that stand still.
+        Clock,
+        /// Many clients against narrow bounds and slow nodes.
+        Performance,
+        /// Older copies of directories that are put back, and logs that lose their end.
+        Forgetting,
+        /// Links that fail and heal as quickly as leaders are replaced, and entries that travel one by one. Nodes
+        /// fetch each other's logs while leaders come back.
+        Fetch,
+        /// The real keyspace on segments, with watchers, leases and users. Nodes crash or are away, disks fill up, and
+        /// files rot.
+        Keyspace,
+    ];
 }
 
 impl Kind {
-    /// All of them.
-    pub const ALL: [Self; 12] = [
-        Self::Swarm,
-        Self::Calm,
-        Self::Lite,
-        Self::OneFault,
-        Self::Partial,
-        Self::Membership,
-        Self::Disk,
-        Self::Clock,
-        Self::Performance,
-        Self::Forgetting,
-        Self::Fetch,
-        Self::Keyspace,
-    ];
-
     /// The kind of a seed when kinds take turns. Every second seed is a swarm. [`Kind::Fetch`] and
     /// [`Kind::Keyspace`] take no turn.
     #[must_use]

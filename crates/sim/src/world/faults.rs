@@ -179,7 +179,7 @@ impl World {
             | Fault::Corrupt
             | Fault::Replay
             | Fault::Drift
-            | Fault::BrokenSnapshot => unreachable!("{fault} does not strike: see Fault::manner"),
+            | Fault::BrokenSnapshot => unreachable!("{fault} does not strike: see Fault::strikes"),
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use super::backup::{Bucket, Part};
 use super::records::has_records;
 use super::volume::{Condition, Volume};
 use super::{Checked, Event, HealingMark, Host, LETTERS, Round, World, host_of, letter, machine, name_in};
-use crate::fault::{Fault, Manner};
+use crate::fault::Fault;
 use crate::profile::{Losses, Options, Profile, Size};
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
@@ -65,9 +65,7 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         .into_iter()
         .filter(|fault| rng.coin() || *fault == Fault::LostDirectory)
         .collect();
-    let strikes = |fault: &Fault| {
-        *fault == Fault::Duplicate || *fault != Fault::DiskStall && fault.manner() == Manner::Strikes
-    };
+    let strikes = |fault: &Fault| *fault == Fault::Duplicate || *fault != Fault::DiskStall && fault.strikes();
     profile.strikes = profile.faults.iter().copied().filter(strikes).collect();
     profile
         .faults
