@@ -6,7 +6,8 @@
 use std::fmt;
 
 /// A hash that can be continued.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Debug, derive_more::Display)]
+#[debug("{_0:016x}")]
 #[display("{_0:016x}")]
 pub struct Digest(u64);
 
@@ -62,12 +63,6 @@ impl fmt::Write for Writer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0 = self.0.bytes(text.as_bytes());
         Ok(())
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

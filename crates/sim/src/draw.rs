@@ -160,7 +160,7 @@ impl Profile {
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its
     /// own.
     fn hurry(&mut self) {
-        let timeout = self.node.tick * self.node.election_ticks;
+        let timeout = self.node.election_timeout();
         self.strike_every = timeout;
         self.strike_lasts = 4 * timeout;
         self.node.limits.max_message_bytes = 1;

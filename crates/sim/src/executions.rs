@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use quorate_raft::{Index, NodeId};
 
-use crate::history::{Action, Answer, Ending, History, Key, Value};
+use crate::history::{Answer, History, Key, Value};
 use crate::invariant::{Invariant, Violation};
 use crate::server::Life;
 
@@ -39,12 +39,7 @@ impl Executions {
     /// Records a command that a node's state machine carried out, and checks that it was carried out at one index
     /// only.
     pub(crate) fn ran(&mut self, node: NodeId, execution: Execution) -> Result<(), Violation> {
-        let Execution {
-            index,
-            key,
-            wanted,
-            left,
-        } = execution;
+        let Execution { index, wanted, .. } = execution;
         let first = *self.done.entry(wanted).or_insert(index);
         Invariant::OnceOnly.require(first == index, || {
             format!(
@@ -52,10 +47,10 @@ impl Executions {
                 wanted.0
             )
         })?;
-        let versions = self.versions.entry(key).or_default();
+        let versions = self.versions.entry(execution.key).or_default();
         let is_news = versions.last().is_none_or(|(last, _)| *last < index);
-        if let Some(value) = left.filter(|value| *value == wanted && is_news) {
-            versions.push((index, value));
+        if is_news && execution.left == Some(wanted) {
+            versions.push((index, wanted));
         }
         Ok(())
     }
@@ -104,19 +99,13 @@ impl Executions {
     /// Checks that every command that a client was told is done was carried out.
     pub(crate) fn check_answers(&self, history: &History) -> Result<(), Violation> {
         for operation in history.operations() {
-            let Ending::Answered {
-                answer: Answer::Written | Answer::Swapped | Answer::Kept(_),
-                ..
-            } = operation.ending
-            else {
-                continue;
-            };
-            let (Action::Write(wanted) | Action::Swap { new: wanted, .. }) = operation.action else {
-                continue;
-            };
-            Invariant::OnceOnly.require(self.done.contains_key(&wanted), || {
-                format!("no state machine carried out: {operation}")
-            })?;
+            if let Some(Answer::Written | Answer::Swapped | Answer::Kept(_)) = operation.answer()
+                && let Some(wanted) = operation.action.new_value()
+            {
+                Invariant::OnceOnly.require(self.done.contains_key(&wanted), || {
+                    format!("no state machine carried out: {operation}")
+                })?;
+            }
         }
         Ok(())
     }
@@ -139,6 +128,7 @@ impl Executions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::Action;
 
     const NODE: (NodeId, Life) = (NodeId(1), Life(1));
 

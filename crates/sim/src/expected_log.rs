@@ -2,12 +2,12 @@
 //!
 //! It is kept as runs of entries of equal term, so that a log of any length costs a few words per leader.
 
-use quorate_raft::{EntryId, HardState, Index, SnapshotMeta, Stored, Term, Write};
+use quorate_raft::{EntryId, HardState, Index, Stored, Term, Write};
 
 /// The ids of a log's entries.
 ///
 /// Always true: runs start after `base`; indexes and terms grow along them; no run starts after `last`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExpectedLog {
     /// The entry before the first. All entries up to it were committed.
     base: EntryId,
@@ -27,26 +27,13 @@ pub(crate) enum Change {
 
 /// The steps of `write`, in the order in which they reach the disk.
 pub(crate) fn changes(write: &Write) -> impl Iterator<Item = Change> + '_ {
-    let reset = write
-        .reset
-        .iter()
-        .map(|meta: &SnapshotMeta| Change::Reset(meta.id));
+    let reset = write.reset.iter().map(|meta| Change::Reset(meta.id));
     let hard_state = write.hard_state.iter().map(|state| Change::HardState(*state));
     let entries = write.entries.iter().map(|entry| Change::Append(entry.id));
     reset.chain(hard_state).chain(entries)
 }
 
 impl ExpectedLog {
-    /// An empty log.
-    pub(crate) fn new() -> Self {
-        Self {
-            base: EntryId::ZERO,
-            runs: Vec::new(),
-            last: EntryId::ZERO,
-            hard_state: HardState::default(),
-        }
-    }
-
     /// The log that a recovery found.
     pub(crate) fn recovered(stored: &Stored) -> Self {
         Self {
@@ -161,7 +148,7 @@ mod tests {
     }
 
     fn mirror(ids: &[EntryId]) -> ExpectedLog {
-        let mut expected_log = ExpectedLog::new();
+        let mut expected_log = ExpectedLog::default();
         ids.iter().for_each(|id| expected_log.change(Change::Append(*id)));
         expected_log
     }

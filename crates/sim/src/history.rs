@@ -81,6 +81,25 @@ pub struct Operation {
     pub ending: Ending,
 }
 
+impl Action {
+    /// The value that it is to write.
+    pub(crate) fn new_value(self) -> Option<Value> {
+        match self {
+            Self::Write(new) | Self::Swap { new, .. } => Some(new),
+            Self::Read => None,
+        }
+    }
+}
+
+impl Operation {
+    pub(crate) fn answer(&self) -> Option<Answer> {
+        match self.ending {
+            Ending::Answered { answer, .. } => Some(answer),
+            Ending::Unknown => None,
+        }
+    }
+}
+
 /// The operations of all clients.
 #[derive(Clone, Debug, Default)]
 pub struct History {

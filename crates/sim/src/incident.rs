@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::num::ParseIntError;
 use std::str::FromStr;
 
 use quorate_raft::NodeId;
@@ -98,29 +97,23 @@ impl FromStr for Incident {
     type Err = NoIncident;
 
     fn from_str(text: &str) -> Result<Self, NoIncident> {
-        parse(text)
-            .ok()
-            .flatten()
-            .ok_or_else(|| NoIncident(text.to_owned()))
+        parse(text).ok_or_else(|| NoIncident(text.to_owned()))
     }
 }
 
-fn parse(text: &str) -> Result<Option<Incident>, ParseIntError> {
-    if let Some(nth) = text.strip_prefix('s') {
-        return Ok(Some(Incident::Strike(nth.parse()?)));
+fn parse(text: &str) -> Option<Incident> {
+    let (kind, numbers) = text.split_at_checked(1)?;
+    let numbers: Option<Vec<u64>> = numbers.split('-').map(|number| number.parse().ok()).collect();
+    match (kind, &numbers?[..]) {
+        ("s", &[nth]) => Some(Incident::Strike(nth)),
+        ("t", &[nth]) => Some(Incident::Transfer(nth)),
+        ("p", &[from, to, nth]) => Some(Incident::Packet {
+            from: NodeId(from),
+            to: NodeId(to),
+            nth,
+        }),
+        _ => None,
     }
-    if let Some(nth) = text.strip_prefix('t') {
-        return Ok(Some(Incident::Transfer(nth.parse()?)));
-    }
-    let mut parts = text.strip_prefix('p').unwrap_or_default().splitn(3, '-');
-    let (Some(from), Some(to), Some(nth)) = (parts.next(), parts.next(), parts.next()) else {
-        return Ok(None);
-    };
-    Ok(Some(Incident::Packet {
-        from: NodeId(from.parse()?),
-        to: NodeId(to.parse()?),
-        nth: nth.parse()?,
-    }))
 }
 
 impl fmt::Display for Edits {

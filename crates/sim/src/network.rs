@@ -86,7 +86,7 @@ struct Clog {
 }
 
 /// The faults that strike one packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PacketFaults {
     drop: bool,
     duplicate: bool,
@@ -131,32 +131,30 @@ impl Network {
         link.sent += 1;
         packet.connection = link.connection;
         let mut rng = Rng::new(self.seed, Stream::Packet(from, to, nth));
-        let mut packet_faults = PacketFaults::draw(&self.profile, &mut rng);
-        if packet_faults != PacketFaults::GOOD && !self.incidents.happens(Incident::Packet { from, to, nth })
-        {
-            packet_faults = PacketFaults::GOOD;
+        let mut faults = PacketFaults::draw(&self.profile, &mut rng);
+        if faults != PacketFaults::default() && !self.incidents.happens(Incident::Packet { from, to, nth }) {
+            faults = PacketFaults::default();
         }
-        if packet_faults.replay
-            && let Some(packet) = self.recorded_one(&mut rng)
-        {
-            let after = rng.tail(self.profile.latency, self.profile.jitter);
-            arrive(Arrival { after, packet });
+        if faults.replay {
+            self.replay_one(&mut rng).map(&mut arrive);
         }
         self.record(&packet, &mut rng);
-        if self.cut.1.blocks(from, to) || self.is_dropped(packet_faults) {
+        if self.cut.1.blocks(from, to) {
             return;
         }
-        if packet_faults.corrupt {
+        if faults.drop {
+            return self.count(Fault::Drop);
+        }
+        if faults.corrupt {
             self.count(Fault::Corrupt);
             packet.bytes = altered(&packet.bytes, &mut rng);
             packet.state = State::Altered;
         }
-        if packet_faults.duplicate {
+        if faults.duplicate {
             self.count(Fault::Duplicate);
-            self.pass(now, packet.clone(), packet_faults, &mut rng)
-                .map(&mut arrive);
+            self.pass(now, packet.clone(), faults, &mut rng).map(&mut arrive);
         }
-        self.pass(now, packet, packet_faults, &mut rng).map(arrive);
+        self.pass(now, packet, faults, &mut rng).map(arrive);
     }
 
     /// Begins a transfer of bulk data and returns its number.
@@ -198,6 +196,11 @@ impl Network {
     /// True if nothing gets from one node to another.
     pub(crate) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.cut.1.blocks(from, to)
+    }
+
+    /// True if each of two nodes reaches the other.
+    pub(crate) fn connects(&self, a: NodeId, b: NodeId) -> bool {
+        !self.is_cut(a, b) && !self.is_cut(b, a)
     }
 
     /// True if the connection that carries a packet has been closed since.
@@ -276,14 +279,8 @@ impl Network {
         if self.profile.replay == Chance::NEVER {
             return Vec::new();
         }
-        let mut arrivals = Vec::new();
-        for _ in 0..rng.below(REPLAYED_AT_RESTART) {
-            if let Some(packet) = self.recorded_one(rng) {
-                let after = rng.tail(self.profile.latency, self.profile.jitter);
-                arrivals.push(Arrival { after, packet });
-            }
-        }
-        arrivals
+        let count = rng.below(REPLAYED_AT_RESTART);
+        (0..count).filter_map(|_| self.replay_one(rng)).collect()
     }
 
     /// The number of times that each fault of the network happened.
@@ -296,22 +293,9 @@ impl Network {
         NetworkFaultId(self.damages)
     }
 
-    fn is_dropped(&mut self, packet_faults: PacketFaults) -> bool {
-        if packet_faults.drop {
-            self.count(Fault::Drop);
-        }
-        packet_faults.drop
-    }
-
-    fn pass(
-        &mut self,
-        now: Time,
-        packet: Packet,
-        packet_faults: PacketFaults,
-        rng: &mut Rng,
-    ) -> Option<Arrival> {
+    fn pass(&mut self, now: Time, packet: Packet, faults: PacketFaults, rng: &mut Rng) -> Option<Arrival> {
         let mut after = rng.tail(self.profile.latency, self.profile.jitter);
-        if packet_faults.slow {
+        if faults.slow {
             self.count(Fault::SlowTail);
             after *= SLOWER;
         }
@@ -335,7 +319,7 @@ impl Network {
     }
 
     /// A random recorded packet, moved to the connection that is open now.
-    fn recorded_one(&mut self, rng: &mut Rng) -> Option<Packet> {
+    fn replay_one(&mut self, rng: &mut Rng) -> Option<Arrival> {
         if self.recorded.is_empty() {
             return None;
         }
@@ -343,7 +327,8 @@ impl Network {
         let mut packet = rng.pick(self.recorded.make_contiguous()).clone();
         let link = self.links.get(&(packet.from, packet.to));
         packet.connection = link.map(|link| link.connection).unwrap_or_default();
-        Some(packet)
+        let after = rng.tail(self.profile.latency, self.profile.jitter);
+        Some(Arrival { after, packet })
     }
 
     /// Records some packets for the whole run and some for a while, so that replayed packets have every age.
@@ -354,8 +339,7 @@ impl Network {
         if self.recorded.len() < MOST_RECORDED {
             self.recorded.push_back(packet.clone());
         } else {
-            let at = rng.below(MOST_RECORDED as u64);
-            self.recorded[usize::try_from(at).expect("an index below a length fits")] = packet.clone();
+            self.recorded[rng.index(MOST_RECORDED)] = packet.clone();
         }
     }
 
@@ -365,14 +349,6 @@ impl Network {
 }
 
 impl PacketFaults {
-    const GOOD: Self = Self {
-        drop: false,
-        duplicate: false,
-        slow: false,
-        replay: false,
-        corrupt: false,
-    };
-
     fn draw(profile: &NetworkProfile, rng: &mut Rng) -> Self {
         // One number for each fault, whatever its chance: a fault that is left out does not shift the others.
         let mut befalls = |chance: Chance| rng.below(1_000_000) < u64::from(chance.0);
@@ -390,7 +366,7 @@ impl PacketFaults {
 fn altered(bytes: &Bytes, rng: &mut Rng) -> Bytes {
     let mut altered = BytesMut::from(&bytes[..]);
     if !altered.is_empty() {
-        let at = usize::try_from(rng.below(altered.len() as u64)).expect("an index below a length fits");
+        let at = rng.index(altered.len());
         altered[at] ^= 1 << rng.below(8);
     }
     altered.freeze()

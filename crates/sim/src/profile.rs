@@ -237,6 +237,12 @@ pub struct NodeProfile {
     pub turn: Duration,
 }
 
+impl NodeProfile {
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+}
+
 /// The behavior of the clients.
 #[derive(Clone, Debug)]
 pub struct ClientProfile {
@@ -269,34 +275,23 @@ pub struct SessionProfile {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults: Vec<String> = self.faults.iter().map(ToString::to_string).collect();
+        write!(f, "{} nodes", self.nodes)?;
+        if self.witnesses != Chance::NEVER {
+            write!(f, ", some of them witnesses")?;
+        }
+        if self.wanted != Chance::NEVER {
+            write!(f, ", some preferred as leader")?;
+        }
+        let ClientProfile { clients, readers, .. } = self.client;
+        let sessions = self.client.sessions.map_or("", |_| " with sessions");
+        let leases = self.node.leases.map_or("", |_| " leases,");
         write!(
             f,
-            "{} nodes{}{}, {} clients{}, {} readers,{} faults: {}",
-            self.nodes,
-            if self.witnesses == Chance::NEVER {
-                ""
-            } else {
-                ", some of them witnesses"
-            },
-            if self.wanted == Chance::NEVER {
-                ""
-            } else {
-                ", some preferred as leader"
-            },
-            self.client.clients,
-            if self.client.sessions.is_some() {
-                " with sessions"
-            } else {
-                ""
-            },
-            self.client.readers,
-            self.node.leases.map_or("", |_| " leases,"),
-            if faults.is_empty() {
-                "none".to_owned()
-            } else {
-                faults.join(" ")
-            }
-        )
+            ", {clients} clients{sessions}, {readers} readers,{leases} faults:"
+        )?;
+        if self.faults.is_empty() {
+            write!(f, " none")?;
+        }
+        self.faults.iter().try_for_each(|fault| write!(f, " {fault}"))
     }
 }

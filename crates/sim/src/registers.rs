@@ -266,25 +266,15 @@ mod tests {
         restored.restore(&mut chunks.into_iter()).unwrap();
         assert_eq!(restored.query(Key(1)), Some(Value(4)));
         assert_eq!(restored.state(), machine.state());
-        assert!(
-            restored
-                .restore(&mut [Ok(Bytes::from_static(b"short"))].into_iter())
-                .is_err()
-        );
+        let short = [Ok(Bytes::from_static(b"short"))];
+        assert!(restored.restore(&mut short.into_iter()).is_err());
     }
 
     #[test]
     fn malformed_commands_are_refused() {
         let mut machine = Registers::new(MachineFlaw::None);
-        assert!(
-            machine
-                .apply(EntryId::ZERO, Bytes::from_static(&[1, 2, 3]))
-                .is_err()
-        );
-        assert!(
-            machine
-                .apply(EntryId::ZERO, Bytes::from_static(&[9; 30]))
-                .is_err()
-        );
+        for command in [vec![1, 2, 3], vec![9; 30]] {
+            assert!(machine.apply(EntryId::ZERO, command.into()).is_err());
+        }
     }
 }

@@ -102,6 +102,11 @@ impl Rng {
         self.number() % bound
     }
 
+    /// A position in a list of this length, which must not be 0.
+    pub(crate) fn index(&mut self, length: usize) -> usize {
+        usize::try_from(self.below(length as u64)).expect("an index below a length fits")
+    }
+
     /// A number from `low` to `high`, both included.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(
@@ -130,8 +135,7 @@ impl Rng {
 
     /// One of `items`, which must not be empty.
     pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        let at = self.below(items.len() as u64);
-        &items[usize::try_from(at).expect("an index below a length fits")]
+        &items[self.index(items.len())]
     }
 
     /// A span from `low` to `high`, in whole microseconds.
@@ -150,8 +154,7 @@ impl Rng {
     /// Brings `items` into a random order.
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
-            let at = self.below(end as u64 + 1);
-            items.swap(end, usize::try_from(at).expect("an index below a length fits"));
+            items.swap(end, self.index(end + 1));
         }
     }
 }

@@ -99,7 +99,11 @@ pub fn spec_trace(seed: u64, options: &Options, most_lines: usize) -> Result<Str
     let mut world = World::new(seed, options, (Scenario::Ordinary, Wiring::Sound));
     world.record_for_spec(most_lines);
     run_world(&mut world, seed, options)?;
-    Ok(world.spec_trace().map(SpecTrace::module).unwrap_or_default())
+    Ok(world
+        .spec_trace
+        .as_ref()
+        .map(SpecTrace::module)
+        .unwrap_or_default())
 }
 
 /// Runs a cluster that is assembled as `wiring` says, in a scenario.
@@ -118,35 +122,35 @@ fn run_world(world: &mut World, seed: u64, options: &Options) -> Result<Report, 
         Ok(verdict) => verdict.and_then(|()| check_history(world)),
         Err(panic) => Err(Invariant::Assertion.violation(message_of(panic.as_ref()))),
     };
-    let lines = world.trace().lines().map(str::to_owned).collect();
+    let lines = world.trace.lines().map(str::to_owned).collect();
     match verdict {
         Ok(()) => Ok(Report {
             seed,
-            profile: Box::new(world.profile().clone()),
+            profile: Box::new(world.profile.clone()),
             time: world.now(),
-            events: world.trace().events(),
+            events: world.trace.events(),
             faults: world.faults(),
-            marks: world.marks().clone(),
-            operations: world.clients().counts(),
-            hash: world.trace().hash(),
+            marks: world.marks.clone(),
+            operations: world.clients.counts(),
+            hash: world.trace.hash(),
             lines,
         }),
         Err(Violation { invariant, detail }) => Err(Box::new(Failure {
             seed,
-            profile: Box::new(world.profile().clone()),
+            profile: Box::new(world.profile.clone()),
             invariant,
             detail,
             time: world.now(),
-            hash: world.trace().hash(),
+            hash: world.trace.hash(),
             incidents: world.incidents(),
             lines,
-            replay: replay(seed, options, world.scenario()),
+            replay: replay(seed, options, world.scenario),
         })),
     }
 }
 
 fn check_history(world: &World) -> Result<(), Violation> {
-    let history = world.clients().history();
+    let history = world.clients.history();
     if world.has_several_histories() {
         return Ok(());
     }
@@ -160,7 +164,7 @@ fn check_history(world: &World) -> Result<(), Violation> {
             Err(_) | Ok(()) => Ok(()),
         };
     }
-    world.executions().check_answers(history)?;
+    world.executions.check_answers(history)?;
     linearizable::check(history).map_err(|error| Invariant::Linearizable.violation(error.to_string()))
 }
 

@@ -3,8 +3,7 @@
 //! - Time moves only when the next event is taken from the [`Schedule`].
 //! - Events of one moment happen in the order in which they were scheduled, so that a run has only one order.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::ops::Add;
 use std::time::Duration;
 
@@ -39,14 +38,7 @@ impl Add<Duration> for Time {
 pub(crate) struct Schedule<T> {
     now: Time,
     scheduled: u64,
-    heap: BinaryHeap<Reverse<Item<T>>>,
-}
-
-#[derive(Debug)]
-struct Item<T> {
-    at: Time,
-    seq: u64,
-    what: T,
+    events: BTreeMap<(Time, u64), T>,
 }
 
 impl<T> Schedule<T> {
@@ -55,7 +47,7 @@ impl<T> Schedule<T> {
         Self {
             now: Time::START,
             scheduled: 0,
-            heap: BinaryHeap::new(),
+            events: BTreeMap::new(),
         }
     }
 
@@ -67,38 +59,14 @@ impl<T> Schedule<T> {
     /// Schedules `what` for the time after `delay`.
     pub(crate) fn after(&mut self, delay: Duration, what: T) {
         self.scheduled += 1;
-        self.heap.push(Reverse(Item {
-            at: self.now + delay,
-            seq: self.scheduled,
-            what,
-        }));
+        self.events.insert((self.now + delay, self.scheduled), what);
     }
 
     /// Takes the next event, and moves time to it.
     pub(crate) fn next(&mut self) -> Option<T> {
-        let Reverse(item) = self.heap.pop()?;
-        self.now = item.at;
-        Some(item.what)
-    }
-}
-
-impl<T> PartialEq for Item<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.seq == other.seq
-    }
-}
-
-impl<T> Eq for Item<T> {}
-
-impl<T> PartialOrd for Item<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> Ord for Item<T> {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.seq).cmp(&(other.at, other.seq))
+        let ((at, _), what) = self.events.pop_first()?;
+        self.now = at;
+        Some(what)
     }
 }
 

@@ -81,10 +81,11 @@ pub(crate) struct Server {
     /// True if the disk has no room for anything.
     pub(crate) is_full: bool,
     /// True if the disk will refuse a call that has not come yet.
-    is_armed: bool,
+    pub(crate) is_armed: bool,
     /// The way in which the process ends after that call.
     pub(crate) death_by_disk: Death,
-    pub(crate) presence: DirectoryState,
+    /// True if the directory is lost, and no node may return under its id.
+    pub(crate) is_lost: bool,
     /// The kind of member: one that keeps data, or a witness. It never changes for one node.
     pub(crate) kind: MemberKind,
     /// An older copy of its disk, if one was made.
@@ -93,26 +94,6 @@ pub(crate) struct Server {
     pub(crate) first: Configuration,
     /// The role in which the process campaigns, if it does.
     campaign: Option<RoleKind>,
-}
-
-/// The state of a node's directory, which decides if the node can run again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DirectoryState {
-    #[default]
-    Here,
-    /// The directory is lost, and no node may return under its id.
-    Lost,
-}
-
-/// The calls that a disk has been made to refuse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DiskFailure {
-    #[default]
-    None,
-    /// One call that has not come yet.
-    Armed,
-    /// Every call that needs room, until there is room again.
-    Full,
 }
 
 /// The way in which a process ends.
@@ -233,7 +214,7 @@ impl Server {
             is_full: false,
             is_armed: false,
             death_by_disk: Death::PowerLost,
-            presence: DirectoryState::Here,
+            is_lost: false,
             kind,
             copy: None,
             first,
@@ -286,10 +267,9 @@ impl Server {
             Some(damage) if self.is_managed => NotStarted::Damaged(damage),
             Some(_) | None => self.not_started(error),
         })?;
-        if let (Some(keyspace), Some(records)) = (
-            &member.applier.machine().keyspace,
-            member.storage.snapshots().records(),
-        ) {
+        if let Some(keyspace) = &member.applier.machine().keyspace
+            && let Some(records) = member.storage.snapshots().records()
+        {
             keyspace.peers.own(&records);
         }
         let mut disruption = DisruptionCheck::new(profile.election_ticks);
@@ -312,7 +292,7 @@ impl Server {
         let disk = self.disk.fork();
         disk.lose_unsynced();
         let options = self.storage_options(profile);
-        if self.failure() != DiskFailure::None {
+        if self.is_armed || self.is_full {
             // This start may fail. Only what it leaves on the disk matters here.
             drop(Storage::open(Arc::new(disk.clone()), options.clone()));
             disk.lose_unsynced();
@@ -351,21 +331,6 @@ impl Server {
     /// True if a call to the disk that began while it crawled may still be under way.
     pub(crate) fn is_crawling(&self, now: Time) -> bool {
         self.crawls_until.is_some_and(|until| until + CRAWL > now)
-    }
-
-    pub(crate) fn is_lost(&self) -> bool {
-        self.presence == DirectoryState::Lost
-    }
-
-    /// The calls that the disk refuses, now or later.
-    pub(crate) fn failure(&self) -> DiskFailure {
-        if self.is_armed {
-            DiskFailure::Armed
-        } else if self.is_full {
-            DiskFailure::Full
-        } else {
-            DiskFailure::None
-        }
     }
 
     /// Makes the disk refuse the next call of `op`.
@@ -444,15 +409,12 @@ impl Server {
 
     /// True if the state of the disk excuses a stop. A full disk does so only while the directory is being set up.
     fn may_stop(&self) -> bool {
-        match self.failure() {
-            DiskFailure::None => false,
-            DiskFailure::Armed => true,
-            DiskFailure::Full => {
-                // A directory without a snapshot is still being set up.
-                let snapshots = self.disk.list(Path::new("snapshots")).unwrap_or_default();
-                !snapshots.iter().any(|name| name.ends_with(".ckpt"))
-            }
-        }
+        // A directory without a snapshot is still being set up.
+        let has_snapshot = || {
+            let snapshots = self.disk.list(Path::new("snapshots")).unwrap_or_default();
+            snapshots.iter().any(|name| name.ends_with(".ckpt"))
+        };
+        self.is_armed || self.is_full && !has_snapshot()
     }
 
     pub(crate) fn not_started(&self, error: impl Display) -> NotStarted {
@@ -499,7 +461,7 @@ impl Server {
             election_ticks: profile.election_ticks,
             heartbeat_ticks: profile.heartbeat_ticks,
             leases: profile.leases.map(|drift| Leases {
-                promise: profile.tick * profile.election_ticks,
+                promise: profile.election_timeout(),
                 drift,
             }),
             limits: profile.limits.clone(),
@@ -536,12 +498,7 @@ impl ApplySide {
 
 impl Process {
     fn new(member: Member<Replicated, Caller>, disruption: DisruptionCheck) -> Self {
-        let Member {
-            node,
-            storage,
-            applier,
-            ..
-        } = member;
+        let Member { node, storage, .. } = member;
         let (outbox, view) = (Outbox::default(), node.view());
         let receiver = Arc::new(Mutex::new(member.receiver));
         Self {
@@ -558,7 +515,7 @@ impl Process {
             serves_from: view.commit_index,
             log: LogSide::new(storage),
             apply: ApplySide {
-                applier,
+                applier: member.applier,
                 tasks: VecDeque::new(),
                 busy: false,
                 is_saving: false,
@@ -650,11 +607,6 @@ impl Process {
         self.view.role
     }
 
-    /// The last entry of the core's log.
-    pub(crate) fn last_index(&self) -> Index {
-        self.view.last.index
-    }
-
     /// The entry before the first of the core's log.
     pub(crate) fn base_index(&self) -> Index {
         self.driver.status().base.index
@@ -687,22 +639,22 @@ mod tests {
         let profile = Profile::draw(1, &crate::profile::Options::default()).node;
         let first = Configuration::new([NodeId(1)], []).unwrap();
         let mut server = Server::new(1, (NodeId(1), MemberKind::Full), &profile, first);
-        let have_guarantees_ended = |server: &mut Server| server.noticed_failure(&"no reason").is_ok();
-        assert!(!have_guarantees_ended(&mut server));
+        let may_stop = |server: &mut Server| server.noticed_failure(&"no reason").is_ok();
+        assert!(!may_stop(&mut server));
         server.fail_next(DiskOp::Sync);
-        assert!(have_guarantees_ended(&mut server));
+        assert!(may_stop(&mut server));
         server.fill_disk();
         server.make_room();
-        assert!(have_guarantees_ended(&mut server), "the sync may fail yet");
+        assert!(may_stop(&mut server), "the sync may fail yet");
         server.die(Death::Killed);
         assert!(
-            !have_guarantees_ended(&mut server),
+            !may_stop(&mut server),
             "what was to fail has ended with the process"
         );
         server.fill_disk();
         server.die(Death::PowerLost);
-        assert!(have_guarantees_ended(&mut server), "it is full still");
+        assert!(may_stop(&mut server), "it is full still");
         server.make_room();
-        assert!(!have_guarantees_ended(&mut server));
+        assert!(!may_stop(&mut server));
     }
 }

@@ -148,10 +148,7 @@ impl Shrink<'_> {
         }
         let mut options = self.best.clone();
         change(&mut options);
-        if options.edits == self.best.edits
-            && options.duration == self.best.duration
-            && options.size == self.best.size
-        {
+        if !is_smaller(&options, &self.best) {
             return false;
         }
         self.runs += 1;

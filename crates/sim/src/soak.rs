@@ -9,9 +9,10 @@
 
 use std::num::NonZeroUsize;
 use std::ops::{ControlFlow, RangeInclusive};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
+
+use quorate_wal::locks::Mutex;
 
 use crate::profile::Options;
 use crate::run::{Failure, Report, run};
@@ -34,15 +35,21 @@ pub fn soak(
 pub fn soak_with(
     seeds: RangeInclusive<u64>,
     run: impl Fn(u64) -> Verdict + Sync,
-    mut each: impl FnMut(Verdict) -> ControlFlow<()>,
+    each: impl FnMut(Verdict) -> ControlFlow<()>,
 ) {
-    let next = Next::new(&seeds);
+    let (first, last) = (seeds.start(), seeds.end());
+    assert!(
+        first <= last,
+        "there is no seed from {first} to {last}: ask for one at least"
+    );
+    let untaken = Mutex::new(seeds);
+    let next = || untaken.lock().next();
     let (sender, verdicts) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZeroUsize::get) {
             let (sender, next, run) = (sender.clone(), &next, &run);
             scope.spawn(move || {
-                while let Some(seed) = next.take() {
+                while let Some(seed) = next() {
                     // The receiver is gone: the soak has been broken off.
                     if sender.send(run(seed)).is_err() {
                         return;
@@ -51,44 +58,8 @@ pub fn soak_with(
             });
         }
         drop(sender);
-        let broken_off = verdicts.into_iter().any(|verdict| each(verdict).is_break());
-        if broken_off {
-            next.end();
-        }
+        let _ = verdicts.into_iter().try_for_each(each);
     });
-}
-
-/// The seeds that no thread has taken.
-struct Next {
-    first: u64,
-    /// The number of seeds after the first.
-    rest: u64,
-    taken: AtomicU64,
-}
-
-impl Next {
-    fn new(seeds: &RangeInclusive<u64>) -> Self {
-        let (first, last) = (*seeds.start(), *seeds.end());
-        assert!(
-            first <= last,
-            "there is no seed from {first} to {last}: ask for one at least"
-        );
-        Self {
-            first,
-            rest: last - first,
-            taken: AtomicU64::new(0),
-        }
-    }
-
-    fn take(&self) -> Option<u64> {
-        let place = self.taken.fetch_add(1, Ordering::SeqCst);
-        (place <= self.rest).then(|| self.first + place)
-    }
-
-    fn end(&self) {
-        // Far above any number of seeds, and far below where counting further would begin anew.
-        self.taken.fetch_max(u64::MAX / 2, Ordering::SeqCst);
-    }
 }
 
 #[cfg(test)]

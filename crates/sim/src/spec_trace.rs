@@ -20,7 +20,7 @@ use crate::expected_log::{Change, ExpectedLog, changes};
 use crate::safety::StepOutputs;
 
 /// The recorded part of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SpecTrace {
     nodes: BTreeMap<NodeId, Seen>,
     voters: BTreeSet<NodeId>,
@@ -56,14 +56,8 @@ impl SpecTrace {
     /// An empty trace, which ends after `most_lines` lines.
     pub(crate) fn new(most_lines: usize) -> Self {
         Self {
-            nodes: BTreeMap::new(),
-            voters: BTreeSet::new(),
-            witnesses: BTreeSet::new(),
-            targets: BTreeSet::new(),
-            entries: BTreeMap::new(),
-            lines: Vec::new(),
             most_lines,
-            ended: false,
+            ..Self::default()
         }
     }
 

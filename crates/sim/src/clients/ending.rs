@@ -3,8 +3,7 @@
 use quorate_node::driver::Failure;
 use quorate_raft::NodeId;
 
-use super::session::AttemptOutcome;
-use super::{Clients, Current, RequestId, Requester, RetryPolicy, WaitState, Wake};
+use super::{Clients, Current, RequestId, Requester, RetryPolicy, Wake};
 use crate::history::{Action, Answer, OperationId};
 use crate::invariant::Violation;
 
@@ -55,11 +54,11 @@ impl Clients {
         if self.may_repeat(client) && current.repeats > 0 {
             let current = self.client(client).current.as_mut()?;
             current.repeats -= 1;
-            current.wait = WaitState::Fresh;
+            current.waits_anew = true;
             return Some(self.repeat(client));
         }
         let may_be_done = match current.name {
-            Some(_) => current.request.is_some() || current.certainty == AttemptOutcome::Unknown,
+            Some(_) => current.request.is_some() || current.is_in_doubt,
             // Only the opening of its session can be under way, not yet the command.
             None if self.may_repeat(client) => false,
             None => current.request.is_some(),
@@ -118,7 +117,7 @@ impl Clients {
             && current.request.is_some()
             && current.name.is_some()
         {
-            current.certainty = AttemptOutcome::Unknown;
+            current.is_in_doubt = true;
         }
         self.try_again(client)
     }

@@ -23,7 +23,7 @@ use crate::invariant::{Invariant, Violation};
 use crate::profile::{ClientProfile, SessionProfile};
 use crate::registers::{Command, Response};
 use crate::rng::{Chance, Rng, Stream};
-use session::{AttemptOutcome, Name, Session};
+use session::{Name, Session};
 pub(crate) use session::{Proposal, SessionReply};
 
 /// Names one attempt of one request at one node.
@@ -138,18 +138,12 @@ struct Current {
     floor: Index,
     /// The name of a command within a session, once the session is open.
     name: Option<Name>,
-    certainty: AttemptOutcome,
-    wait: WaitState,
+    /// True if an earlier attempt may have had an effect.
+    is_in_doubt: bool,
+    /// True if the client's waiting begins with the next attempt.
+    waits_anew: bool,
     /// The number of times that the client may begin to wait anew.
     repeats: u64,
-}
-
-/// The state of a client's waiting for an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitState {
-    /// The waiting begins with the next attempt.
-    Fresh,
-    Running,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -187,11 +181,7 @@ impl Clients {
             rng: Rng::new(seed, Stream::Client(n)),
             known: BTreeMap::new(),
             current: None,
-            session: if n < profile.clients {
-                profile.sessions.map(open)
-            } else {
-                None
-            },
+            session: profile.sessions.filter(|_| n < profile.clients).map(open),
             script: VecDeque::new(),
         };
         Self {
@@ -267,12 +257,9 @@ impl Clients {
         let requester = self.close(request)?;
         if let Some(current) = self.current_of(requester, request) {
             // Revisions must follow real time (H2): a write acknowledged before this one began has a lower index.
-            Invariant::RevisionOrder.require(response.id.index > current.floor, || {
-                let floor = current.floor;
-                format!(
-                    "a write is acknowledged at {}, an earlier one was at {floor}",
-                    response.id
-                )
+            let (id, floor) = (response.id, current.floor);
+            Invariant::RevisionOrder.require(id.index > floor, || {
+                format!("a write is acknowledged at {id}, an earlier one was at {floor}")
             })?;
         }
         self.acknowledged = self.acknowledged.max(response.id.index);
@@ -282,10 +269,7 @@ impl Clients {
     /// The value that a request is to write, if its client still waits for it; none for any other request.
     pub(crate) fn wanted(&self, request: RequestId) -> Option<Value> {
         let requester = self.requests.get(&request)?.requester;
-        match self.current_of(requester, request)?.plan.action {
-            Action::Write(wanted) | Action::Swap { new: wanted, .. } => Some(wanted),
-            Action::Read => None,
-        }
+        self.current_of(requester, request)?.plan.action.new_value()
     }
 
     /// A query was answered.
@@ -356,22 +340,18 @@ impl Clients {
     fn attempt(&mut self, client: u64, mut current: Current) -> Submission {
         let client_state = &mut self.clients[place(client)];
         let anyone = *client_state.rng.pick(&self.nodes);
-        let padding = if client_state.rng.chance(Chance::percent(10)) {
-            client_state.rng.below(300)
-        } else {
-            0
-        };
+        let is_padded = client_state.rng.chance(Chance::percent(10));
+        let padding = if is_padded { client_state.rng.index(300) } else { 0 };
         let Plan { key, action, node } = current.plan;
         let call = match action {
             Action::Read => Call::Read(key),
             Action::Write(_) | Action::Swap { .. } => {
-                let padding = usize::try_from(padding).expect("below 300");
                 Call::Propose(client_state.proposal(&mut current.name, Command { key, action, padding }))
             }
         };
         let node = node.unwrap_or(anyone);
         let request = self.request(node, Requester::Client(client));
-        let is_fresh = std::mem::replace(&mut current.wait, WaitState::Running) == WaitState::Fresh;
+        let is_fresh = std::mem::take(&mut current.waits_anew);
         current.request = Some(request);
         self.client(client).current = Some(current);
         Submission {
@@ -419,16 +399,10 @@ impl Clients {
         } else {
             self.profile.think
         };
-        let naps = self
-            .profile
-            .sessions
-            .map_or(Chance::NEVER, |sessions| sessions.naps);
-        let client_state = self.client(client);
-        let after = if client_state.session.is_some() && client_state.rng.chance(naps) {
-            client_state.rng.span(Duration::ZERO, LONGEST_NAP)
-        } else {
-            client_state.rng.span(Duration::ZERO, longest)
-        };
+        let naps = self.profile.sessions.map(|sessions| sessions.naps);
+        let Client { rng, session, .. } = self.client(client);
+        let naps = session.is_some() && naps.is_some_and(|naps| rng.chance(naps));
+        let after = rng.span(Duration::ZERO, if naps { LONGEST_NAP } else { longest });
         Wake { client, after }
     }
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate_raft::NodeId;
 
-use super::session::AttemptOutcome;
-use super::{Clients, Current, Mode, Plan, WaitState, Wake};
+use super::{Clients, Current, Mode, Plan, Wake};
 use crate::history::{Action, Key, Value};
 use crate::profile::ClientProfile;
 
@@ -69,8 +68,8 @@ impl Clients {
             request: None,
             floor: self.acknowledged,
             name: None,
-            certainty: AttemptOutcome::NotDone,
-            wait: WaitState::Fresh,
+            is_in_doubt: false,
+            waits_anew: true,
             repeats: self.client(client).draw_repeats(),
         };
         self.client(client).current = Some(current);

@@ -46,13 +46,6 @@ pub(super) struct Name {
     seq: Seq,
 }
 
-/// The effect of the earlier attempts at a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AttemptOutcome {
-    NotDone,
-    Unknown,
-}
-
 impl Session {
     /// A session that is not open yet.
     pub(super) fn new(ttl: TimeToLive) -> Self {
@@ -136,7 +129,7 @@ impl Clients {
             session.open = None;
         }
         match &mut client_state.current {
-            Some(current) if current.certainty == AttemptOutcome::NotDone => {
+            Some(current) if !current.is_in_doubt => {
                 current.name = None;
                 self.try_again(client)
             }
@@ -148,7 +141,7 @@ impl Clients {
     pub(crate) fn repeats(&self, request: RequestId) -> bool {
         let requester = self.requests.get(&request).map(|request| request.requester);
         let current = requester.and_then(|requester| self.current_of(requester, request));
-        current.is_some_and(|current| current.name.is_some() && current.certainty == AttemptOutcome::Unknown)
+        current.is_some_and(|current| current.name.is_some() && current.is_in_doubt)
     }
 
     /// True if the client may ask for the same again, whatever became of its last attempt.

@@ -17,7 +17,8 @@ use quorate_segments::Segments;
 use super::peers::Peers;
 use super::reads::Read;
 use super::{Model, Sizes};
-use crate::invariant::{Invariant, Violation};
+use crate::invariant::Invariant::{self, EqualByRevision, KeyLeases, Permissions, RecordsReadable};
+use crate::invariant::Violation;
 use crate::marks::{Mark, Marks};
 
 #[derive(derive_more::Debug)]
@@ -123,7 +124,7 @@ impl Member {
         let mut proposals = Vec::new();
         for (id, epoch) in self.leases.expired(self.now, usize::MAX) {
             let deadline = model.deadlines[&epoch];
-            Invariant::KeyLeases.require(self.now >= deadline, || {
+            KeyLeases.require(self.now >= deadline, || {
                 format!(
                     "{} ends the lease {id}, which lasts until {deadline:?}",
                     self.node
@@ -163,31 +164,18 @@ impl Member {
         }
         self.index = index;
         let (state, keyspace) = (model.at(index), &self.keyspace);
-        let revisions = (keyspace.revision(), keyspace.compacted());
-        self.same(
-            Invariant::EqualByRevision,
-            &"revision and compaction",
-            &revisions,
-            &(state.revision, state.compacted),
-        )?;
+        let found = (keyspace.revision(), keyspace.compacted());
+        let expected = (state.revision, state.compacted);
+        self.same(EqualByRevision, &"revision and compaction", &found, &expected)?;
         let auth = keyspace.auth().status();
         let expected = (state.rights.is_on, state.rights.revision());
-        self.same(
-            Invariant::Permissions,
-            &"authentication",
-            &(auth.switch == AuthSwitch::On, auth.revision),
-            &expected,
-        )?;
+        let found = (auth.switch == AuthSwitch::On, auth.revision);
+        self.same(Permissions, &"authentication", &found, &expected)?;
         let leases = keyspace
             .leases()
             .map(|(id, lease)| (id, (lease.ttl_secs, lease.epoch)));
-        self.same(Invariant::KeyLeases, &"leases", &leases.collect(), &state.leases)?;
-        self.same(
-            Invariant::KeyLeases,
-            &"deadlines",
-            &self.leases.count(),
-            &state.leases.len(),
-        )?;
+        self.same(KeyLeases, &"leases", &leases.collect(), &state.leases)?;
+        self.same(KeyLeases, &"deadlines", &self.leases.count(), &state.leases.len())?;
         if self.is_restored || index.0.is_multiple_of(ENTRIES_PER_CHECK) {
             quorate_kv::invariants::check(&self.keyspace);
         }
@@ -207,16 +195,11 @@ impl Member {
                 ..Range::new(KeyRange::all())
             };
             let expected = Ok(model.range(&range, state.revision));
-            self.same(
-                Invariant::EqualByRevision,
-                &range,
-                &self.keyspace.range(&range),
-                &expected,
-            )?;
+            self.same(EqualByRevision, &range, &self.keyspace.range(&range), &expected)?;
         }
         self.keyspace.leases().try_for_each(|(id, lease)| {
             let expected = model.attached(id, state.revision).map(|kv| kv.key.clone());
-            self.same(Invariant::KeyLeases, &id, &lease.keys, &expected.collect())
+            self.same(KeyLeases, &id, &lease.keys, &expected.collect())
         })
     }
 
@@ -237,14 +220,14 @@ impl Member {
                 self.check_unreadable(error)
             }
             _ if is_refusal(found) || is_refusal(expected) => {
-                self.same(Invariant::Permissions, request, found, expected)
+                self.same(Permissions, request, found, expected)
             }
-            _ => self.same(Invariant::EqualByRevision, request, found, expected),
+            _ => self.same(EqualByRevision, request, found, expected),
         }
     }
 
     pub(super) fn check_unreadable(&self, error: &Error) -> Result<(), Violation> {
-        Invariant::RecordsReadable.require(self.peers.has_missed(), || {
+        RecordsReadable.require(self.peers.has_missed(), || {
             format!(
                 "{} fails to read, and has asked no member in vain: {error}",
                 self.node

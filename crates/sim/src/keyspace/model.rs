@@ -141,6 +141,11 @@ impl Model {
         &rest[..rest.partition_point(|event| event.revision() <= through)]
     }
 
+    pub(super) fn read(&self, range: &Range, state: &State) -> Result<RangeResponse, Error> {
+        state.check_readable(range.at)?;
+        Ok(self.range(range, state.revision))
+    }
+
     /// The response of a keyspace at `revision` to a range that can be read.
     pub(super) fn range(&self, range: &Range, revision: Revision) -> RangeResponse {
         let mut kvs = self.alive(&range.keys, range.at.unwrap_or(revision));

@@ -40,9 +40,7 @@ impl Member {
                 .push(Read::Range(self.keyspace.reader(), self.index, range));
             return Ok(());
         };
-        let expected = state
-            .check_readable(range.at)
-            .map(|()| model.range(&range, state.revision));
+        let expected = model.read(&range, state);
         self.check_answer(&range, &Ok(response), &expected)
     }
 
@@ -93,20 +91,15 @@ impl Member {
                     response,
                     expected,
                 } => {
-                    self.check_answer(
-                        &("the command at", index),
-                        &deferred.complete(response),
-                        &Ok(expected),
-                    )?;
+                    let found = deferred.complete(response);
+                    self.check_answer(&("the command at", index), &found, &Ok(expected))?;
                 }
                 Read::Range(reader, index, range) => {
                     let state = model.at(index);
                     if state.revision < self.keyspace.compacted() {
                         marks.reach(Mark::ReaderOutlivedCompaction);
                     }
-                    let expected = state
-                        .check_readable(range.at)
-                        .map(|()| model.range(&range, state.revision));
+                    let expected = model.read(&range, state);
                     self.check_answer(&range, &reader.range(&range), &expected)?;
                 }
                 Read::History(reader, request, limits) => {
@@ -136,12 +129,8 @@ impl Member {
         let mut older = model.alive(&KeyRange::all(), state.compacted);
         older.retain(|kv| kv.mod_revision < state.compacted);
         let expected = older.len() + model.events(state.compacted, state.revision).len();
-        self.same(
-            Invariant::Reclaimed,
-            &"versions",
-            &self.keyspace.size().versions,
-            &expected,
-        )
+        let found = self.keyspace.size().versions;
+        self.same(Invariant::Reclaimed, &"versions", &found, &expected)
     }
 
     /// Compares every stored version with the model. Returns the hash by which members compare their states.

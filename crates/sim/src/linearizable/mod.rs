@@ -62,12 +62,9 @@ fn relevant(mut operations: Vec<Operation>) -> Vec<Operation> {
 
 /// The values that must have been written for the operation to end as it did.
 fn values_seen(operation: &Operation) -> impl Iterator<Item = Value> + use<> {
-    let answered = match operation.ending {
-        Ending::Answered {
-            answer: Answer::Found(value) | Answer::Kept(value),
-            ..
-        } => value,
-        Ending::Answered { .. } | Ending::Unknown => None,
+    let answered = match operation.answer() {
+        Some(Answer::Found(value) | Answer::Kept(value)) => value,
+        Some(Answer::Written | Answer::Swapped) | None => None,
     };
     let expected = match operation.action {
         Action::Swap { expected, .. } => expected,
@@ -78,11 +75,7 @@ fn values_seen(operation: &Operation) -> impl Iterator<Item = Value> + use<> {
 
 /// The value after `operation` takes effect on `value`; none if it cannot take effect there.
 fn effect(operation: &Operation, value: Option<Value>) -> Option<Option<Value>> {
-    let answer = match operation.ending {
-        Ending::Answered { answer, .. } => Some(answer),
-        Ending::Unknown => None,
-    };
-    match (operation.action, answer) {
+    match (operation.action, operation.answer()) {
         (Action::Write(new), None | Some(Answer::Written)) => Some(Some(new)),
         (Action::Read, Some(Answer::Found(found))) => (found == value).then_some(value),
         (Action::Swap { expected, new }, None | Some(Answer::Swapped)) => {
@@ -233,18 +226,9 @@ impl Search {
     /// after them up to the last that is not empty.
     fn taken_set(&self) -> (usize, Vec<u64>) {
         let full = self.taken.iter().take_while(|word| **word == u64::MAX).count();
-        let used = self
-            .taken
-            .iter()
-            .rposition(|word| *word != 0)
-            .map_or(0, |last| last + 1);
-        (
-            full,
-            self.taken
-                .get(full..used)
-                .map(<[u64]>::to_vec)
-                .unwrap_or_default(),
-        )
+        let last = self.taken.iter().rposition(|word| *word != 0);
+        let rest = last.and_then(|last| self.taken.get(full..=last));
+        (full, rest.unwrap_or_default().to_vec())
     }
 
     fn take(&mut self, call: usize, n: usize) {
@@ -299,10 +283,6 @@ impl Search {
 
 /// For each operation, those that can take effect only on the value that it writes.
 fn observers(operations: &[Operation]) -> Vec<Vec<usize>> {
-    let brings = |operation: &Operation| match operation.action {
-        Action::Write(new) | Action::Swap { new, .. } => Some(new),
-        Action::Read => None,
-    };
     let mut by_value: BTreeMap<Value, Vec<usize>> = BTreeMap::new();
     for (n, operation) in operations.iter().enumerate() {
         if let Some(value) = value_needed(operation) {
@@ -312,28 +292,16 @@ fn observers(operations: &[Operation]) -> Vec<Vec<usize>> {
     let of = |value: Value| by_value.get(&value).cloned().unwrap_or_default();
     operations
         .iter()
-        .map(|operation| brings(operation).map(of).unwrap_or_default())
+        .map(|operation| operation.action.new_value().map(of).unwrap_or_default())
         .collect()
 }
 
 /// The value that an answered operation found, if its answer tells.
 fn value_needed(operation: &Operation) -> Option<Value> {
-    match (operation.ending, operation.action) {
-        (
-            Ending::Answered {
-                answer: Answer::Found(value) | Answer::Kept(value),
-                ..
-            },
-            _,
-        ) => value,
-        (
-            Ending::Answered {
-                answer: Answer::Swapped,
-                ..
-            },
-            Action::Swap { expected, .. },
-        ) => expected,
-        (Ending::Answered { .. } | Ending::Unknown, _) => None,
+    match (operation.answer(), operation.action) {
+        (Some(Answer::Found(value) | Answer::Kept(value)), _) => value,
+        (Some(Answer::Swapped), Action::Swap { expected, .. }) => expected,
+        _ => None,
     }
 }
 

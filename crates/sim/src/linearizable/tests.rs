@@ -37,11 +37,9 @@ fn naive(operations: &[Operation], left: u32, value: Option<Value>) -> bool {
         Ending::Unknown => u64::MAX,
     };
     let pending = || {
-        operations
-            .iter()
-            .enumerate()
-            .filter(|(n, _)| is_left(*n))
-            .map(|(_, o)| o)
+        (0..operations.len())
+            .filter(|n| is_left(*n))
+            .map(|n| &operations[n])
     };
     if pending().all(|operation| operation.ending == Ending::Unknown) {
         return true;
@@ -142,7 +140,7 @@ fn a_long_history_of_many_clients_is_judged_quickly() {
 
 /// Falsifies one answer, or lets one operation end before it could.
 fn mutate(rng: &mut Rng, operations: &mut [Operation]) {
-    let n = place(rng.below(operations.len() as u64));
+    let n = rng.index(operations.len());
     let value = Some(Value(rng.below(9))).filter(|_| rng.coin());
     let operation = &mut operations[n];
     let Ending::Answered { at, answer } = operation.ending else {
@@ -162,10 +160,6 @@ fn mutate(rng: &mut Rng, operations: &mut [Operation]) {
         at,
         answer: falsified,
     };
-}
-
-fn place(number: u64) -> usize {
-    usize::try_from(number).unwrap()
 }
 
 #[test]

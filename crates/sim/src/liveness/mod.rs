@@ -162,20 +162,14 @@ impl Liveness {
 impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "since {} the conditions are:", self.changed)?;
-        let Conditions {
-            nodes,
-            cuts,
-            bandwidth,
-            ..
-        } = &self.conditions;
-        nodes
-            .iter()
-            .try_for_each(|(node, (_, condition))| write!(f, " {node}={condition:?}"))?;
-        cuts.iter()
-            .try_for_each(|(from, to)| write!(f, " cut={from}->{to}"))?;
-        bandwidth
-            .iter()
-            .try_for_each(|bandwidth| write!(f, " bandwidth={bandwidth}"))
+        for (node, (_, condition)) in &self.conditions.nodes {
+            write!(f, " {node}={condition:?}")?;
+        }
+        for (from, to) in &self.conditions.cuts {
+            write!(f, " cut={from}->{to}")?;
+        }
+        let bandwidth = self.conditions.bandwidth;
+        bandwidth.map_or(Ok(()), |bandwidth| write!(f, " bandwidth={bandwidth}"))
     }
 }
 

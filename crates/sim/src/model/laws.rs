@@ -33,44 +33,35 @@ pub(super) fn check_promise(
     label: Label,
     others: impl Iterator<Item = Label>,
 ) -> Result<(), Violation> {
+    let Label { from, to, term, .. } = label;
     match label.promise {
         Promise::Nothing => Ok(()),
         Promise::Match(index) => {
             let durable = sender.durable.len() as u64;
             Invariant::DurablePromise.require(index.0 <= durable, || {
-                format!("{} acknowledges {index}, its disk ends at {durable}", label.from)
+                format!("{from} acknowledges {index}, its disk ends at {durable}")
             })?;
             // An acknowledgment from an earlier term refers to the log as it was then.
             let up_to = usize::try_from(index.0).expect("a handful of entries");
             let written = sender.log.iter().map(|(id, _)| id).take(up_to);
-            let is_current = label.term == sender.term;
+            let is_current = term == sender.term;
             let is_kept = !is_current || written.eq(sender.durable.iter().take(up_to));
             Invariant::DurablePromise.require(is_kept, || {
                 let (log, durable) = (&sender.log, &sender.durable);
-                format!(
-                    "{} acknowledges {index} of {log:?}, its disk holds {durable:?}",
-                    label.from
-                )
+                format!("{from} acknowledges {index} of {log:?}, its disk holds {durable:?}")
             })
         }
         Promise::Vote => {
             let state = sender.durable_state;
-            let keeps = state.term > label.term || (state.term == label.term && state.vote == Some(label.to));
+            let keeps = state.term > term || (state.term == term && state.vote == Some(to));
             Invariant::DurablePromise.require(keeps, || {
-                format!(
-                    "{} votes for {} in term {}, its disk holds {state:?}",
-                    label.from, label.to, label.term
-                )
+                format!("{from} votes for {to} in term {term}, its disk holds {state:?}")
             })?;
-            let mut others = others.filter(|other| {
-                other.promise == Promise::Vote && other.from == label.from && other.term == label.term
-            });
-            let contrary = others.find(|other| other.to != label.to);
+            let mut others = others
+                .filter(|other| other.promise == Promise::Vote && other.from == from && other.term == term);
+            let contrary = others.find(|other| other.to != to);
             Invariant::Monotone.require(contrary.is_none(), || {
-                format!(
-                    "{} votes for {} in term {}, and voted: {contrary:?}",
-                    label.from, label.to, label.term
-                )
+                format!("{from} votes for {to} in term {term}, and voted: {contrary:?}")
             })
         }
     }

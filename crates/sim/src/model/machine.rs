@@ -11,8 +11,8 @@ use bytes::Bytes;
 use quorate_raft::invariants::{check_state, check_step};
 use quorate_raft::{
     Config, Configuration, Entry, EntryId, Envelope, Event, GroupId, HardState, Index, Input, Limits,
-    LogReadError, MemberKind, Node, NodeId, Payload, Proposal, ReadLog, Ready, RoleKind, Session, Stored,
-    Term, Ticket, Write,
+    LogReadError, MemberKind, Node, NodeId, Payload, Proposal, ReadLog, RoleKind, Session, Stored, Term,
+    Ticket, Write,
 };
 
 use super::Flaw;
@@ -142,10 +142,8 @@ impl Machine {
     pub(super) fn after(&self, happening: &NodeEvent, flaw: Flaw) -> Result<(Self, Effect), Violation> {
         let mut next = self.clone();
         let acted = catch_unwind(AssertUnwindSafe(|| next.act(happening, flaw)));
-        match acted {
-            Ok(effect) => Ok((next, effect)),
-            Err(panic) => Err(Invariant::Assertion.violation(message_of(panic.as_ref()))),
-        }
+        let effect = acted.map_err(|panic| Invariant::Assertion.violation(message_of(panic.as_ref())))?;
+        Ok((next, effect))
     }
 
     /// A hash over everything that a later step could depend on.
@@ -253,21 +251,13 @@ impl Machine {
     /// Handles the outputs of the core.
     fn drain(&mut self, effect: &mut Effect) {
         while let Some(ready) = self.node.ready() {
-            let Ready {
-                events,
-                send,
-                write,
-                apply,
-                read_log,
-                ..
-            } = ready;
-            effect.events.extend(events);
-            effect.sends.extend(send);
-            self.pending.extend(write);
-            if let Some(last) = apply.last() {
+            effect.events.extend(ready.events);
+            effect.sends.extend(ready.send);
+            self.pending.extend(ready.write);
+            if let Some(last) = ready.apply.last() {
                 self.node.step(Input::Applied(last.id.index));
             }
-            for request in read_log {
+            for request in ready.read_log {
                 let entries = self.disk.read(&request);
                 self.node.step(Input::LogRead { request, entries });
             }

@@ -193,16 +193,6 @@ impl Stimulus {
     }
 }
 
-impl Transition {
-    /// A step that changes nothing.
-    pub(super) fn nothing(id: MachineId) -> Self {
-        Self {
-            next: id,
-            sends: Vec::new(),
-        }
-    }
-}
-
 impl Label {
     fn of(envelope: &Envelope) -> Self {
         let promise = if let Message::VoteResponse(Verdict::Granted) = &envelope.message {

@@ -1,13 +1,12 @@
 //! The breadth-first search, over states that are a few numbers each.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
-use quorate_raft::{Envelope, Event, NodeId, RoleKind};
+use quorate_raft::{NodeId, RoleKind};
 
 use super::laws::{self, CommittedHistory};
 use super::machine::Machine;
-use super::memory::{MachineId, Memory, MessageId, Stimulus, Transition};
+use super::memory::{MachineId, Memory, MessageId, Stimulus};
 use super::{Bounds, Counterexample, Coverage, Findings, Flaw, Order, Start, opening};
 use crate::digest::Digest;
 use crate::invariant::Violation;
@@ -208,14 +207,8 @@ impl Space {
     /// The state after a step; none if the step changes nothing.
     fn after(&mut self, state: &State, node: usize, stimulus: Stimulus) -> Result<Option<State>, Violation> {
         let before = state.machines[node];
-        let step = if stimulus.is_loss() {
-            Rc::new(Transition::nothing(before))
-        } else {
-            self.memory.step(before, stimulus)?
-        };
         let mut next = state.clone();
         next.left.spend(stimulus);
-        next.machines[node] = step.next;
         if let Stimulus::Deliver(id) | Stimulus::Lose(id) = stimulus {
             let place = next.sent.iter().position(|other| *other == id);
             next.sent.remove(place.expect("what arrives was under way"));
@@ -223,6 +216,8 @@ impl Space {
         if stimulus.is_loss() {
             return Ok(Some(next));
         }
+        let step = self.memory.step(before, stimulus)?;
+        next.machines[node] = step.next;
         let in_order = self.bounds.order == Order::Streams;
         // In any order one copy of a message is enough: it may arrive at any time, or never.
         let is_news = |id: &&MessageId| in_order || next.sent.binary_search(id).is_err();
@@ -292,20 +287,16 @@ impl Space {
         for origin in steps.into_iter().rev() {
             let machine = &mut machines[usize::from(origin.node)];
             let happening = self.memory.happening(origin.stimulus);
-            lines.push(format!("{} {happening}", self.memory.facts(*machine).id));
+            let node = self.memory.facts(*machine).id;
+            lines.push(format!("{node} {happening}"));
             if origin.stimulus.is_loss() {
                 continue;
             }
             let Ok((next, effect)) = self.memory.take_step(*machine, origin.stimulus) else {
                 break;
             };
-            lines.extend(
-                effect
-                    .events
-                    .iter()
-                    .map(|event| shown_event(*machine, &self.memory, event)),
-            );
-            lines.extend(effect.sends.iter().map(shown_message));
+            lines.extend(effect.events.iter().map(|event| format!("  {node} {event}")));
+            lines.extend(effect.sends.iter().map(|envelope| format!("  {envelope}")));
             *machine = self.memory.remember(next);
         }
         Counterexample {
@@ -356,12 +347,4 @@ impl EventBudget {
             Stimulus::Lose(_) => self.losses -= 1,
         }
     }
-}
-
-fn shown_event(machine: MachineId, memory: &Memory, event: &Event) -> String {
-    format!("  {} {event}", memory.facts(machine).id)
-}
-
-fn shown_message(envelope: &Envelope) -> String {
-    format!("  {envelope}")
 }

@@ -10,18 +10,10 @@ use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
 use super::membership::is_quorum;
 use super::{Safety, Watched};
 
-/// The prospects of a cluster that has lost disks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Electable {
-    /// One of the remaining nodes can win an election, with its own log or with entries that it can fetch.
-    Some,
-    /// No node that has data can win an election, whatever it fetches.
-    None,
-}
-
 impl Safety {
-    /// The prospects of the nodes for which `is_left` holds. All others are gone for good.
-    pub(crate) fn electable(&self, is_left: impl Fn(NodeId) -> bool) -> Electable {
+    /// True if one of the nodes for which `is_left` holds can win an election, with its own log or with entries that it
+    /// can fetch. All others are gone for good.
+    pub(crate) fn can_elect(&self, is_left: impl Fn(NodeId) -> bool) -> bool {
         let with_data = || {
             let nodes = self.nodes.iter();
             nodes.filter(|(node, _)| is_left(**node) && !self.witnesses.contains(node))
@@ -48,11 +40,7 @@ impl Safety {
             let mut fetched = others.filter(|(end, _)| fetches(end));
             votes_for(latest, last) || fetched.any(|(end, members)| votes_for(members.unwrap_or(latest), end))
         };
-        if candidates().any(|(_, watched)| reaches(watched)) {
-            Electable::Some
-        } else {
-            Electable::None
-        }
+        candidates().any(|(_, watched)| reaches(watched))
     }
 
     /// True if every configuration that may be in effect has a quorum left, so that none can block the cluster.
@@ -98,13 +86,17 @@ mod tests {
         let nodes = || (1..=logs.len() as u64).map(NodeId);
         let members = Configuration::new(nodes(), []).unwrap();
         for (node, entries) in nodes().zip(logs) {
-            safety.started(node, &Stored::new(members.clone())).unwrap();
-            for index in 1..=*entries {
-                let id = EntryId::new(Index(index), Term(1));
-                safety.watched(node).durable.change(Change::Append(id));
-            }
+            start(&mut safety, node, members.clone(), *entries);
         }
         safety
+    }
+
+    fn start(safety: &mut Safety, node: NodeId, members: Configuration, entries: u64) {
+        safety.started(node, &Stored::new(members)).unwrap();
+        for index in 1..=entries {
+            let id = EntryId::new(Index(index), Term(1));
+            safety.watched(node).durable.change(Change::Append(id));
+        }
     }
 
     fn without(lost: &'static [u64]) -> impl Fn(NodeId) -> bool {
@@ -114,36 +106,25 @@ mod tests {
     #[test]
     fn a_quorum_that_is_left_goes_on_and_less_does_not() {
         let safety = cluster(&[5, 5, 3]);
-        assert_eq!(safety.electable(without(&[])), Electable::Some);
-        assert_eq!(safety.electable(without(&[1])), Electable::Some);
-        assert_eq!(safety.electable(without(&[1, 2])), Electable::None);
+        assert!(safety.can_elect(without(&[])));
+        assert!(safety.can_elect(without(&[1])));
+        assert!(!safety.can_elect(without(&[1, 2])));
     }
 
     #[test]
     fn a_witness_denies_its_vote_to_data_that_is_older() {
         let mut safety = cluster(&[5, 3, 5]);
         safety.keeps_no_data(NodeId(3));
-        assert_eq!(safety.electable(without(&[2])), Electable::Some);
-        assert_eq!(safety.electable(without(&[1])), Electable::None);
-        assert_eq!(
-            safety.electable(without(&[1, 2])),
-            Electable::None,
-            "nobody has data"
-        );
+        assert!(safety.can_elect(without(&[2])));
+        assert!(!safety.can_elect(without(&[1])));
+        assert!(!safety.can_elect(without(&[1, 2])), "nobody has data");
     }
 
     #[test]
     fn what_a_learner_has_may_be_fetched() {
         let mut safety = cluster(&[5, 3, 5]);
         safety.keeps_no_data(NodeId(3));
-        let learner = NodeId(4);
-        safety
-            .started(learner, &Stored::new(Configuration::unknown()))
-            .unwrap();
-        for index in 1..=5 {
-            let id = EntryId::new(Index(index), Term(1));
-            safety.watched(learner).durable.change(Change::Append(id));
-        }
-        assert_eq!(safety.electable(without(&[1])), Electable::Some);
+        start(&mut safety, NodeId(4), Configuration::unknown(), 5);
+        assert!(safety.can_elect(without(&[1])));
     }
 }

@@ -78,7 +78,7 @@ impl Safety {
             });
             let has_moved_on = follower
                 .is_some_and(|follower| follower.written.hard_state().term > status.term)
-                && !self.is_committed_in(leader, index);
+                && !self.is_settled(leader, index);
             Invariant::MatchIsDurable.require(is_on_disk || has_moved_on, || {
                 format!(
                     "{} leads term {} and counts {peer} up to {index}, whose disk holds {:?}",
@@ -89,12 +89,6 @@ impl Safety {
             })?;
         }
         Ok(())
-    }
-
-    /// True if the entry at `index` of a node's log is the committed one.
-    fn is_committed_in(&self, watched: &Watched, index: Index) -> bool {
-        self.committed_id(index)
-            .is_some_and(|id| watched.written.holds(id))
     }
 
     fn check_matches_grow(&mut self, status: &Status) -> Result<(), Violation> {
@@ -133,8 +127,7 @@ impl Watched {
     /// True if the log that this node has written is on its disk up to `index`. Entries of another log at these
     /// indexes do not count.
     pub(super) fn has_on_disk(&self, index: Index) -> bool {
-        let is_same = |term| self.durable.holds(EntryId::new(index, term));
-        index <= self.durable.last().index && self.written.term_at(index).is_none_or(is_same)
+        holds_match(self, self, index)
     }
 }
 

@@ -32,7 +32,6 @@ use crate::digest::Digest;
 use crate::expected_log::{Change, ExpectedLog};
 use crate::invariant::{Invariant, Violation};
 use commits::Committed;
-pub(crate) use electable::Electable;
 use leases::Leases;
 pub(crate) use logs::digest_of;
 use look::Matched;
@@ -41,7 +40,7 @@ use membership::{Members, Named};
 use window::Unevictable;
 
 /// Everything that has been observed of the cluster.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Safety {
     nodes: BTreeMap<NodeId, Watched>,
     leaders: BTreeMap<Term, NodeId>,
@@ -105,18 +104,7 @@ impl Safety {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
-            witnesses: BTreeSet::new(),
-            nodes: BTreeMap::new(),
-            leaders: BTreeMap::new(),
-            votes: BTreeMap::new(),
-            campaigned: Term::ZERO,
-            committed: Vec::new(),
-            entries: BTreeMap::new(),
-            first_members: None,
-            configurations: BTreeMap::new(),
-            states: BTreeMap::new(),
-            contents: BTreeMap::new(),
-            leases: Leases::default(),
+            ..Self::default()
         }
     }
 
@@ -131,7 +119,7 @@ impl Safety {
         let snapshot = stored.snapshot.id;
         let members = Members::recovered(stored);
         let known = self.nodes.get(&node);
-        let is_possible = known.map_or(found == ExpectedLog::new(), |watched| {
+        let is_possible = known.map_or(found == ExpectedLog::default(), |watched| {
             let mut possible = watched.possible_after_crash(snapshot);
             possible.any(|expected_log| expected_log.agrees_with(&found))
         });

@@ -130,13 +130,10 @@ impl Cluster<'_> {
                 return self.give(node, DriverInput::Read { reader, consistency });
             }
             (Request::Command(command, _), _) if !self.setup.has_sessions => (command.clone(), true),
-            (Request::Command(..), None) => (
-                Command::Open {
-                    ttl: TimeToLive::new(TIMEOUT * 4),
-                }
-                .encode(),
-                false,
-            ),
+            (Request::Command(..), None) => {
+                let ttl = TimeToLive::new(TIMEOUT * 4);
+                (Command::Open { ttl }.encode(), false)
+            }
             (Request::Command(command, name), Some((id, outstanding))) => {
                 let begin = || (*id, outstanding.begin().expect("the window has no bound"));
                 let (session, seq) = *name.get_or_insert_with(begin);
@@ -145,17 +142,13 @@ impl Cluster<'_> {
                 } else {
                     Seq(1)
                 };
-                let command = command.clone();
-                (
-                    Command::Apply {
-                        session,
-                        seq,
-                        acknowledged_below,
-                        command,
-                    }
-                    .encode(),
-                    true,
-                )
+                let apply = Command::Apply {
+                    session,
+                    seq,
+                    acknowledged_below,
+                    command: command.clone(),
+                };
+                (apply.encode(), true)
             }
         };
         let (text, Some(time_of_day)) = (call.text.clone(), self.cluster_time(node)?) else {
@@ -200,10 +193,8 @@ impl Cluster<'_> {
                 self.end_call(line, &reason.to_string());
             }
             Outcome::SessionOpened(id) => {
-                _ = self
-                    .clients
-                    .session
-                    .get_or_insert((id, Outstanding::new(u64::MAX)))
+                let session = (id, Outstanding::new(u64::MAX));
+                self.clients.session.get_or_insert(session);
             }
             Outcome::SessionRefused(refusal) => {
                 if let Refusal::UnknownSession(ended) = refusal {
@@ -246,17 +237,12 @@ impl Cluster<'_> {
 
     /// Compares a member's state with the reference's. Returns false if they may differ until the migration, and do.
     pub(super) fn check_state(&self, node: NodeId) -> Result<bool, Problem> {
-        let member = &self.members[&node];
+        let (member, name) = (&self.members[&node], self.name(node));
         let running = member.running.as_ref().expect("the caller has just seen it run");
         if let Some(trouble) = running.process.notices().troubles().pop() {
-            return Kind::Trouble.found(format!(
-                "The health report says that {} {trouble}",
-                self.name(node)
-            ));
+            return Kind::Trouble.found(format!("The health report says that {name} {trouble}"));
         }
-        let compared = self
-            .reference
-            .compare(member.release, &*running.process, &self.name(node));
+        let compared = self.reference.compare(member.release, &*running.process, &name);
         compared.or_else(|(index, difference)| {
             let when = match self.reference.entry(index) {
                 Some(entry) => format!("after {}", self.clients.describe(entry)),

@@ -278,7 +278,7 @@ impl Cluster<'_> {
         let (now, passed, time_of_day) = (self.now(), self.profile.tick, self.cluster_time(node)?);
         let life = self.members[&node].host.life;
         // As in production, a report counts for two election timeouts.
-        let report_lasts = passed * self.profile.election_ticks * 2;
+        let report_lasts = self.profile.election_timeout() * 2;
         self.schedule
             .after(passed, Event::Process(node, life, Work::Tick));
         self.report(node);
@@ -417,7 +417,7 @@ impl Cluster<'_> {
 
     fn send_snapshot(&mut self, node: NodeId, request: &SendSnapshot) -> Result<(), Problem> {
         let (to, number) = (request.announcement.to, self.network.begin_transfer());
-        let is_cut = self.network.is_cut(node, to) || self.network.is_cut(to, node);
+        let is_cut = !self.network.connects(node, to);
         let snapshots = self.running(node).map(|running| running.log.storage.snapshots());
         let sender = snapshots.and_then(|snapshots| Sender::open(&snapshots, request, 0).ok());
         let carried = sender
@@ -435,53 +435,32 @@ impl Cluster<'_> {
             return self.give(node, DriverInput::SnapshotSent(request.ended(Delivery::Failed)));
         };
         self.summary.snapshots_sent += 1;
-        self.tell(&format!(
-            "{} sends its snapshot to {}",
-            self.name(node),
-            self.name(to)
-        ));
+        let (sender, receiver) = (self.name(node), self.name(to));
+        self.tell(&format!("{sender} sends its snapshot to {receiver}"));
         self.give(to, DriverInput::Receive(announcement))?;
-        self.give(
-            node,
-            DriverInput::SnapshotSent(request.ended(Delivery::Delivered)),
-        )
+        let sent = request.ended(Delivery::Delivered);
+        self.give(node, DriverInput::SnapshotSent(sent))
     }
 }
 
 /// Splits a task into tasks of one entry each, in the order in which the applier does the work.
-fn split(task: Task) -> Vec<Task> {
-    let Task {
-        events,
-        mut restore,
-        entries,
-        mut proposers,
-        reads,
-        durable,
-    } = task;
+fn split(mut task: Task) -> Vec<Task> {
     let mut parts = Vec::new();
-    for entry in entries {
-        if let Some(meta) = restore.take_if(|meta| meta.id.index < entry.id.index) {
+    for entry in std::mem::take(&mut task.entries) {
+        if let Some(meta) = task.restore.take_if(|meta| meta.id.index < entry.id.index) {
             parts.push(Task {
                 restore: Some(meta),
                 ..Task::default()
             });
         }
         parts.push(Task {
-            proposers: proposers.extract_if(.., |(id, _)| *id == entry.id).collect(),
+            proposers: task.proposers.extract_if(.., |(id, _)| *id == entry.id).collect(),
             entries: vec![entry],
-            durable,
+            durable: task.durable,
             ..Task::default()
         });
     }
-    let rest = Task {
-        events,
-        restore,
-        entries: Vec::new(),
-        proposers,
-        reads,
-        durable,
-    };
-    parts.extend((!rest.is_empty()).then_some(rest));
+    parts.extend((!task.is_empty()).then_some(task));
     parts
 }
 

@@ -309,12 +309,7 @@ impl Setup {
     }
 
     fn run(&self) -> Result<Summary, Counterexample> {
-        let Settings {
-            seeds,
-            members,
-            replay,
-            ..
-        } = self.settings.clone();
+        let Settings { seeds, members, .. } = self.settings.clone();
         assert!(
             (1..=9).contains(&members),
             "`members` is {members}: choose 1 to 9"
@@ -324,12 +319,13 @@ impl Setup {
             from <= to,
             "`upgrade_from` has version {from} and the new release {to}: exchange the two types"
         );
-        let variable = |name| {
-            std::env::var(name)
-                .ok()
-                .filter(|value: &String| !value.is_empty())
-        };
-        if let Some(run) = replay.or_else(|| variable("QUORATE_REPLAY")) {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        if let Some(run) = self
+            .settings
+            .replay
+            .clone()
+            .or_else(|| variable("QUORATE_REPLAY"))
+        {
             return search::replay(self, &run.parse().unwrap_or_else(|error| panic!("{error}")));
         }
         let seeds = variable("QUORATE_SEEDS").map_or(seeds.clone(), |count| match count.parse() {

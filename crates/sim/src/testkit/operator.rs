@@ -39,17 +39,11 @@ impl Ending {
 
 impl Cluster<'_> {
     pub(super) fn take_step(&mut self, step: ScriptStep) -> Result<(), Problem> {
-        let ScriptStep {
-            number,
-            member: node,
-            lasts,
-            action,
-            ..
-        } = step;
+        let (number, node, lasts) = (step.number, step.member, step.lasts);
         self.record.taken.push(number);
         let (name, rng) = (self.name(node), Rng::new(self.seed, Stream::Client(number)));
         let (runs, release) = (self.running(node).is_some(), self.members[&node].release);
-        match action {
+        match step.action {
             Action::LossyNetwork => _ = self.tell("the network loses, repeats and delays some messages"),
             Action::Query if runs && release == Release::New => self.call_query(node, rng)?,
             Action::Propose | Action::Query if runs => self.call_command(node, rng)?,
@@ -189,11 +183,8 @@ impl Cluster<'_> {
             let running = self.members[node].running.as_ref();
             running.is_none_or(|running| running.process.applied().index < goal)
         };
-        Ok(self
-            .nodes()
-            .into_iter()
-            .find(is_behind)
-            .map(|node| format!("{} does not catch up", self.name(node))))
+        let behind = self.nodes().into_iter().find(is_behind);
+        Ok(behind.map(|node| format!("{} does not catch up", self.name(node))))
     }
 
     /// Makes a member serve from a snapshot. With that in every run, a mistake in snapshots shrinks to few steps.

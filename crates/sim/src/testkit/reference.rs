@@ -171,11 +171,8 @@ impl<'a> Reference<'a> {
         }
         let awaits_migration =
             release == Release::New && member.notices().version() < Some(self.setup.new.version());
-        if let Some((old, program)) = self
-            .old
-            .as_ref()
-            .zip(self.setup.old.as_ref())
-            .filter(|_| awaits_migration)
+        if awaits_migration
+            && let (Some(old), Some(program)) = (&self.old, &self.setup.old)
             && let Some(((expected, _), seen)) = old.records.get(place(index)).zip(program.read(&bytes).ok())
             && seen.digest.agrees_with(&expected.digest)
         {

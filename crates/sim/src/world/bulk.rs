@@ -103,11 +103,8 @@ impl World {
             Ok(sender) => sender,
             Err(error) => {
                 self.cannot_send(node, request.meta.id, &error)?;
-                return self.give(
-                    node,
-                    life,
-                    DriverInput::SnapshotSent(request.ended(Delivery::Failed)),
-                );
+                let sent = request.ended(Delivery::Failed);
+                return self.give(node, life, DriverInput::SnapshotSent(sent));
             }
         };
         let number = self.network.begin_transfer();
@@ -215,18 +212,9 @@ impl World {
         pipe: PipeId,
         step: impl FnOnce(&mut Sender, usize, Out<'_>) -> Result<Sent, TransferError>,
     ) -> Result<(), Violation> {
-        let Pipe {
-            transfer: id,
-            from,
-            to,
-            ..
-        } = self.transfers.pipes[&pipe];
+        let Pipe { from, to, .. } = self.transfers.pipes[&pipe];
         self.prepare_keyspace(from);
-        let transfer = self
-            .transfers
-            .senders
-            .get_mut(&id)
-            .expect("a stream ends with its sender");
+        let (&mut Pipe { transfer: id, .. }, transfer) = self.transfers.stream(pipe);
         let (budget, mut frames) = (draw_budget(&mut transfer.rng), Vec::new());
         let sent = step(&mut transfer.sender, budget, &mut |frame| {
             frames.push(frame);
@@ -254,13 +242,8 @@ impl World {
     }
 
     fn step_receiver(&mut self, id: PipeId, frame: Frame) -> Result<(), Violation> {
-        let Pipe {
-            from,
-            peer,
-            to: (node, life),
-            mark,
-            ..
-        } = self.transfers.pipes[&id];
+        let pipe = &self.transfers.pipes[&id];
+        let (from, peer, (node, life), mark) = (pipe.from, pipe.peer, pipe.to, pipe.mark);
         let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
         let offers_data =
             matches!(&frame, Frame::SnapshotOffer(offer) | Frame::ListOffer(offer) if offer.chunks > 0);
@@ -277,7 +260,7 @@ impl World {
             Ok(Received::Waiting) => {}
             Ok(Received::Ask(frame)) => self.send_frame(id, End::Sender, &frame),
             Ok(Received::Complete(announcement)) => {
-                self.note(|| format!("{node} received the snapshot of {announcement}"));
+                self.note(format!("{node} received the snapshot of {announcement}"));
                 let mark = if offers_data {
                     Some(Mark::SnapshotBusy)
                 } else {
@@ -288,7 +271,7 @@ impl World {
                 return self.give(node, life, DriverInput::Receive(announcement));
             }
             Ok(Received::Refuse(refusal)) => {
-                self.note(|| format!("{node} refuses a snapshot of {from}: {refusal}"));
+                self.note(format!("{node} refuses a snapshot of {from}: {refusal}"));
                 let is_full = self.servers[&node].is_full;
                 self.marks.reach(if is_full {
                     Mark::SnapshotFull
@@ -347,16 +330,13 @@ impl World {
         let (frame, bytes) = through_codec(frame);
         frames.extend(delays.clone().map(|_| Some(frame.clone())));
         for after in delays {
-            self.transmit(
-                from,
-                to,
-                Cargo::Bulk {
-                    id,
-                    end,
-                    bytes,
-                    after,
-                },
-            );
+            let cargo = Cargo::Bulk {
+                id,
+                end,
+                bytes,
+                after,
+            };
+            self.transmit(from, to, cargo);
         }
     }
 
@@ -367,33 +347,25 @@ impl World {
 
     /// Drops a stream with all frames on it. The receiver may notice that only after the next stream has begun.
     fn close_stream(&mut self, id: PipeId) -> Option<TransferId> {
-        let Pipe {
-            transfer,
-            peer,
-            to: (node, life),
-            ..
-        } = self.transfers.pipes.remove(&id)?;
+        let pipe = self.transfers.pipes.remove(&id)?;
+        let (node, life) = pipe.to;
         let after = self.time_to_notice(node);
-        self.schedule
-            .after(after, ScheduledEvent::StreamClosed(node, life, stream(id, peer)));
-        Some(transfer)
+        let closed = ScheduledEvent::StreamClosed(node, life, stream(id, pipe.peer));
+        self.schedule.after(after, closed);
+        Some(pipe.transfer)
     }
 
     /// The time until one end notices that a stream is dead. A connection times out after two election timeouts.
     fn time_to_notice(&mut self, node: NodeId) -> Duration {
-        let longest = self.profile.node.tick * self.profile.node.election_ticks * 2;
+        let longest = self.profile.node.election_timeout() * 2;
         self.server(node).rng.span(Duration::ZERO, longest)
     }
 
     fn end_transfer(&mut self, id: TransferId, outcome: Delivery) -> Result<(), Violation> {
-        let Some(Transfer {
-            from: (node, life),
-            request,
-            ..
-        }) = self.transfers.senders.remove(&id)
-        else {
+        let Some(Transfer { from, request, .. }) = self.transfers.senders.remove(&id) else {
             return Ok(());
         };
+        let (node, life) = from;
         self.give(node, life, DriverInput::SnapshotSent(request.ended(outcome)))
     }
 
@@ -407,7 +379,7 @@ impl World {
             self.may_have_damage(node) || is_pruned(cause) || is_too_new,
             "{node} cannot send its snapshot, and its disk does not rot: {error}"
         );
-        self.note(|| format!("{node} cannot send its snapshot: {error}"));
+        self.note(format!("{node} cannot send its snapshot: {error}"));
         if matches!(error, TransferError::Damaged(_)) {
             self.snapshot_damaged(node, id)?;
         }

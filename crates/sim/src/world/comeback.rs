@@ -49,29 +49,25 @@ impl World {
     }
 
     pub(super) fn come_back_if_due(&mut self, comeback: Comeback) {
-        let Comeback {
-            leader,
-            cut,
-            when,
-            latest,
-        } = comeback;
+        let Comeback { leader, cut, .. } = comeback;
         if self.are_faults_over() || !self.network.is_cut_by(cut) {
             return;
         }
-        let is_due = match when {
+        let is_due = match comeback.when {
             ReturnCondition::Succeeded => self.has_successor(leader),
             ReturnCondition::Compacted => self.has_been_compacted(leader),
         };
-        if !is_due && self.now() < latest {
+        if !is_due && self.now() < comeback.latest {
             self.look_later(comeback);
             return;
         }
-        self.note(|| format!("{leader} is reached again"));
+        self.note(format!("{leader} is reached again"));
         self.network.mend(cut);
-        if let (true, ReturnCondition::Succeeded, Some(successor)) = (is_due, when, self.newest_leader()) {
-            self.die(successor, Death::Killed);
-            self.schedule
-                .after(self.profile.strike_lasts, ScheduledEvent::Restart(successor));
+        if is_due
+            && matches!(comeback.when, ReturnCondition::Succeeded)
+            && let Some(successor) = self.newest_leader()
+        {
+            self.restart(successor, Death::Killed, self.profile.strike_lasts);
         }
     }
 
@@ -94,8 +90,7 @@ impl World {
             return false;
         };
         let committed = process.view().commit_index;
-        let mut others = self.servers.values().filter_map(|server| server.process.as_ref());
-        others.any(|other| other.base_index() > committed)
+        self.processes().any(|other| other.base_index() > committed)
     }
 
     /// The leader of the highest term.

@@ -21,7 +21,7 @@ use crate::marks::Mark;
 use crate::network::NetworkFaultId;
 use crate::rng::Rng;
 use crate::safety::Safety;
-use crate::server::{Death, DirectoryState, Life};
+use crate::server::{Death, Life};
 
 /// The directories of a run that have forgotten something, and what followed from it.
 #[derive(Debug, Default)]
@@ -76,16 +76,14 @@ impl World {
         let Some(copy) = copy.filter(|_| !self.are_faults_over() && self.may_forget(node)) else {
             return;
         };
-        self.note(|| format!("an older copy of the directory of {node} is put back"));
+        self.note(format!("an older copy of the directory of {node} is put back"));
         self.die(node, Death::Killed);
         self.server(node).disk = copy;
         self.schedule.after(Duration::ZERO, ScheduledEvent::Restart(node));
         let Some((behind, _)) = behind else { return };
         for other in self.everyone() {
             if other != node && other != behind {
-                self.die(other, Death::Killed);
-                self.schedule
-                    .after(self.profile.strike_lasts, ScheduledEvent::Restart(other));
+                self.restart(other, Death::Killed, self.profile.strike_lasts);
             }
         }
     }
@@ -95,7 +93,7 @@ impl World {
         if !self.may_forget(node) {
             return;
         }
-        self.note(|| format!("the log of {node} loses its end"));
+        self.note(format!("the log of {node} loses its end"));
         let death = *rng.pick(&[Death::Killed, Death::Stopped]);
         self.die(node, death);
         cut_end(&self.server(node).disk, rng);
@@ -126,7 +124,7 @@ impl World {
     /// True if a member has refused something because of what was forgotten, and said why.
     pub(crate) fn is_loss_reported(&self) -> bool {
         let refuses = |status: quorate_raft::Status| status.refuses.is_some();
-        let mut running = self.servers.values().filter_map(|server| server.process.as_ref());
+        let mut running = self.processes();
         self.forgetting.named || running.any(|process| refuses(process.driver.status()))
     }
 
@@ -213,14 +211,14 @@ impl World {
     /// Lets a node that has started meet all others that it reaches. Returns false if it must not go on.
     pub(super) fn call_all(&mut self, node: NodeId) -> Result<bool, Violation> {
         for peer in self.everyone() {
-            let is_cut = self.network.is_cut(node, peer) || self.network.is_cut(peer, node);
+            let is_cut = !self.network.connects(node, peer);
             if peer != node && !is_cut && self.pause_of(peer).is_zero() {
                 self.meet(node, peer)?;
             }
         }
         let goes_on = self.servers[&node].process.is_some();
         if goes_on && self.forgetting.changed.remove(&node) {
-            self.note(|| format!("nobody notices what {node} has forgotten"));
+            self.note(format!("nobody notices what {node} has forgotten"));
             self.marks.reach(Mark::ForgottenUnnoticed);
             self.forgetting.unnoticed = true;
         }
@@ -269,12 +267,12 @@ impl World {
 
     /// Ends a node for good, for the reason `why`.
     fn retire(&mut self, node: NodeId, why: &str) {
-        self.note(|| format!("{node} refuses to go on: {why}"));
+        self.note(format!("{node} refuses to go on: {why}"));
         self.marks.reach(Mark::ForgottenNoticed);
         self.forgetting.named = true;
         self.forgetting.changed.remove(&node);
         self.kill(node);
-        self.server(node).presence = DirectoryState::Lost;
+        self.server(node).is_lost = true;
         self.clients.know(self.everyone());
     }
 }

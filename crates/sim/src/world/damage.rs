@@ -18,7 +18,7 @@ use super::{ScheduledEvent, World};
 use crate::invariant::{Invariant, Violation};
 use crate::liveness::ServiceRule;
 use crate::rng::Rng;
-use crate::server::{Death, DiskFailure};
+use crate::server::Death;
 
 /// The damage that was done, and that is still to come.
 #[derive(Debug, Default)]
@@ -60,22 +60,20 @@ impl World {
 
     /// Begins a step. If it is to break, the disk fails or fills up at one of the next calls.
     pub(super) fn enter(&mut self, node: NodeId, step: StorageStep) {
-        let Some((lasts, mut rng)) = self
-            .damage
-            .breaking
-            .remove(&step)
-            .filter(|_| !self.are_faults_over())
-        else {
+        let planned = self.damage.breaking.remove(&step);
+        let Some((lasts, mut rng)) = planned.filter(|_| !self.are_faults_over()) else {
             return;
         };
         if rng.below(3) == 0 {
             let room = rng.log_between(1, 8_000);
-            self.note(|| format!("{node} has {room} bytes left for {step:?}"));
+            self.note(format!("{node} has {room} bytes left for {step:?}"));
             self.server(node).leave_room(room);
             self.schedule.after(lasts, ScheduledEvent::Room(node));
         } else {
             let (op, nth) = (*rng.pick(&BREAKING), rng.between(1, 3));
-            self.note(|| format!("{node} will fail at call {nth} of {op:?}, from {step:?} on"));
+            self.note(format!(
+                "{node} will fail at call {nth} of {op:?}, from {step:?} on"
+            ));
             // A failed sync loses data that can still be read. Only a power failure ends that state.
             let death = if op != DiskOp::Sync && rng.coin() {
                 Death::Killed
@@ -112,13 +110,12 @@ impl World {
             self.rot_segments(node, rng);
         }
         if is_snapshot || rng.below(6) > 0 {
-            self.note(|| format!("{node}: byte {offset} of {length} rots in {shown}"));
+            self.note(format!("{node}: byte {offset} of {length} rots in {shown}"));
             disk.flip(&path, offset, 1 << rng.below(8))
                 .expect("the file has that byte");
             return;
         }
-        self.die(node, Death::Killed);
-        self.schedule.after(lasts, ScheduledEvent::Restart(node));
+        self.restart(node, Death::Killed, lasts);
         let other = self.servers[&struck]
             .disk
             .contents(&path)
@@ -133,7 +130,7 @@ impl World {
             _ => ("cut", replace_end(&disk, &path, offset, &[])),
         };
         // A full disk may refuse the new content, which leaves the file cut.
-        self.note(|| format!("{node}: {shown} is {what}: {done:?}"));
+        self.note(format!("{node}: {shown} is {what}: {done:?}"));
     }
 
     /// Flips several bits, because one seldom hits a value that is needed soon.
@@ -225,7 +222,7 @@ impl World {
         let has_missed = self
             .keyspace_of(node)
             .is_some_and(|(member, ..)| member.peers.has_missed());
-        let is_armed = self.keyspace.is_some() && self.servers[&node].failure() == DiskFailure::Armed;
+        let is_armed = self.keyspace.is_some() && self.servers[&node].is_armed;
         let reaches_all = self
             .servers
             .keys()
@@ -252,10 +249,8 @@ impl World {
     }
 
     fn restart_later(&mut self, node: NodeId, why: String) {
-        self.note(|| why);
-        self.die(node, Death::Killed);
-        self.schedule
-            .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
+        self.note(why);
+        self.restart(node, Death::Killed, self.profile.strike_lasts);
     }
 }
 

@@ -94,93 +94,65 @@ pub(super) enum ScheduledEvent {
 }
 
 impl World {
-    #[expect(clippy::too_many_lines, reason = "an arm for each event")]
     pub(super) fn happen(&mut self, happening: ScheduledEvent) -> Result<(), Violation> {
         if let Some(wait) = self.standing_still(&happening).max(self.hanging(&happening)) {
             self.schedule.after(wait, happening);
             return Ok(());
         }
         match happening {
-            ScheduledEvent::Tick(node, life) => self.tick(node, life),
-            ScheduledEvent::Turn(node, life) => self.turn(node, life),
-            ScheduledEvent::Arrive(packet) => self.arrive(packet),
-            ScheduledEvent::Synced(node, life) => self.synced(node, life),
-            ScheduledEvent::LogRead(node, life, request) => self.log_read(node, life, request),
-            ScheduledEvent::Apply(node, life) => self.apply(node, life),
-            ScheduledEvent::Save(node, life) => self.next_chunk(node, life),
-            ScheduledEvent::Dial(transfer) => self.dial(transfer),
-            ScheduledEvent::Bulk(pipe, end) => self.frame_arrives(pipe, end),
-            ScheduledEvent::StreamBroke(transfer) => self.stream_broke(transfer, None),
-            ScheduledEvent::StreamClosed(node, life, stream) => {
-                self.stream_closed(node, life, stream);
-                Ok(())
-            }
-            ScheduledEvent::Wake(client) => self.wake(client),
+            ScheduledEvent::Tick(node, life) => self.tick(node, life)?,
+            ScheduledEvent::Turn(node, life) => self.turn(node, life)?,
+            ScheduledEvent::Arrive(packet) => self.arrive(packet)?,
+            ScheduledEvent::Synced(node, life) => self.synced(node, life)?,
+            ScheduledEvent::LogRead(node, life, request) => self.log_read(node, life, request)?,
+            ScheduledEvent::Apply(node, life) => self.apply(node, life)?,
+            ScheduledEvent::Save(node, life) => self.next_chunk(node, life)?,
+            ScheduledEvent::Dial(transfer) => self.dial(transfer)?,
+            ScheduledEvent::Bulk(pipe, end) => self.frame_arrives(pipe, end)?,
+            ScheduledEvent::StreamBroke(transfer) => self.stream_broke(transfer, None)?,
+            ScheduledEvent::StreamClosed(node, life, stream) => self.stream_closed(node, life, stream),
+            ScheduledEvent::Wake(client) => self.wake(client)?,
             ScheduledEvent::TimedOut(client, operation) => {
                 let wake = self.clients.timed_out(client, operation);
                 wake.into_iter().for_each(|wake| self.wake_later(wake));
-                Ok(())
             }
             ScheduledEvent::Gone(node, life, peer) => {
                 self.marks.reach(Mark::PeerGone);
-                self.give(node, life, DriverInput::PeerGone(peer))
+                self.give(node, life, DriverInput::PeerGone(peer))?;
             }
-            ScheduledEvent::Keyspace => self.keyspace_step(),
-            ScheduledEvent::KeepHouse(node, life) => self.keep_house(node, life),
-            ScheduledEvent::Overwrite(step) => self.overwrite(step),
-            ScheduledEvent::Probe => self.probe(),
-            ScheduledEvent::Verdict(node, life) => self.make_verdict(node, life),
-            ScheduledEvent::Report(from, to, report) => {
-                self.report_arrives(from, to, &report);
-                Ok(())
-            }
-            ScheduledEvent::DiskProbed(node, life) => {
-                self.end_call(node, life, DiskCall::Probe);
-                Ok(())
-            }
-            ScheduledEvent::Transmitted(node) => {
-                self.transmitted(node);
-                Ok(())
-            }
-            ScheduledEvent::Bounce(node, death) => {
-                self.bounce(node, death);
-                Ok(())
-            }
-            ScheduledEvent::Strike => self.strike(),
-            ScheduledEvent::SecondOperator(strike) => self.ask_once_more(strike),
+            ScheduledEvent::Keyspace => self.keyspace_step()?,
+            ScheduledEvent::KeepHouse(node, life) => self.keep_house(node, life)?,
+            ScheduledEvent::Overwrite(step) => self.overwrite(step)?,
+            ScheduledEvent::Probe => self.probe()?,
+            ScheduledEvent::Verdict(node, life) => self.make_verdict(node, life)?,
+            ScheduledEvent::Report(from, to, report) => self.report_arrives(from, to, &report),
+            ScheduledEvent::DiskProbed(node, life) => self.end_call(node, life, DiskCall::Probe),
+            ScheduledEvent::Transmitted(node) => self.transmitted(node),
+            ScheduledEvent::Bounce(node, death) => self.restart(node, death, Duration::ZERO),
+            ScheduledEvent::Strike => self.strike()?,
+            ScheduledEvent::SecondOperator(strike) => self.ask_once_more(strike)?,
             ScheduledEvent::Mend(damage) => {
                 if self.network.is_cut_by(damage) {
-                    self.note(|| "the network is whole".to_owned());
+                    self.note("the network is whole".to_owned());
                 }
                 self.network.mend(damage);
-                Ok(())
             }
             ScheduledEvent::MendWhenBehind(node, latest, damage) => {
-                self.mend_when_behind(node, latest, damage);
-                Ok(())
+                self.mend_when_behind(node, latest, damage)
             }
-            ScheduledEvent::ComeBack(comeback) => {
-                self.come_back_if_due(comeback);
-                Ok(())
-            }
-            ScheduledEvent::DieAgain(node) => {
-                self.die_again(node);
-                Ok(())
-            }
-            ScheduledEvent::PutBack(node, behind) => {
-                self.put_back(node, behind);
-                Ok(())
-            }
-            ScheduledEvent::Restart(node) => self.start(node),
+            ScheduledEvent::ComeBack(comeback) => self.come_back_if_due(comeback),
+            ScheduledEvent::DieAgain(node) => self.die_again(node),
+            ScheduledEvent::PutBack(node, behind) => self.put_back(node, behind),
+            ScheduledEvent::Restart(node) => self.start(node)?,
             ScheduledEvent::Room(node) => {
-                self.note(|| format!("the disk of {node} has room"));
+                self.note(format!("the disk of {node} has room"));
                 self.server(node).make_room();
-                Ok(())
             }
-            ScheduledEvent::Managed(event) => self.on_managed(event),
-            ScheduledEvent::Heal => self.heal(),
-            ScheduledEvent::Look => self.look(),
+            ScheduledEvent::Managed(event) => self.on_managed(event)?,
+            ScheduledEvent::Heal => self.heal()?,
+            ScheduledEvent::Look => self.look()?,
         }
+        Ok(())
     }
 
     /// The time for which the process that this event is for still stands still; none if it runs.

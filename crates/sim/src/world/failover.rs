@@ -214,20 +214,16 @@ impl World {
     }
 
     fn term(&self) -> Term {
-        let processes = self.servers.values().flat_map(|server| &server.process);
-        processes.map(|process| process.view().term).max().unwrap()
+        self.processes().map(|process| process.view().term).max().unwrap()
     }
 
     /// True if the leader of a term after `term` has committed an entry of its own.
     fn has_committed_after(&self, term: Term) -> bool {
-        self.servers
-            .values()
-            .flat_map(|server| &server.process)
-            .any(|process| {
-                let view = process.view();
-                let committed = process.driver.node().term_at(view.commit_index);
-                view.role == RoleKind::Leader && view.term > term && committed == Some(view.term)
-            })
+        self.processes().any(|process| {
+            let view = process.view();
+            let committed = process.driver.node().term_at(view.commit_index);
+            view.role == RoleKind::Leader && view.term > term && committed == Some(view.term)
+        })
     }
 }
 

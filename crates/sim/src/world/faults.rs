@@ -99,7 +99,7 @@ impl World {
             lasts: self.lasts(rng),
         };
         let number = self.strikes;
-        self.note(|| format!("strike {number}: {strike}"));
+        self.note(format!("strike {number}: {strike}"));
         self.befall(strike, rng)
     }
 
@@ -129,10 +129,7 @@ impl World {
                 let clog = self.network.clog(node, other, rng);
                 self.schedule.after(lasts, ScheduledEvent::Mend(clog));
             }
-            Fault::Crash => {
-                self.die(node, Death::draw(rng));
-                self.schedule.after(lasts, ScheduledEvent::Restart(node));
-            }
+            Fault::Crash => self.restart(node, Death::draw(rng), lasts),
             Fault::RestartLoop => self.restart_often(node, rng),
             Fault::PowerLoss => self.lose_all_power(rng),
             Fault::Pause => {
@@ -189,8 +186,7 @@ impl World {
         self.server(node).fill_disk();
         self.schedule.after(lasts, ScheduledEvent::Room(node));
         if rng.chance(DIES_WHEN_FULL) {
-            self.die(node, Death::draw(rng));
-            self.schedule.after(lasts / 2, ScheduledEvent::Restart(node));
+            self.restart(node, Death::draw(rng), lasts / 2);
         }
     }
 
@@ -208,15 +204,14 @@ impl World {
     }
 
     pub(super) fn mend_when_behind(&mut self, node: NodeId, latest: Time, cut: NetworkFaultId) {
-        let last = |node: &NodeId| Some(self.servers[node].process.as_ref()?.last_index());
+        let last = |node: &NodeId| Some(self.servers[node].process.as_ref()?.view().last.index);
         let mine = last(&node).unwrap_or_default();
-        let bases = self.servers.values().filter_map(|server| server.process.as_ref());
-        let is_behind = bases.map(Process::base_index).any(|base| base > mine);
+        let is_behind = self.processes().map(Process::base_index).any(|base| base > mine);
         if self.are_faults_over() || !self.network.is_cut_by(cut) {
             return;
         }
         if is_behind || self.now() >= latest {
-            self.note(|| format!("{node} is reached again"));
+            self.note(format!("{node} is reached again"));
             self.network.mend(cut);
         } else {
             self.schedule
@@ -246,13 +241,8 @@ impl World {
     /// back.
     fn jump(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {
         let life = self.servers[&node].life;
-        let NodeProfile {
-            election_ticks,
-            tick,
-            leases,
-            ..
-        } = self.profile.node;
-        let ticks = rng.between(1, 2 * u64::from(election_ticks));
+        let NodeProfile { tick, leases, .. } = self.profile.node;
+        let ticks = rng.between(1, 2 * u64::from(self.profile.node.election_ticks));
         if leases.is_some() && rng.coin() {
             let direction = *rng.pick(&[Direction::Forward, Direction::Back]);
             let by = tick * u32::try_from(ticks).expect("twice what was a u32, and small");
@@ -264,7 +254,7 @@ impl World {
 
     /// Stops a process whose storage has failed, as production does, and starts it again later.
     pub(super) fn stop_failed(&mut self, node: NodeId, error: &dyn fmt::Display) -> Result<(), Violation> {
-        self.note(|| format!("{node} stops, its disk has failed"));
+        self.note(format!("{node} stops, its disk has failed"));
         self.marks.reach(Mark::DiskFailed);
         let server = self.server(node);
         server.noticed_failure(error)?;
@@ -286,10 +276,14 @@ impl World {
 
     fn lose_all_power(&mut self, rng: &mut Rng) {
         for node in self.everyone() {
-            self.die(node, Death::PowerLost);
-            let after = self.lasts(rng);
-            self.schedule.after(after, ScheduledEvent::Restart(node));
+            self.restart(node, Death::PowerLost, self.lasts(rng));
         }
+    }
+
+    /// Ends a process, and starts another one when it has been `down` for this time.
+    pub(super) fn restart(&mut self, node: NodeId, death: Death, down: Duration) {
+        self.die(node, death);
+        self.schedule.after(down, ScheduledEvent::Restart(node));
     }
 
     pub(super) fn die(&mut self, node: NodeId, death: Death) {
@@ -299,7 +293,7 @@ impl World {
 
     /// Ends the node of a machine. A managed process may go on without it.
     pub(super) fn stop_node(&mut self, node: NodeId, death: Death) {
-        self.note(|| format!("{node} dies: {death:?}"));
+        self.note(format!("{node} dies: {death:?}"));
         self.end_backup(node, death);
         self.server(node).die(death);
         self.drop_unsent(node);
@@ -316,7 +310,7 @@ impl World {
     fn refuse_connections(&mut self, gone: NodeId) {
         let peer = self.servers[&gone].owner.1;
         for (node, server) in &mut self.servers {
-            if *node == gone || self.network.is_cut(gone, *node) || self.network.is_cut(*node, gone) {
+            if *node == gone || !self.network.connects(gone, *node) {
                 continue;
             }
             let after = server.rng.span(SHORTEST, LATEST_REFUSAL);

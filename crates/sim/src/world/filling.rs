@@ -33,14 +33,16 @@ impl World {
         let nearly_full = NEARLY_FULL * self.profile.node.segment_bytes;
         match self.filling {
             Some(Filling::Writing) if least < nearly_full || self.are_faults_over() => {
-                self.note(|| format!("an operator deletes everything: {fullest} has {least} bytes free"));
+                self.note(format!(
+                    "an operator deletes everything: {fullest} has {least} bytes free"
+                ));
                 self.filling = Some(Filling::Emptying { since: self.now() });
             }
             Some(Filling::Writing) => return self.fill(node, rng),
             Some(Filling::Emptying { since }) => {
                 let step = self.keyspace.as_ref().and_then(|run| run.model.step_to_empty());
                 if step.is_none() && least >= CAPACITY / 2 {
-                    self.note(|| format!("there is room again: {fullest} has {least} bytes free"));
+                    self.note(format!("there is room again: {fullest} has {least} bytes free"));
                     self.filling = Some(if self.are_faults_over() {
                         Filling::Over
                     } else {

@@ -31,8 +31,8 @@ pub(super) enum DiskCall {
 impl World {
     /// Gives a process that has started its monitor, if the run checks verdicts.
     pub(super) fn start_monitor(&mut self, node: NodeId, life: Life) {
-        let timeout = self.profile.node.tick * self.profile.node.election_ticks;
-        let (now, has_probes) = (self.now().since(Time::START), self.probes.is_some());
+        let timeout = self.profile.node.election_timeout();
+        let (now, has_probes) = (self.elapsed(), self.probes.is_some());
         if let Some(process) = self.process(node, life).filter(|_| has_probes) {
             process.health = Some(Health {
                 monitor: Monitor::new(timeout, now),
@@ -107,7 +107,7 @@ impl World {
 
     /// The monitor of a node, and the time.
     fn health_of(&mut self, node: NodeId) -> Option<(&mut Health, Duration)> {
-        let now = self.now().since(Time::START);
+        let now = self.elapsed();
         Some((self.server(node).process.as_mut()?.health.as_mut()?, now))
     }
 }

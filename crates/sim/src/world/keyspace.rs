@@ -15,7 +15,6 @@ use crate::marks::{Mark, Marks};
 use crate::ports::Caller;
 use crate::replicated::Replicated;
 use crate::rng::{Rng, Stream};
-use crate::schedule::Time;
 use crate::server::Life;
 
 /// The part of a run that only [`crate::Kind::Keyspace`] has.
@@ -44,7 +43,7 @@ impl World {
     /// The keyspace for a process that starts, if the run has one. Its sizes differ from start to start.
     pub(super) fn new_keyspace(&mut self, node: NodeId) -> Option<Member> {
         let sizes = Sizes::draw(&mut self.keyspace.as_mut()?.workload.rng);
-        Some(Member::new(node, sizes, self.now().since(Time::START)))
+        Some(Member::new(node, sizes, self.elapsed()))
     }
 
     /// The keyspace of a node, if it runs and has one, and all that its checks need.
@@ -69,7 +68,7 @@ impl World {
         let peers = self.servers.keys().filter(|peer| self.can_ask(node, **peer));
         let records = |peer: &NodeId| Some((*peer, Arc::downgrade(&self.records_of(*peer)?)));
         let reachable = peers.filter_map(records).collect();
-        let now = self.now().since(Time::START);
+        let now = self.elapsed();
         if let Some((member, ..)) = self.keyspace_of(node) {
             member.now = now;
             member.peers.reach(reachable);
@@ -77,7 +76,7 @@ impl World {
     }
 
     pub(super) fn can_ask(&self, node: NodeId, peer: NodeId) -> bool {
-        let is_cut = self.network.is_cut(node, peer) || self.network.is_cut(peer, node);
+        let is_cut = !self.network.connects(node, peer);
         peer != node && !is_cut && self.servers[&peer].process.is_some() && self.pause_of(peer).is_zero()
     }
 
@@ -168,13 +167,13 @@ impl World {
             return Ok(());
         };
         let request = self.clients.nobody_asks(node);
-        self.trace
-            .add(self.schedule.now(), Digest::EMPTY.number(request.0), || {
-                format!(
-                    "{node} takes {request:?}: {:.120}",
-                    format!("{:?}", proposal.command)
-                )
-            });
+        let line = || {
+            format!(
+                "{node} takes {request:?}: {:.120}",
+                format!("{:?}", proposal.command)
+            )
+        };
+        self.trace.add(self.now(), Digest::EMPTY.number(request.0), line);
         let command = Replicated::encode_proposal(proposal, request.0);
         if command.len() > MAX_REQUEST_BYTES {
             return Ok(());

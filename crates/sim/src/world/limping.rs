@@ -69,10 +69,4 @@ impl World {
             self.schedule.after(after, ScheduledEvent::Bounce(node, death));
         }
     }
-
-    /// Ends a process, and starts another at once.
-    pub(super) fn bounce(&mut self, node: NodeId, death: Death) {
-        self.die(node, death);
-        self.schedule.after(Duration::ZERO, ScheduledEvent::Restart(node));
-    }
 }

@@ -25,7 +25,7 @@ use crate::ports::Caller;
 use crate::profile::Losses;
 use crate::rng::{Chance, Rng, Stream};
 use crate::safety::is_quorum;
-use crate::server::{DirectoryState, Server};
+use crate::server::Server;
 
 /// The way in which an operator changes the members.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ enum Change {
 impl World {
     /// Every node whose directory is not lost.
     pub(super) fn everyone(&self) -> Vec<NodeId> {
-        let present = self.servers.values().filter(|server| !server.is_lost());
+        let present = self.servers.values().filter(|server| !server.is_lost);
         present.map(|server| server.id).collect()
     }
 
@@ -85,7 +85,7 @@ impl World {
             return Ok(());
         };
         let outbox = process.outbox.clone();
-        self.note(|| format!("{node} is asked for the members {target}"));
+        self.note(format!("{node} is asked for the members {target}"));
         let request = self.clients.operator_asks(node, OperatorRequest::Members);
         let input = DriverInput::Reconfigure {
             target,
@@ -135,7 +135,7 @@ impl World {
         rng: &mut Rng,
     ) -> Result<Option<Target>, ConfigurationError> {
         let mut target = Target::of(current);
-        for lost in self.servers.values().filter(|server| server.is_lost()) {
+        for lost in self.servers.values().filter(|server| server.is_lost) {
             target = target.without(lost.id)?;
         }
         let voters: Vec<NodeId> = target.voters().iter().copied().collect();
@@ -202,15 +202,15 @@ impl World {
         if is_too_much {
             return;
         }
-        self.note(|| format!("{node} loses its directory"));
+        self.note(format!("{node} loses its directory"));
         self.marks.reach(Mark::DirectoryLost);
         self.kill(node);
-        self.server(node).presence = DirectoryState::Lost;
+        self.server(node).is_lost = true;
         self.clients.know(self.everyone());
     }
 
     pub(super) fn can_lose(&self, node: NodeId) -> bool {
-        let lost = self.servers.values().filter(|server| server.is_lost());
+        let lost = self.servers.values().filter(|server| server.is_lost);
         let lost: BTreeSet<NodeId> = lost.map(|server| server.id).collect();
         let can_decide = |members: &Configuration| {
             let remains = |member: NodeId| member != node && !lost.contains(&member);
@@ -226,8 +226,7 @@ impl World {
 
     /// The status of the leader of the highest term.
     pub(super) fn leader(&self) -> Option<Status> {
-        let processes = self.servers.values().filter_map(|server| server.process.as_ref());
-        processes
+        self.processes()
             .filter(|process| process.role() == RoleKind::Leader)
             .map(|process| process.driver.status())
             .max_by_key(|status| status.term)
@@ -240,7 +239,7 @@ impl World {
             return Ok(None);
         };
         let members = leader.configuration;
-        let is_lost = |node: &NodeId| self.servers[node].is_lost();
+        let is_lost = |node: &NodeId| self.servers[node].is_lost;
         let (lost, left): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             members.members().into_iter().partition(is_lost);
         if !lost.is_empty()

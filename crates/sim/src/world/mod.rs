@@ -95,28 +95,18 @@ pub(crate) enum Wiring {
     EndlessFaults,
 }
 
-impl Wiring {
-    fn caution(self) -> RetryPolicy {
-        if self == Self::RepeatedWrites {
-            RetryPolicy::Repeat
-        } else {
-            RetryPolicy::NeverRepeat
-        }
-    }
-}
-
 /// The simulated cluster.
 pub(crate) struct World {
-    scenario: Scenario,
-    profile: Profile,
+    pub(crate) scenario: Scenario,
+    pub(crate) profile: Profile,
     wiring: Wiring,
     schedule: Schedule<ScheduledEvent>,
     servers: BTreeMap<NodeId, Server>,
     network: Network,
     transfers: Transfers,
-    clients: Clients,
+    pub(crate) clients: Clients,
     safety: Safety,
-    executions: Executions,
+    pub(crate) executions: Executions,
     seed: u64,
     faults_rng: Rng,
     faults: BTreeMap<Fault, u64>,
@@ -125,7 +115,7 @@ pub(crate) struct World {
     disturbances: u64,
     faults_end: Time,
     incidents: Incidents,
-    marks: Marks,
+    pub(crate) marks: Marks,
     phase: Phase,
     /// The time at which an operator last asked for members without the lost ones.
     asked_for_members: Time,
@@ -145,8 +135,8 @@ pub(crate) struct World {
     probes: Option<Probes>,
     /// It has no hosts unless the members are managed.
     managed: Managed,
-    trace: Trace,
-    spec_trace: Option<SpecTrace>,
+    pub(crate) trace: Trace,
+    pub(crate) spec_trace: Option<SpecTrace>,
 }
 
 impl World {
@@ -167,6 +157,10 @@ impl World {
         };
         let incidents = Incidents::new(options.edits.kept.clone());
         let operations = options.edits.operations;
+        let retries = match wiring == Wiring::RepeatedWrites {
+            true => RetryPolicy::Repeat,
+            false => RetryPolicy::NeverRepeat,
+        };
         Self {
             scenario,
             wiring,
@@ -174,13 +168,7 @@ impl World {
             servers,
             network: Network::new(seed, profile.network.clone(), incidents.clone()),
             transfers: Transfers::default(),
-            clients: Clients::new(
-                seed,
-                profile.nodes,
-                profile.client.clone(),
-                operations,
-                wiring.caution(),
-            ),
+            clients: Clients::new(seed, profile.nodes, profile.client.clone(), operations, retries),
             safety,
             executions: Executions::default(),
             faults_rng: Rng::new(seed, Stream::Faults),
@@ -247,33 +235,13 @@ impl World {
         self.spec_trace = Some(SpecTrace::new(most_lines));
     }
 
-    /// The run as recorded for the specification.
-    pub(crate) fn spec_trace(&self) -> Option<&SpecTrace> {
-        self.spec_trace.as_ref()
-    }
-
     pub(crate) fn now(&self) -> Time {
         self.schedule.now()
     }
 
-    pub(crate) fn scenario(&self) -> Scenario {
-        self.scenario
-    }
-
-    pub(crate) fn profile(&self) -> &Profile {
-        &self.profile
-    }
-
-    pub(crate) fn trace(&self) -> &Trace {
-        &self.trace
-    }
-
-    pub(crate) fn executions(&self) -> &Executions {
-        &self.executions
-    }
-
-    pub(crate) fn clients(&self) -> &Clients {
-        &self.clients
+    /// The time since the start of the run.
+    fn elapsed(&self) -> Duration {
+        self.now().since(Time::START)
     }
 
     /// The number of times that each fault happened.
@@ -281,11 +249,6 @@ impl World {
         let mut faults = self.faults.clone();
         faults.extend(self.network.counts());
         faults
-    }
-
-    /// The number of times that each mark was reached.
-    pub(crate) fn marks(&self) -> &Marks {
-        &self.marks
     }
 
     /// All incidents of the run.
@@ -303,8 +266,7 @@ impl World {
     }
 
     /// Adds a line for people to the trace.
-    fn note(&mut self, line: impl FnOnce() -> String) {
-        let line = line();
+    fn note(&mut self, line: String) {
         let digest = Digest::EMPTY.bytes(line.as_bytes());
         self.trace.add(self.schedule.now(), digest, || line);
     }
@@ -313,6 +275,10 @@ impl World {
         if let Some(spec_trace) = &mut self.spec_trace {
             record(spec_trace);
         }
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.servers.values().flat_map(|server| &server.process)
     }
 
     fn process(&mut self, node: NodeId, life: Life) -> Option<&mut Process> {

@@ -5,7 +5,7 @@ use quorate_node::driver::DriverInput;
 use quorate_node::saver::{SaveReply, SaveStep, SaverOutput};
 use quorate_node::storage::StorageError;
 use quorate_node::tuning::KEEP_HOUSE_EVERY;
-use quorate_raft::{EntryId, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 
 use super::damage::StorageStep;
 use super::{ScheduledEvent, World};
@@ -13,13 +13,12 @@ use crate::invariant::Violation;
 use crate::marks::Mark;
 use crate::ports::LogJob;
 use crate::replicated::content;
-use crate::schedule::Time;
 use crate::server::Life;
 
 impl World {
     /// Begins a snapshot if the applier wants one.
     pub(super) fn poll_snapshot(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
-        let now = self.now().since(Time::START);
+        let now = self.elapsed();
         let process = self.process(node, life);
         let step = process.and_then(|process| process.apply.applier.poll_snapshot(now));
         self.run_saver(node, step)
@@ -69,14 +68,11 @@ impl World {
         let begins = matches!(step, SaveStep::Begin(_));
         if let SaveStep::Begin(meta) = &step {
             self.note_snapshot(node, meta.id);
-            let machine = self.running(node).apply.applier.machine();
-            let (state, content) = (machine.machine().state(), content(machine));
-            self.check_safety(node, |safety, node| safety.in_state(node, meta.id.index, state))?;
-            self.check_safety(node, |safety, node| safety.holds(node, meta.id.index, content))?;
+            self.check_state(node, meta.id.index)?;
         } else if matches!(step, SaveStep::Finish) {
             self.enter(node, StorageStep::FinishSnapshot);
         }
-        let (now, process) = (self.now().since(Time::START), self.running(node));
+        let (now, process) = (self.elapsed(), self.running(node));
         let outputs = process
             .saver
             .step(step, now, process.apply.applier.applied().index);
@@ -84,6 +80,14 @@ impl World {
             self.marks.reach(Mark::SnapshotBusy);
         }
         self.pass_on_outputs(node, outputs)
+    }
+
+    /// Compares the state of a running node with that of the others at the index of its snapshot.
+    pub(super) fn check_state(&mut self, node: NodeId, index: Index) -> Result<(), Violation> {
+        let machine = self.running(node).apply.applier.machine();
+        let (state, content) = (machine.machine().state(), content(machine));
+        self.check_safety(node, |safety, node| safety.in_state(node, index, state))?;
+        self.check_safety(node, |safety, node| safety.holds(node, index, content))
     }
 
     fn reply_to_applier(&mut self, node: NodeId, reply: SaveReply) -> Result<(), Violation> {
@@ -119,7 +123,7 @@ impl World {
                 SaverOutput::ReleaseSpares => process.log.jobs.push_back(LogJob::ReleaseSpares),
                 SaverOutput::BoundLog(bounds) => self.give(node, life, DriverInput::BoundLog(bounds))?,
                 SaverOutput::Saved { meta, .. } => {
-                    self.note(|| format!("{node} saved snapshot {}", meta.id));
+                    self.note(format!("{node} saved snapshot {}", meta.id));
                     self.give(node, life, DriverInput::SnapshotSaved(meta))?;
                 }
             }

@@ -1,7 +1,7 @@
 //! The background work of a node's storage engine, and the audit of keyspace and files at the end of a run.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl World {
             .add(self.schedule.now(), digest, || format!("{node} has {usage:?}"));
         self.check_undamaged(node)?;
         for notice in records.store().notices() {
-            self.note(|| format!("{node} reports: {notice}"));
+            self.note(format!("{node} reports: {notice}"));
         }
         self.poll_snapshot(node, self.servers[&node].life)
     }
@@ -132,12 +132,8 @@ impl World {
             self.audit_files(node, versions)?;
             let (member, run, _) = self.keyspace_of(node).expect("a node with a sound disk goes on");
             let hash = member.audit(&run.model)?;
-            member.same(
-                Invariant::EqualByRevision,
-                &"the hash of the state",
-                &hash,
-                first.get_or_insert(hash),
-            )?;
+            let first = first.get_or_insert(hash);
+            member.same(Invariant::EqualByRevision, &"the hash of the state", &hash, first)?;
             self.check_undamaged(node)?;
         }
         Ok(())
@@ -147,43 +143,37 @@ impl World {
     /// without help, and the directory must hold no other segments.
     fn audit_files(&mut self, node: NodeId, versions: usize) -> Result<(), Violation> {
         let failed =
-            |error: &dyn Display| Invariant::RecordsReadable.violation(format!("{node} at rest: {error}"));
+            |error: Box<dyn Error>| Invariant::RecordsReadable.violation(format!("{node} at rest: {error}"));
         let records = self.records_of(node).expect("a keyspace has records");
         let abandoned = self.running(node).receiver.lock().abandon();
-        abandoned.map_err(|error| failed(&error))?;
+        abandoned.map_err(|error| failed(error.into()))?;
         // The first snapshot finishes the last segment, and the second one lists what was rewritten.
         self.save_now(node)?;
         if self.may_have_damage(node) {
             // The scrub may be anywhere in its round, and checks one segment in a step.
-            let steps = 2 * (records.segments().usage().segments + 1);
-            (0..steps)
-                .try_for_each(|_| records.scrub(1 << 20))
-                .map_err(|error| failed(&error))?;
+            for _ in 0..2 * (records.segments().usage().segments + 1) {
+                records.scrub(1 << 20).map_err(|error| failed(error.into()))?;
+            }
         }
-        come_to_rest(&records).map_err(|error| failed(&error))?;
+        come_to_rest(&records).map_err(failed)?;
         self.save_now(node)?;
-        let process = self.running(node);
-        let id = process.apply.applier.applied();
-        process
-            .snapshots
-            .make_room_for(id)
-            .map_err(|error| failed(&error))?;
-        come_to_rest(&records).map_err(|error| failed(&error))?;
-
-        let disk = self.server(node).disk.fork();
-        let mut files = disk
-            .list(Path::new(SEGMENTS_DIR))
-            .map_err(|error| failed(&error))?;
-        files.retain(|name| name.ends_with(".segment"));
-        disk.lose_unsynced();
-        let listed = Snapshots::of(Arc::new(disk))
-            .segments(id)
-            .map_err(|error| failed(&error))?;
-        let listed = listed.ok_or_else(|| failed(&"its snapshot has no list"))?;
-        for (_, record) in listed.from(Position::START).map_err(|error| failed(&error))? {
-            record.map_err(|error| failed(&error))?;
-        }
-        let usage = listed.usage();
+        let mut read_back = || {
+            let process = self.running(node);
+            let id = process.apply.applier.applied();
+            process.snapshots.make_room_for(id)?;
+            come_to_rest(&records)?;
+            let disk = self.server(node).disk.fork();
+            let mut files = disk.list(Path::new(SEGMENTS_DIR))?;
+            files.retain(|name| name.ends_with(".segment"));
+            disk.lose_unsynced();
+            let listed = Snapshots::of(Arc::new(disk)).segments(id)?;
+            let listed = listed.ok_or("its snapshot has no list")?;
+            for (_, record) in listed.from(Position::START)? {
+                record?;
+            }
+            Ok((listed.usage(), files))
+        };
+        let (usage, files) = read_back().map_err(failed)?;
         Invariant::Reclaimed.require(
             (usage.live_records, usage.segments) == (versions, files.len()),
             || format!("{node} needs {versions} versions, lists {usage:?}, and keeps {files:?}"),
@@ -221,18 +211,15 @@ fn draw_pace(rng: &mut Rng, is_filling: bool) -> Pace {
     }
 }
 
-fn come_to_rest(records: &RecordStore) -> Result<(), Box<dyn std::error::Error>> {
+fn come_to_rest(records: &RecordStore) -> Result<(), Box<dyn Error>> {
     for _ in 0..MOST_STEPS {
         let has_worked = records.store().repair() | records.reclaim(1 << 20, Load::Idle)?;
         if !has_worked && records.segments().usage().damaged_records == 0 {
             return Ok(());
         }
     }
-    Err(format!(
-        "the background work does not end: {:?}",
-        records.segments().usage()
-    )
-    .into())
+    let usage = records.segments().usage();
+    Err(format!("the background work does not end: {usage:?}").into())
 }
 
 const MOST_STEPS: usize = 5_000;

@@ -90,12 +90,9 @@ impl World {
         if self.servers[&node].kind == MemberKind::Witness || !self.pause_of(node).is_zero() {
             return Ok(());
         }
-        let Some(process) = self.process(node, life) else {
+        let Some(process) = self.process(node, life).filter(|process| process.serves()) else {
             return Ok(());
         };
-        if !process.serves() {
-            return Ok(());
-        }
         let outbox = Outbox::default();
         let responder = Caller {
             request: RequestId(0),
@@ -137,10 +134,8 @@ impl World {
             Reply::Responded(request, response) => {
                 self.check_safety(node, |safety, _| safety.acknowledged(response.id))?;
                 self.note_write(node, response.id);
-                if let Some(wanted) = self
-                    .clients
-                    .wanted(request)
-                    .filter(|_| !self.have_guarantees_ended())
+                if !self.have_guarantees_ended()
+                    && let Some(wanted) = self.clients.wanted(request)
                 {
                     self.executions.answered(wanted, response.id.index)?;
                 }

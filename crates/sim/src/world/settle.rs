@@ -11,9 +11,7 @@ use crate::digest::Digest;
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::replicated::content;
-use crate::safety::Electable;
 use crate::schedule::Time;
-use crate::server::Server;
 
 /// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +56,7 @@ impl World {
 
     /// Ends every fault. From now on clients begin nothing new.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.note(|| "the faults end".to_owned());
+        self.note("the faults end".to_owned());
         self.phase = Phase::Healing { since: self.now() };
         if self.is_managed() {
             self.undo_mistakes()?;
@@ -120,34 +118,28 @@ impl World {
 
     /// Checks a cluster that is not at rest. Only disks that are lost for good excuse that for long.
     fn check_progress(&mut self, since: Time, what: &str) -> Result<(), Violation> {
-        let has_losses = self.servers.values().any(Server::is_lost);
-        let hope = if has_losses && !self.could_settle {
-            self.electable()
-        } else {
-            Electable::Some
-        };
-        if hope == Electable::None {
-            self.note(|| "too much is lost: nobody can be elected".to_owned());
+        let has_losses = self.servers.values().any(|server| server.is_lost);
+        if has_losses && !self.could_settle && !self.can_elect() {
+            self.note("too much is lost: nobody can be elected".to_owned());
             self.phase = Phase::Halting { since: self.now() };
             return Ok(());
         }
         // Everything under way has arrived, and every possible configuration has a quorum: from now on no loss is
         // an excuse.
         let is_still = self.now().since(since) >= MESSAGES_GONE_AFTER && self.clients.operators() == 0;
-        self.could_settle |=
-            is_still && hope == Electable::Some && self.safety.can_bear(|node| self.is_left(node));
+        self.could_settle |= is_still && self.safety.can_bear(|node| self.is_left(node));
         let is_overdue = self.now().since(since) >= TIMEOUT;
         Invariant::Progress.require(!is_overdue, || {
             format!("the cluster is not at rest {TIMEOUT:?} after the faults ended: {what}")
         })
     }
 
-    fn electable(&self) -> Electable {
-        self.safety.electable(|node| self.is_left(node))
+    fn can_elect(&self) -> bool {
+        self.safety.can_elect(|node| self.is_left(node))
     }
 
     fn is_left(&self, node: NodeId) -> bool {
-        self.servers.get(&node).is_some_and(|server| !server.is_lost())
+        self.servers.get(&node).is_some_and(|server| !server.is_lost)
     }
 
     fn done(&self) -> Done {
@@ -164,11 +156,11 @@ impl World {
             return Ok(());
         }
         let since = self.now();
-        self.phase = if self.electable() == Electable::None {
+        self.phase = if self.can_elect() {
+            Phase::Healing { since }
+        } else {
             let done = self.done();
             Phase::Halted { since, done }
-        } else {
-            Phase::Healing { since }
         };
         Ok(())
     }
@@ -197,10 +189,7 @@ impl World {
 
     /// The progress of all peers, according to the leaders.
     fn progress(&self) -> String {
-        let statuses = self
-            .servers
-            .values()
-            .filter_map(|server| Some(server.process.as_ref()?.driver.status()));
+        let statuses = self.processes().map(|process| process.driver.status());
         let leaders = statuses.filter(|status| status.role == RoleKind::Leader);
         let shown =
             leaders.map(|status| format!("{} since {}: {:?}", status.id, status.base, status.progress));
@@ -229,13 +218,12 @@ impl World {
             .filter(|server| members.contains(&server.id) || server.knows_its_removal());
         let owing = owing.map(|server| server.id).collect();
         let unanswered = self.clients.unanswered(&owing);
-        let waiting = || {
-            self.clients
-                .waiting()
-                .map(|node| self.servers[&node].process.as_ref())
-        };
         (unanswered > 0).then(|| {
-            let statuses = waiting().flatten().map(|process| process.driver.status());
+            let waiting = self
+                .clients
+                .waiting()
+                .flat_map(|node| &self.servers[&node].process);
+            let statuses = waiting.map(|process| process.driver.status());
             let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
             format!("{unanswered} requests have no answer, at {}", nodes.join("; "))
         })

@@ -15,7 +15,7 @@ use crate::marks::Mark;
 use crate::network::Arrival;
 use crate::profile::Profile;
 use crate::registers::{MachineFlaw, Registers};
-use crate::replicated::{Replicated, content};
+use crate::replicated::Replicated;
 use crate::rng::{Chance, Rng, Stream};
 use crate::safety::Safety;
 use crate::server::{Death, NotStarted, Server};
@@ -88,7 +88,7 @@ impl World {
         let quirk = self.quirk_of(node);
         let profile = self.profile.node.clone();
         let server = self.server(node);
-        if server.process.is_some() || server.is_lost() {
+        if server.process.is_some() || server.is_lost {
             return Ok(());
         }
         self.enter(node, StorageStep::Start);
@@ -118,19 +118,15 @@ impl World {
         let server = self.server(node);
         let (life, drawn) = (server.life, server.rng.span(Duration::ZERO, profile.tick));
         let first_tick = self.first_tick(drawn);
-        self.note(|| format!("{node} starts from {} after {}", stored.last, stored.snapshot.id));
+        self.note(format!(
+            "{node} starts from {} after {}",
+            stored.last, stored.snapshot.id
+        ));
         self.check_safety(node, |safety, node| safety.started(node, &stored))?;
         self.executions.restarted((node, life), committed);
         self.for_spec(|spec| spec.started(node, &stored, committed));
-        if let Some(process) = self.process(node, life) {
-            let machine = process.apply.applier.machine();
-            let (state, content) = (machine.machine().state(), content(machine));
-            self.check_safety(node, |safety, node| {
-                safety.in_state(node, stored.snapshot.id.index, state)
-            })?;
-            self.check_safety(node, |safety, node| {
-                safety.holds(node, stored.snapshot.id.index, content)
-            })?;
+        if self.process(node, life).is_some() {
+            self.check_state(node, stored.snapshot.id.index)?;
             self.check_keyspace(node)?;
             self.check_snapshots_are_durable(node)?;
         }

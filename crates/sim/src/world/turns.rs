@@ -43,7 +43,7 @@ impl World {
         let Some(envelope) = decode(&packet)? else {
             self.marks.reach(Mark::FrameRefused);
             self.network.close(packet.from, packet.to);
-            self.note(|| format!("{} refuses a frame of {}", packet.to, packet.from));
+            self.note(format!("{} refuses a frame of {}", packet.to, packet.from));
             return Ok(());
         };
         if self.is_managed() {
@@ -103,12 +103,8 @@ impl World {
         self.show(node, &collected);
         (collected.step.events.iter()).try_for_each(|event| self.check_dispute(node, event))?;
         self.judge_turn(node, &collected)?;
-        if let Some(event) = collected
-            .step
-            .events
-            .iter()
-            .find(|event| matches!(event, Event::EntriesLost { .. }))
-        {
+        let is_loss = |event: &&Event| matches!(event, Event::EntriesLost { .. });
+        if let Some(event) = collected.step.events.iter().find(is_loss) {
             return self.noticed_own_loss(node, event);
         }
         self.check_safety(node, |_, _| disruption)?;
@@ -150,19 +146,12 @@ impl World {
         self.begin_sync(node, life)
     }
 
-    fn send(&mut self, from: NodeId, envelope: Envelope) {
+    fn send(&mut self, from: NodeId, mut envelope: Envelope) {
         if self.wiring == Wiring::ForgedVotes && is_granted(&envelope.message) {
-            for node in (1..=self.profile.nodes)
-                .map(NodeId)
-                .filter(|node| *node != envelope.to)
-            {
-                self.pass_on(
-                    node,
-                    &Envelope {
-                        from: node,
-                        ..envelope.clone()
-                    },
-                );
+            let to = envelope.to;
+            for node in (1..=self.profile.nodes).map(NodeId).filter(|node| *node != to) {
+                envelope.from = node;
+                self.pass_on(node, &envelope);
             }
             return;
         }
@@ -185,10 +174,7 @@ impl World {
         for event in &collected.step.events {
             let digest = Digest::EMPTY.number(node.0).display(event);
             self.trace.add(now, digest, || format!("{node} {event}"));
-            let campaign = self
-                .servers
-                .get_mut(&node)
-                .and_then(|server| server.campaigns(event));
+            let campaign = self.server(node).campaigns(event);
             self.note_for_losses(node, event);
             for mark in Mark::of_event(event).into_iter().chain(campaign) {
                 self.marks.reach(mark);

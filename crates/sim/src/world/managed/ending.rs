@@ -94,7 +94,7 @@ impl World {
             Err(lack) => lack,
         };
         self.managed.ending.healed = None;
-        self.note(|| format!("the cluster lacks something: {lack}"));
+        self.note(format!("the cluster lacks something: {lack}"));
         if self.managed.ending.intact.is_none() && waited >= LIMIT / 2 && self.needs_backup(subject)? {
             self.end(HealingMark::Waiting);
         } else {

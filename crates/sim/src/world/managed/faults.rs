@@ -17,7 +17,7 @@ use crate::fault::Fault;
 use crate::profile::{Losses, Options, Profile, Size};
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
-use crate::server::{Death, DirectoryState, Server};
+use crate::server::{Death, Server};
 use crate::world::ScheduledEvent;
 
 #[derive(Default)]
@@ -175,7 +175,7 @@ impl World {
             &self.profile.node,
             Configuration::unknown(),
         );
-        (server.presence, server.is_managed) = (DirectoryState::Lost, true);
+        (server.is_lost, server.is_managed) = (true, true);
         self.servers.insert(machine(host), server);
         self.managed.hosts.push(Host {
             name,
@@ -202,7 +202,7 @@ impl World {
     }
 
     pub(super) fn switch_on(&mut self, host: usize, delay: Duration) {
-        self.server(machine(host)).presence = DirectoryState::Here;
+        self.server(machine(host)).is_lost = false;
         self.clients.know(
             self.everyone()
                 .into_iter()
@@ -345,7 +345,7 @@ impl World {
     fn lose_disks(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
         let mut others = Vec::from_iter(
             self.hosts()
-                .filter(|it| *it != host && !self.servers[&machine(*it)].is_lost()),
+                .filter(|it| *it != host && !self.servers[&machine(*it)].is_lost),
         );
         rng.shuffle(&mut others);
         let more = match self.managed.bucket.exists() {
@@ -451,7 +451,7 @@ impl World {
             .extend((0..person.names).filter(|name| !person.listed.contains(name)));
         person.edition += 1;
         let (list, text, edition) = (person.list(), person.text(), person.edition);
-        self.note(|| format!("the list is now: {text}"));
+        self.note(format!("the list is now: {text}"));
         for host in Vec::from_iter(self.hosts()) {
             let delay = self.managed.rng.span(Duration::ZERO, spread);
             self.later(delay, Event::List(host, edition, Arc::clone(&list)));

@@ -97,7 +97,7 @@ impl World {
         if !self.managed.ledger.has_forgotten || ServiceRule::split(&violation.detail).is_none() {
             return Err(violation);
         }
-        self.note(|| violation.detail);
+        self.note(violation.detail);
         self.end(HealingMark::CopyUnnoticed);
         Ok(())
     }

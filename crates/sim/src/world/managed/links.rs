@@ -126,7 +126,7 @@ impl World {
 
     /// True if a new connection can be made.
     pub(super) fn connects(&self, from: usize, to: usize) -> bool {
-        !self.network.is_cut(machine(from), machine(to)) && !self.network.is_cut(machine(to), machine(from))
+        self.network.connects(machine(from), machine(to))
     }
 
     pub(super) fn change_roster(&mut self, host: usize, change: impl FnOnce(&Roster) -> Roster) {

@@ -8,7 +8,7 @@ use quorate_raft::MemberKind;
 
 use super::{Checked, Event, HealingMark, World, letter, machine};
 use crate::rng::{Rng, Stream};
-use crate::server::{Death, DirectoryState};
+use crate::server::Death;
 
 impl World {
     /// Adds a mistake to some strikes, in two runs of three.
@@ -42,7 +42,7 @@ impl World {
     pub(super) fn undo(&mut self, host: usize) -> Checked {
         if self.host(host).is_copy {
             self.kill(machine(host));
-            self.server(machine(host)).presence = DirectoryState::Lost;
+            self.server(machine(host)).is_lost = true;
         }
         let Some(real) = self.host_mut(host).unmounted.take() else {
             return Ok(());

@@ -227,7 +227,7 @@ impl World {
     /// Ends the run without a failure.
     fn end(&mut self, mark: HealingMark) {
         self.reach(mark);
-        self.note(|| format!("the run ends: {}", HealingMark::NAMES[mark as usize]));
+        self.note(format!("the run ends: {}", HealingMark::NAMES[mark as usize]));
         self.phase = Phase::Settled;
     }
 }

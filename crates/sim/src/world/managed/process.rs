@@ -38,7 +38,7 @@ pub(super) struct Round {
 impl World {
     pub(in crate::world) fn start_managed(&mut self, node: NodeId) -> Checked {
         let host = host_of(node);
-        if self.host(host).lifecycle.is_some() || self.servers[&node].is_lost() {
+        if self.host(host).lifecycle.is_some() || self.servers[&node].is_lost {
             return Ok(());
         }
         let lifecycle = Lifecycle::new(letter(self.host(host).name), self.directory(host));
@@ -201,7 +201,7 @@ impl World {
             process.progress.clone(),
             self.servers[&node].owner.0,
         );
-        let timeout = self.profile.node.tick * self.profile.node.election_ticks;
+        let timeout = self.profile.node.election_timeout();
         let least_free = Allowance::of(self.profile.node.segment_bytes).scarce_below;
         self.tell(host, || format!("runs as {} of {cluster}", status.id));
         let own = self.host_mut(host);
@@ -230,7 +230,7 @@ impl World {
     fn inputs(&mut self, host: usize, wanted: Arc<Wanted>) -> Inputs {
         Inputs {
             wanted,
-            now: self.now().since(Time::START),
+            now: self.elapsed(),
             fresh_id: NodeId(self.draw_id()),
             backup: self.host(host).look.seen.clone(),
             expects_cluster: self.says_existing(),

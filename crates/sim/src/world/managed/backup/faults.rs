@@ -25,7 +25,7 @@ impl World {
         let is_drawn = Rng::new(self.seed ^ kind << 48, Stream::Bucket).chance(Chance::percent(40));
         match kind {
             0 => {
-                self.note(|| format!("the bucket fails for {:?}", 2 * lasts));
+                self.note(format!("the bucket fails for {:?}", 2 * lasts));
                 shared.lock().outage.0 = now + 2 * lasts;
             }
             _ if self.scenario != Scenario::Backup => {}

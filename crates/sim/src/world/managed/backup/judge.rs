@@ -131,7 +131,7 @@ impl World {
 
     pub(super) fn note_harm(&mut self, mark: HealingMark, name: &str) {
         self.reach(mark);
-        self.note(|| format!("{} {name}", HealingMark::NAMES[mark as usize]));
+        self.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
         let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
         ledger.harmed.insert(name.to_owned());
         (ledger.harmed_at, ledger.filled) = (Some(now), None);
@@ -149,7 +149,7 @@ impl World {
     pub(in crate::world::managed) fn judge_changes(&mut self) -> Checked {
         let changes = std::mem::take(&mut self.managed.bucket.store.lock().changes);
         for change in changes {
-            self.note(|| format!("the bucket changes: {change:?}"));
+            self.note(format!("the bucket changes: {change:?}"));
             self.note_contents();
             self.judge_change(&change)?;
         }

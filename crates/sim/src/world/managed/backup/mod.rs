@@ -186,10 +186,7 @@ impl World {
             random: bucket.rng.number(),
         };
         let archiver = Archiver::new(setup, storage);
-        let (hold, timeout) = (
-            archiver.hold(),
-            self.profile.node.tick * self.profile.node.election_ticks,
-        );
+        let (hold, timeout) = (archiver.hold(), self.profile.node.election_timeout());
         part.running = Some(Running {
             loops: Rc::new(Loops {
                 shipping: RefCell::new(ShipLoop::new(&archiver)),

@@ -184,7 +184,7 @@ impl World {
         let Ok(survey) = self.judge_survey(&archive, is_harmed.then_some(""))? else {
             return self.refute(is_harmed, &"verify", &"an error");
         };
-        let (now, bucket) = (self.now().since(Time::START), &mut self.managed.bucket);
+        let (now, bucket) = (self.elapsed(), &mut self.managed.bucket);
         if is_harmed || survey.spans.is_empty() {
             return Ok(());
         }
