@@ -49,12 +49,8 @@ impl World {
         }
         let intact = subject.filter(|cluster| self.can_go_on(*cluster, |host| self.is_found(host)));
         self.managed.ending.intact = self.managed.ending.intact.or(intact);
-        let has_stopped = self
-            .managed
-            .ending
-            .led
-            .is_some_and(|led| now.since(led) > ELECTION)
-            && self.subject_leader().is_none();
+        let led = self.managed.ending.led;
+        let has_stopped = led.is_some_and(|led| now.since(led) > ELECTION) && self.subject_leader().is_none();
         if self.clear_other_clusters(subject)
             || self.managed.ending.intact.is_none() && self.consider_recovery()
             || has_stopped && self.take_back_line(subject)
@@ -128,9 +124,7 @@ impl World {
     fn settle_names(&mut self) {
         let subject = self.subject();
         let sound = |host: usize| {
-            self.host(host)
-                .volume
-                .data()
+            self.data(host)
                 .filter(|data| Some(data.cluster) == subject && data.condition == Condition::Sound)
         };
         let newest = self.hosts().filter_map(sound).max_by_key(|data| data.last);
@@ -145,11 +139,9 @@ impl World {
             self.can_go_on(cluster, |_| true) && !self.can_go_on(cluster, |host| self.is_found(host))
         };
         if self.subject_leader().is_none() && subject.is_some_and(needs_both) {
-            self.managed
-                .person
-                .twins
-                .values_mut()
-                .for_each(|(_, askers)| *askers = Askers::AnySometimes);
+            for (_, askers) in self.managed.person.twins.values_mut() {
+                *askers = Askers::AnySometimes;
+            }
         }
     }
 
@@ -194,7 +186,7 @@ impl World {
     /// The running, listed member with the newest log of a cluster, and the end of that log.
     fn survivor(&self, cluster: ClusterId) -> Option<(EntryId, usize)> {
         let last = |host: usize| {
-            let data = self.node(host).and(self.host(host).volume.data())?;
+            let data = self.node(host).and(self.data(host))?;
             let is_usable = data.condition == Condition::Sound && data.kind == MemberKind::Full;
             (is_usable && data.cluster == cluster && data.last != EntryId::ZERO).then_some((data.last, host))
         };
@@ -225,19 +217,13 @@ impl World {
         let named = person.recovery.as_ref().filter(|named| named.cluster == cluster);
         let is_away = self.hosts().any(|it| self.host(it).unmounted.is_some());
         let is_rash = !are_over && (named.is_some() || is_away || person.twins.contains_key(&own.name));
-        let has_logged = own
-            .peers
-            .as_ref()
-            .is_some_and(|peers| peers.halted_at == Some(last));
+        let has_logged = self.peers(host).is_some_and(|it| it.halted_at == Some(last));
         if is_rash || !has_logged || named.is_some_and(|line| self.is_at_work(line)) {
             return false;
         }
         let line = Recovery::new(letter(own.name), cluster, last);
-        if own
-            .volume
-            .data()
-            .is_some_and(|data| data.members.has_quorum(|node| self.runs(node)))
-        {
+        let has_quorum = |data: &Data| data.members.has_quorum(|node| self.runs(node));
+        if self.data(host).is_some_and(has_quorum) {
             self.reach(HealingMark::WitnessAhead);
         }
         self.managed.person.recovery = Some(line);
@@ -252,16 +238,11 @@ impl World {
     /// Deletes a line whose survivor has lost its data, and for which the others wait. True if there was one.
     fn take_back_line(&mut self, subject: Option<ClusterId>) -> bool {
         let is_held = |host: usize| self.is_told(host, "delete the line");
-        let line = self
-            .managed
-            .person
-            .recovery
-            .as_ref()
-            .filter(|line| Some(line.cluster) == subject);
+        let named = self.managed.person.recovery.as_ref();
+        let line = named.filter(|line| Some(line.cluster) == subject);
         let is_survivor = |host: usize, line: &Recovery| {
             let is_usable = |data: &Data| data.cluster == line.cluster && data.condition < Condition::Refused;
-            self.host(host).name == name_in(&line.survivor)
-                && self.host(host).volume.data().is_some_and(is_usable)
+            self.host(host).name == name_in(&line.survivor) && self.data(host).is_some_and(is_usable)
         };
         let is_vain = line.is_some_and(|line| !self.listed_hosts().any(|host| is_survivor(host, line)))
             && self.hosts().any(is_held);
@@ -274,7 +255,7 @@ impl World {
 
     /// Lists the members of a cluster again if the list leads to none of them: joiners ask only listed addresses.
     fn take_back_list(&mut self, intact: Option<ClusterId>) -> bool {
-        let with_data = self.hosts().filter_map(|host| self.host(host).volume.data());
+        let with_data = self.hosts().filter_map(|host| self.data(host));
         let newest = with_data
             .filter(|data| Some(data.cluster) == intact && data.condition == Condition::Sound)
             .max_by_key(|data| data.last);
@@ -306,11 +287,8 @@ impl World {
             .hosts()
             .filter(|host| is_expected && !listed.contains(host) && self.node(*host).is_some());
         let dials_listed = |host: &usize| {
-            let mut contacts = self
-                .host(*host)
-                .peers
-                .iter()
-                .flat_map(|it| it.roster.contacts().values());
+            let peers = &self.host(*host).peers;
+            let mut contacts = peers.iter().flat_map(|it| it.roster.contacts().values());
             contacts.any(|it| self.managed.person.listed.contains(&name_in(&it.address)))
         };
         let callers = Vec::from_iter(callers.filter(dials_listed));
@@ -333,22 +311,13 @@ impl World {
 
     /// Empties the disks with data of other clusters than the chosen one, once health reports any. True if there were some.
     fn clear_other_clusters(&mut self, subject: Option<ClusterId>) -> bool {
-        let Some(chosen) = self
-            .managed
-            .ending
-            .intact
-            .or(subject.filter(|cluster| self.survivor(*cluster).is_some()))
-        else {
+        let recoverable = subject.filter(|cluster| self.survivor(*cluster).is_some());
+        let Some(chosen) = self.managed.ending.intact.or(recoverable) else {
             return false;
         };
-        let recovered = self
-            .managed
-            .person
-            .list()
-            .recovery()
-            .map(|recovery| recovery.cluster);
+        let recovered = self.managed.person.list().recovery().map(|line| line.cluster);
         let reports = |host: usize| {
-            let peers = self.host(host).peers.as_ref();
+            let peers = self.peers(host);
             peers.is_some_and(|it| it.reports_other_cluster) || self.is_told(host, "To join the new one")
         };
         let is_other = |host: &usize| {
@@ -373,11 +342,8 @@ impl World {
         };
         // A first member that runs and has no entry must give way to a new cluster, once the others answer.
         let is_blank = |data: &Data| {
-            let mut names = data
-                .members
-                .voters()
-                .iter()
-                .map(|node| name_of(&data.members, *node));
+            let members = &data.members;
+            let mut names = members.voters().iter().map(|node| name_of(members, *node));
             let are_listed =
                 !data.members.is_unknown() && names.all(|name| self.managed.person.listed.contains(&name));
             data.condition == Condition::Sound
@@ -416,13 +382,8 @@ impl World {
             return Err(format!("the members are {members}"));
         }
         // The last write may still be on its way.
-        let write = ledger
-            .of(cluster)
-            .acknowledged
-            .iter()
-            .nth_back(1)
-            .copied()
-            .unwrap_or_default();
+        let acknowledged = &ledger.of(cluster).acknowledged;
+        let write = acknowledged.iter().nth_back(1).copied().unwrap_or_default();
         for node in members.voters() {
             let host = ledger.drawn_by[node];
             let is_whole = self.node(host).is_some_and(|it| {
@@ -437,16 +398,11 @@ impl World {
             }
             // Data with a damaged identity stays unless its peers show whose it is.
             let has_met_member = |data: &Data| {
-                let folder = Folder::of(
-                    &self.servers[&machine(host)].shared_disk(),
-                    data.path.clone().unwrap_or_default(),
-                );
-                KnownPeers::open(folder, "").is_ok_and(|peers| {
-                    members
-                        .members()
-                        .iter()
-                        .any(|it| peers.incarnation_of(*it).is_some())
-                })
+                let disk = self.servers[&machine(host)].shared_disk();
+                let folder = Folder::of(&disk, data.path.clone().unwrap_or_default());
+                let nodes = members.members();
+                KnownPeers::open(folder, "")
+                    .is_ok_and(|peers| nodes.iter().any(|it| peers.incarnation_of(*it).is_some()))
             };
             let is_spare = |data: &Data| {
                 data.cluster == cluster && (data.condition != Condition::Nameless || has_met_member(data))

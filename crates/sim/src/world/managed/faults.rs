@@ -76,12 +76,8 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
     };
     let network = &mut profile.network;
     (network.drop, network.slow) = (chance(Fault::Drop, 100_000), chance(Fault::SlowTail, 300_000));
-    [
-        network.duplicate,
-        network.corrupt,
-        network.replay,
-        network.break_transfer,
-    ] = [Chance::NEVER; 4];
+    (network.duplicate, network.corrupt) = (Chance::NEVER, Chance::NEVER);
+    (network.replay, network.break_transfer) = (Chance::NEVER, Chance::NEVER);
     profile.strike_every = Duration::from_millis(rng.between(1_000, 6_000));
     profile.strike_lasts = Duration::from_millis(*rng.pick(&[500, 3_000, 12_000, 20_000]));
     profile.losses = *rng.pick(&[Losses::Tolerable, Losses::Tolerable, Losses::Any]);
@@ -89,10 +85,8 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
     if Bucket::of(seed, scenario).exists() && (scenario == Scenario::Healing || seed.is_multiple_of(2)) {
         profile.losses = Losses::Any;
     }
-    (profile.witnesses, profile.wanted) = (
-        *rng.pick(&[Chance::NEVER, Chance::NEVER, Chance::percent(100)]),
-        Chance::NEVER,
-    );
+    profile.witnesses = *rng.pick(&[Chance::NEVER, Chance::NEVER, Chance::percent(100)]);
+    profile.wanted = Chance::NEVER;
     let (node, client) = (&mut profile.node, &mut profile.client);
     // The election timeout is that of production. Ticks are longer, because they are most of the work of a run.
     (node.tick, node.heartbeat_ticks, node.election_ticks) = (TICK, 1, 5);
@@ -203,12 +197,8 @@ impl World {
 
     pub(super) fn switch_on(&mut self, host: usize, delay: Duration) {
         self.server(machine(host)).is_lost = false;
-        self.clients.know(
-            self.everyone()
-                .into_iter()
-                .filter(|it| !self.is_copy(*it))
-                .collect(),
-        );
+        let known = self.everyone().into_iter().filter(|it| !self.is_copy(*it));
+        self.clients.know(known.collect());
         self.schedule.after(delay, ScheduledEvent::Restart(machine(host)));
     }
 
@@ -231,11 +221,8 @@ impl World {
 
     /// Sometimes aims a strike at the moments after a step of this host.
     pub(super) fn lie_in_wait(&mut self, host: usize) {
-        if self
-            .managed
-            .rng
-            .chance(Chance::percent(self.managed.person.ambushes))
-        {
+        let ambushes = Chance::percent(self.managed.person.ambushes);
+        if self.managed.rng.chance(ambushes) {
             let delay = self.managed.rng.tail(Duration::ZERO, Duration::from_millis(60));
             self.later(delay, Event::Ambush(host));
         }
@@ -298,10 +285,9 @@ impl World {
             Fault::Pause => self.server(node).paused_until = (self.now() + lasts).min(self.faults_end),
             Fault::ClockJump => {
                 // By its own clock, the answers so far are then long ago.
-                self.host_mut(host)
-                    .peers
-                    .iter_mut()
-                    .for_each(|peers| peers.answered.clear());
+                if let Some(peers) = &mut self.host_mut(host).peers {
+                    peers.answered.clear();
+                }
                 return false;
             }
             Fault::Reconfigure => self.resize(rng, lasts),
@@ -311,13 +297,12 @@ impl World {
     }
 
     pub(super) fn crash(&mut self, host: usize, lasts: Duration) {
-        self.kill(machine(host));
-        self.schedule.after(lasts, ScheduledEvent::Restart(machine(host)));
+        self.restart(machine(host), Death::PowerLost, lasts);
     }
 
     /// Stops a host whose directory is to become useless. Returns false if the run must keep a majority, and needs it.
     pub(super) fn destroy(&mut self, host: usize, lasts: Duration) -> bool {
-        let cluster = self.host(host).volume.data().map(|data| data.cluster);
+        let cluster = self.data(host).map(|data| data.cluster);
         let is_needed = cluster.is_some_and(|cluster| !self.can_go_on(cluster, |other| other != host));
         let may = self.profile.losses == Losses::Any || !is_needed;
         if may {
@@ -335,10 +320,8 @@ impl World {
             self.now(),
             std::mem::replace(&mut self.host_mut(host).volume, volume),
         );
-        self.managed
-            .ledger
-            .lost
-            .extend(old.all().map(|data| (now, data.clone())));
+        let lost = old.all().map(|data| (now, data.clone()));
+        self.managed.ledger.lost.extend(lost);
         (std::mem::replace(&mut self.server(machine(host)).disk, disk), old)
     }
 
@@ -372,12 +355,9 @@ impl World {
         if has_run
             && disk.contents(file).is_ok_and(|text| text.starts_with(b"q"))
             && disk.flip(file, 0, 0x0f).is_ok()
+            && let Some(data) = self.data_mut(host)
         {
-            self.host_mut(host)
-                .volume
-                .data_mut()
-                .into_iter()
-                .for_each(|data| data.condition = condition.max(data.condition));
+            data.condition = condition.max(data.condition);
         }
         if rng.coin() {
             self.reach(HealingMark::HalfFull);

@@ -109,8 +109,7 @@ impl World {
             self.are_faults_over() && self.node(host).is_none() && !data.members.is_member(data.node)
         };
         let chosen = self.hosts().filter(|host| is_chosen(*host));
-        let present =
-            chosen.filter_map(|host| self.host(host).volume.data().filter(|data| !is_gone(host, data)));
+        let present = chosen.filter_map(|host| self.data(host).filter(|data| !is_gone(host, data)));
         let sound = Vec::from_iter(
             present.filter(|data| data.cluster == cluster && data.condition == Condition::Sound),
         );
@@ -128,11 +127,8 @@ impl World {
 
     /// Notes that the node of a host can vote or acknowledge.
     pub(super) fn note_part_taken(&mut self, host: usize) {
-        if let Some(data) = self
-            .host_mut(host)
-            .volume
-            .data_mut()
-            .filter(|data| data.condition == Condition::Stale)
+        if let Some(data) = self.data_mut(host)
+            && data.condition == Condition::Stale
         {
             data.condition = Condition::Sound;
             self.managed.ledger.has_forgotten = true;
@@ -142,12 +138,7 @@ impl World {
     /// Only the line keeps the members of an old cluster from going on beside a rash recovery.
     pub(super) fn note_list(&mut self, host: usize) {
         let rash = self.managed.ledger.rash_line.as_ref();
-        let is_old = |line: &Recovery| {
-            self.host(host)
-                .volume
-                .data()
-                .is_none_or(|data| data.cluster == line.cluster)
-        };
+        let is_old = |line: &Recovery| self.data(host).is_none_or(|data| data.cluster == line.cluster);
         self.managed.ledger.is_forked |= rash.is_some_and(is_old) && self.host(host).list.recovery() != rash;
     }
 
@@ -161,11 +152,8 @@ impl World {
             self.safety.keeps_no_data(node);
         }
         self.host_mut(host).volume.0.push(data);
-        ServiceRule::IdsAreUsedOnce.require(self.managed.ledger.placed.insert(node), || {
-            format!(
-                "{} starts in an empty directory as {node}, which has had one before",
-                machine(host)
-            )
+        ServiceRule::IdsAreUsedOnce.require_of(host, self.managed.ledger.placed.insert(node), || {
+            format!("starts in an empty directory as {node}, which has had one before")
         })
     }
 
@@ -183,27 +171,19 @@ impl World {
 
     pub(in crate::world) fn note_write(&mut self, node: NodeId, write: EntryId) {
         if self.is_managed() {
-            self.managed
-                .ledger
-                .of_mut(self.servers[&node].owner.0)
-                .acknowledged
-                .push(write);
-            self.date_acknowledgment(self.servers[&node].owner.0, write.index);
+            let cluster = self.servers[&node].owner.0;
+            self.managed.ledger.of_mut(cluster).acknowledged.push(write);
+            self.date_acknowledgment(cluster, write.index);
         }
     }
 
     /// The ids of a host and of the joiners that have answered its last round.
     fn agreed_with(&self, host: usize) -> impl Iterator<Item = NodeId> {
-        let others = self
-            .host(host)
-            .round
-            .answers
-            .0
-            .values()
-            .filter_map(|process_status| match &process_status.state {
-                State::Unjoined(unjoined) => Some(unjoined.candidate),
-                State::Member(_) => None,
-            });
+        let answers = self.host(host).round.answers.0.values();
+        let others = answers.filter_map(|process_status| match &process_status.state {
+            State::Unjoined(unjoined) => Some(unjoined.candidate),
+            State::Member(_) => None,
+        });
         others.chain(self.host(host).candidate)
     }
 
@@ -230,19 +210,17 @@ impl World {
             }
             Next::Restore => {
                 let is_allowed = self.managed.bucket.with_data == Backup::Restorable;
-                ServiceRule::OneCluster.require(is_allowed, || {
-                    format!("{} restores without permission", machine(host))
-                })?;
+                ServiceRule::OneCluster.require_of(host, is_allowed, || "restores without permission")?;
                 self.judge_unjoined(host, &self.agreed_with(host).collect(), list)?
             }
             Next::Join(place) => {
                 let is_admitted = ledger.of(place.cluster).admitted.contains(&place.node);
-                ServiceRule::LastCopyStays.require(
-                    is_admitted || self.host(host).volume.data().is_none(),
+                ServiceRule::LastCopyStays.require_of(
+                    host,
+                    is_admitted || self.data(host).is_none(),
                     || {
                         format!(
-                            "{} moves its data aside, and no committed entry names {}",
-                            machine(host),
+                            "moves its data aside, and no committed entry names {}",
                             place.node
                         )
                     },
@@ -267,12 +245,11 @@ impl World {
             .host(host)
             .called
             .is_some_and(|at| self.now().since(at) < 5 * TICK);
-        ServiceRule::NeverEmpty.require(!is_expected, || {
-            format!(
-                "{} begins a cluster, while a member of another one dials it",
-                machine(host)
-            )
-        })?;
+        ServiceRule::NeverEmpty.require_of(
+            host,
+            !is_expected,
+            || "begins a cluster, while a member of another one dials it",
+        )?;
         for (at, other) in self.hosts().map(|at| (at, self.host(at))) {
             let mut founding = founders.iter().filter_map(|node| ledger.drawn_by.get(node));
             let has_stand_in = founding.any(|by| *by != at && self.host(*by).name == other.name);
@@ -292,10 +269,9 @@ impl World {
                     data.condition == Condition::Stale || founders.contains(&data.node) || is_mounted_since;
                 is_unlisted |= (!is_asked || is_later || other.list.named(name).is_none()) && is_apart;
                 let write = ledger.last_write_in(data).filter(|_| is_asked && !is_later);
-                ServiceRule::NeverEmpty.require(write.is_none(), || {
+                ServiceRule::NeverEmpty.require_of(host, write.is_none(), || {
                     format!(
-                        "{} begins a new cluster, and {} has the acknowledged write {write:?}",
-                        machine(host),
+                        "begins a new cluster, and {} has the acknowledged write {write:?}",
                         machine(at)
                     )
                 })?;
@@ -312,11 +288,9 @@ impl World {
         } else {
             HealingMark::Forgotten
         });
-        let in_use = self.host(host).volume.data().map(|it| it.cluster);
+        let in_use = self.data(host).map(|it| it.cluster);
         let is_other = data.last != EntryId::ZERO && in_use.is_some_and(|cluster| cluster != data.cluster);
-        ServiceRule::LastCopyStays.require(!is_other, || {
-            format!("{} deletes the data of another cluster", machine(host))
-        })?;
+        ServiceRule::LastCopyStays.require_of(host, !is_other, || "deletes the data of another cluster")?;
         if self.records_of(machine(host)).is_some() {
             self.judge_records(host)?;
         }
@@ -324,7 +298,7 @@ impl World {
             return Ok(());
         };
         let has_it = |other: &Data| other.cluster == data.cluster && other.has(write);
-        if let Some(mut own) = self.host(host).volume.data().cloned() {
+        if let Some(mut own) = self.data(host).cloned() {
             let durable = self.servers[&machine(host)].disk.fork();
             durable.lose_unsynced();
             if self.read(host, &durable, &mut own).is_ok() && has_it(&own) {
@@ -333,12 +307,8 @@ impl World {
         }
         // Others may lose their disks at any time, even during the round. So only a full disk or a witness relies on them.
         let began = self.host(host).round.began;
-        let lately_lost = self
-            .managed
-            .ledger
-            .lost
-            .iter()
-            .filter(|(at, data)| *at >= began && data.is_in_use());
+        let lost = self.managed.ledger.lost.iter();
+        let lately_lost = lost.filter(|(at, data)| *at >= began && data.is_in_use());
         let others = self.hosts().filter(|it| *it != host).map(|it| self.host(it));
         let others = others.filter_map(|it| {
             it.volume
@@ -349,21 +319,12 @@ impl World {
             .chain(lately_lost.map(|(_, data)| data))
             .filter(|it| has_it(it))
             .count();
-        let is_witness = self
-            .host(host)
-            .volume
-            .data()
-            .is_some_and(|own| own.kind == MemberKind::Witness);
+        let is_witness = self.data(host).is_some_and(|own| own.kind == MemberKind::Witness);
         self.reach(HealingMark::RoomMade);
-        ServiceRule::LastCopyStays.require(
-            (self.servers[&machine(host)].is_full || is_witness) && copies >= 2,
-            || {
-                format!(
-                    "{} deletes old data with the acknowledged write {write}, which its directory lacks",
-                    machine(host)
-                )
-            },
-        )
+        let relies_on_others = self.servers[&machine(host)].is_full || is_witness;
+        ServiceRule::LastCopyStays.require_of(host, relies_on_others && copies >= 2, || {
+            format!("deletes old data with the acknowledged write {write}, which its directory lacks")
+        })
     }
 
     /// Follows and judges a turn of a managed node.
@@ -375,14 +336,13 @@ impl World {
         if let Some(members) = &outputs.members {
             self.change_roster(host, |roster| roster.with_configuration(Arc::clone(members)));
         }
-        let Some(data) = self.host_mut(host).volume.data_mut() else {
+        let Some(data) = self.data_mut(host) else {
             return Ok(());
         };
         data.last = last;
-        outputs
-            .members
-            .iter()
-            .for_each(|members| data.members = Arc::clone(members));
+        if let Some(members) = &outputs.members {
+            data.members = Arc::clone(members);
+        }
         for event in &outputs.step.events {
             let is_loss = matches!(
                 event,
@@ -432,28 +392,21 @@ impl World {
             return Ok(());
         }
         let knows_recovery = own.peers.as_ref().is_some_and(|it| it.was_led == Some(false));
-        ServiceRule::OneCluster.require(!(knows_recovery && status.leader.is_some()), || {
-            format!(
-                "{} has met the survivor of its cluster, and then gets a leader",
-                machine(host)
-            )
-        })?;
+        ServiceRule::OneCluster.require_of(
+            host,
+            !(knows_recovery && status.leader.is_some()),
+            || "has met the survivor of its cluster, and then gets a leader",
+        )?;
         let is_old = self.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));
         let must_name =
             is_old && is_wrong && members.is_member(status.id) && members.members().iter().all(is_right);
         let has = |cause| care.findings.iter().any(|finding| finding.cause == cause);
-        ServiceRule::MistakesAreNamed.require(
-            !must_name || care.stop.is_some() || has(Cause::ListDiffers),
-            || {
-                format!(
-                    "{} has a wrong list, and reports {:?}",
-                    machine(host),
-                    care.findings
-                )
-            },
-        )?;
+        let is_named = care.stop.is_some() || has(Cause::ListDiffers);
+        ServiceRule::MistakesAreNamed.require_of(host, !must_name || is_named, || {
+            format!("has a wrong list, and reports {:?}", care.findings)
+        })?;
         if let Some(peers) = &mut self.host_mut(host).peers {
             peers.reports_other_cluster = has(Cause::OtherCluster);
         }
@@ -556,11 +509,7 @@ impl World {
     }
 
     fn is_heard(&self, leader: usize, node: NodeId) -> bool {
-        let answered = self
-            .host(leader)
-            .peers
-            .as_ref()
-            .and_then(|peers| peers.answered.get(&node));
+        let answered = self.peers(leader).and_then(|peers| peers.answered.get(&node));
         answered.is_some_and(|at| self.now().since(*at) < 3 * TICK)
     }
 }

@@ -70,7 +70,7 @@ impl World {
         if !self.is_managed() {
             return Some(to);
         }
-        let (peer, turn) = self.host(host_of(from)).peers.as_ref()?.links.get(&to)?;
+        let (peer, turn) = self.peers(host_of(from))?.links.get(&to)?;
         (self.host(*peer).turn == *turn).then(|| machine(*peer))
     }
 
@@ -166,10 +166,9 @@ impl World {
         })?;
         if self.admit(host, to, |it, _, _| it.on_welcome(to, &welcome))? == Some(Ok(())) {
             let turn = self.host(peer).turn;
-            self.host_mut(host)
-                .peers
-                .iter_mut()
-                .for_each(|it| _ = it.links.insert(to, (peer, turn)));
+            if let Some(peers) = &mut self.host_mut(host).peers {
+                peers.links.insert(to, (peer, turn));
+            }
             self.note_part_taken(host);
             self.note_part_taken(peer);
         }
@@ -247,7 +246,7 @@ impl World {
             }
             Objection::Unproven(_) if self.host(host).is_copy => self.reach(HealingMark::CopyRefused),
             Objection::OldCopy(proof) => {
-                let data = self.host_mut(host).volume.data_mut();
+                let data = self.data_mut(host);
                 let condition = data.map(Data::refuse);
                 ServiceRule::MistakesChangeNothing.require(condition != Some(Condition::Sound), || {
                     format!(
@@ -284,22 +283,17 @@ impl World {
             let peer = self
                 .reach_address(host, &address)
                 .filter(|peer| self.cluster_of(*peer) == self.cluster_of(host));
-            let peers = peer.and_then(|peer| self.host(peer).peers.as_ref());
+            let peers = peer.and_then(|peer| self.peers(peer));
             of_peers.extend(peers.map(|peers| Configuration::clone(peers.roster.configuration())));
         }
         self.change_roster(host, |roster| roster.with_later(&of_peers));
-        if self
-            .host(host)
-            .peers
-            .as_ref()
-            .is_some_and(|peers| peers.roster.has_later())
-        {
+        if self.peers(host).is_some_and(|peers| peers.roster.has_later()) {
             self.reach(HealingMark::LaterMembers);
         }
     }
 
     fn may_be_behind(&self, host: usize) -> bool {
-        let own = self.node(host).zip(self.host(host).peers.as_ref());
+        let own = self.node(host).zip(self.peers(host));
         own.is_some_and(|(node, peers)| {
             Roster::may_be_behind(peers.roster.configuration(), node.view().id, node.view().leader)
         })

@@ -50,14 +50,10 @@ impl World {
         self.tell(host, || "gets its disk mounted");
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
-        let beneath = self.swap_disk(host, real);
-        if beneath
-            .1
-            .0
-            .iter()
-            .all(|data| self.managed.ledger.drawn_by[&data.node] == host)
-        {
-            self.host_mut(host).beneath = beneath;
+        let (disk, volume) = self.swap_disk(host, real);
+        let drawn_by = &self.managed.ledger.drawn_by;
+        if volume.0.iter().all(|data| drawn_by[&data.node] == host) {
+            self.host_mut(host).beneath = (disk, volume);
         }
         self.host_mut(host).mounted = self.now();
         let directory = self.directory(host);
@@ -113,7 +109,7 @@ impl World {
 
     /// Starts a copy of a directory at an address that nobody dials, with the real list or with one for tests.
     fn start_copy(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
-        if self.host(host).volume.data().is_none() {
+        if self.data(host).is_none() {
             return;
         }
         let (disk, copy) = (
@@ -135,7 +131,7 @@ impl World {
 
     /// Starts a host again on the mount point of its disk, with all that it has written there before.
     fn mount_late(&mut self, host: usize, lasts: Duration) {
-        if self.host(host).unmounted.is_none() && self.host(host).volume.data().is_some() {
+        if self.host(host).unmounted.is_none() && self.data(host).is_some() {
             self.reach(HealingMark::MountedLate);
             self.tell(host, || format!("starts without its disk, for {lasts:?}"));
             self.crash(host, Duration::ZERO);

@@ -45,12 +45,13 @@ pub(crate) use self::faults::manage;
 pub(crate) use self::mark::HealingMark;
 pub(super) use self::records::has_records;
 use self::{backup::Bucket, backup::Part, ending::Ending, faults::Person, judge::Ledger, restoring::Look};
-use self::{links::Peers, process::Round, volume::Volume};
+use self::{links::Peers, process::Round, volume::Data, volume::Volume};
 use super::settle::Phase;
 use super::{ScheduledEvent, World};
 use crate::clock::Direction;
 use crate::digest::Digest;
 use crate::invariant::Violation;
+use crate::liveness::ServiceRule;
 use crate::rng::{Rng, Stream};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
@@ -193,6 +194,19 @@ impl World {
         &mut self.managed.hosts[host]
     }
 
+    /// The data in a host's directory itself.
+    fn data(&self, host: usize) -> Option<&Data> {
+        self.host(host).volume.data()
+    }
+
+    fn data_mut(&mut self, host: usize) -> Option<&mut Data> {
+        self.host_mut(host).volume.data_mut()
+    }
+
+    fn peers(&self, host: usize) -> Option<&Peers> {
+        self.host(host).peers.as_ref()
+    }
+
     /// All hosts but the copies.
     fn hosts(&self) -> impl Iterator<Item = usize> + Clone + '_ {
         (0..self.managed.hosts.len()).filter(|host| !self.host(*host).is_copy)
@@ -229,6 +243,13 @@ impl World {
         self.reach(mark);
         self.note(format!("the run ends: {}", HealingMark::NAMES[mark as usize]));
         self.phase = Phase::Settled;
+    }
+}
+
+impl ServiceRule {
+    /// As [`Self::require`], for what a host does.
+    fn require_of<D: Display>(self, host: usize, holds: bool, deed: impl FnOnce() -> D) -> Checked {
+        self.require(holds, || format!("{} {}", machine(host), deed()))
     }
 }
 

@@ -67,11 +67,8 @@ impl World {
         ServiceRule::LastCopyStays.require(is_excused, || {
             format!("{node} has damaged its own data: {}", damage.problem)
         })?;
-        match own
-            .lifecycle
-            .as_mut()
-            .is_some_and(|it| it.on_damage(damage, &own.list))
-        {
+        let lifecycle = own.lifecycle.as_mut();
+        match lifecycle.is_some_and(|it| it.on_damage(damage, &own.list)) {
             true => self.plan(host, Next::Retry),
             false => self.die(node, Death::Killed),
         }
@@ -89,11 +86,8 @@ impl World {
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
         let own = self.host_mut(host);
-        if own
-            .lifecycle
-            .as_mut()
-            .is_some_and(|it| it.comes_back(stop, &own.list))
-        {
+        let lifecycle = own.lifecycle.as_mut();
+        if lifecycle.is_some_and(|it| it.comes_back(stop, &own.list)) {
             self.plan(host, Next::Retry);
         } else if own.lifecycle.take().is_some() && own.is_listed() {
             self.schedule.after(ROUND, ScheduledEvent::Restart(machine(host)));
@@ -178,11 +172,7 @@ impl World {
             machine(host),
             place.as_ref().map(|(place, _)| place.members.clone()),
         );
-        let kind = self
-            .host(host)
-            .volume
-            .data()
-            .map_or(MemberKind::Full, |data| data.kind);
+        let kind = self.data(host).map_or(MemberKind::Full, |data| data.kind);
         let server = self.server(node);
         let owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
         (server.owner, server.kind, server.first) = (owner, kind, Configuration::unknown());
@@ -206,10 +196,9 @@ impl World {
         self.tell(host, || format!("runs as {} of {cluster}", status.id));
         let own = self.host_mut(host);
         own.peers = Some(Peers::new(&status, told));
-        own.volume
-            .data_mut()
-            .into_iter()
-            .for_each(|data| data.members = Arc::clone(&status.configuration));
+        if let Some(data) = own.volume.data_mut() {
+            data.members = Arc::clone(&status.configuration);
+        }
         let lifecycle = own.lifecycle.as_mut().expect("the process runs");
         if let Some(reason) = lifecycle.on_started((cluster, &status), progress, timeout, least_free) {
             own.volume.data_mut().map(Data::refuse);
@@ -366,10 +355,8 @@ impl World {
             self.plan(host, next);
             return self.survey(host);
         }
-        if let Some(wait) = self
-            .wait_of(host)
-            .cloned()
-            .filter(|wait| Some(wait) != before.as_ref())
+        if let Some(wait) = self.wait_of(host).cloned()
+            && Some(&wait) != before.as_ref()
         {
             self.tell(host, || format!("waits: {wait:?}"));
             HealingMark::of_wait(&wait)
@@ -392,11 +379,8 @@ impl World {
         let (status, snapshots, now) = (node.driver.status(), node.snapshots.clone(), self.now());
         let is_stalled = self.servers[&machine(host)].stalled_until > now;
         let own = self.host_mut(host);
-        let (lifecycle, peers) = own
-            .lifecycle
-            .as_mut()
-            .zip(own.peers.as_mut())
-            .expect("the node runs");
+        let lifecycle = own.lifecycle.as_mut().expect("the process runs");
+        let peers = own.peers.as_mut().expect("the node runs");
         let mut care = lifecycle.reconcile(&status, list, answers, now.since(Time::START));
         peers.examination = peers.examination.take().or(care.examination.take());
         if let Some(mut examination) = peers.examination.take_if(|_| !is_stalled) {

@@ -48,8 +48,6 @@ impl World {
         if self.may_have_damage(machine(host)) {
             self.reach(HealingMark::RepairedFromOldData);
         }
-        ServiceRule::LastCopyStays.require(is_safe, || {
-            format!("{} deletes old data with records that it lacks", machine(host))
-        })
+        ServiceRule::LastCopyStays.require_of(host, is_safe, || "deletes old data with records that it lacks")
     }
 }

@@ -68,13 +68,9 @@ impl World {
             founder.candidate == Some(*node) && founder.look.began > since
         };
         let is_known = founders.iter().any(is_informed) || self.now().since(since) > OLDEST_LOOK;
-        let detail = || {
-            format!(
-                "{} begins an empty cluster, and the backup has data",
-                machine(host)
-            )
-        };
-        ServiceRule::NeverEmpty.require(!is_known, detail).map(|()| true)
+        let deed = || "begins an empty cluster, and the backup has data";
+        ServiceRule::NeverEmpty.require_of(host, !is_known, deed)?;
+        Ok(true)
     }
 
     /// Makes the data of a cluster of this host alone, from the backup or from its own. Returns false if that fails.
@@ -100,11 +96,7 @@ impl World {
         });
         self.note_heir(new.cluster, is_restore);
         if made.is_ok() && !is_copy {
-            let is_stale = self
-                .host(host)
-                .volume
-                .data()
-                .is_some_and(|it| it.condition == Condition::Stale);
+            let is_stale = self.data(host).is_some_and(|it| it.condition == Condition::Stale);
             self.managed.ledger.has_forgotten |= is_stale && !is_restore;
             self.note_new_cluster(host, new, is_restore);
         }
@@ -113,7 +105,7 @@ impl World {
 
     /// The state after all entries in a host's directory.
     fn replay_own(&mut self, host: usize) -> Result<(Vec<Bytes>, Option<Predecessor>), Box<dyn Error>> {
-        let mut old = self.host(host).volume.data().cloned().ok_or("it has no data")?;
+        let mut old = self.data(host).cloned().ok_or("it has no data")?;
         let (storage, opened) = self.read(host, &self.servers[&machine(host)].disk.clone(), &mut old)?;
         let mut replay = Replay::of_snapshot(self.machine(), storage.snapshots(), &opened.stored.snapshot)?;
         while replay.last().index < old.last.index {
@@ -141,36 +133,23 @@ impl World {
         new: &mut Data,
     ) -> Result<(), Box<dyn Error>> {
         let own = &self.managed.hosts[host];
-        let listed = own.list.named(letter(own.name)).ok_or("it is not listed")?;
-        let server = self
-            .servers
-            .get_mut(&machine(host))
-            .expect("each host has a server");
-        let mut options = server.storage_options(&self.profile.node);
-        (options.identity.cluster, options.identity.node) = (new.cluster, new.node);
-        options.configuration = Configuration::new([new.node], [])?.with_info([(new.node, listed.info())])?;
+        let info = own.list.named(letter(own.name)).ok_or("it is not listed")?.info();
+        let mut options = self.storage_options(host, new);
+        options.configuration = Configuration::new([new.node], [])?.with_info([(new.node, info)])?;
         (new.last, new.members) = (RESTORED, Arc::new(options.configuration.clone()));
-        let folder = Folder::of(&server.shared_disk(), Directory::NEW_DATA);
+        let folder = Folder::of(&self.servers[&machine(host)].shared_disk(), Directory::NEW_DATA);
         folder.create_dir("".as_ref())?;
         let text = predecessor.map(|it| it.format());
         let files = Vec::from_iter(text.iter().map(|text| (predecessor::FILE, text.as_bytes())));
-        Ok(bootstrap(
-            &folder,
-            options,
-            &files,
-            &mut chunks.into_iter().map(Ok),
-        )?)
+        bootstrap(&folder, options, &files, &mut chunks.into_iter().map(Ok))?;
+        Ok(())
     }
 }
 
 fn chunks_of(machine: &mut Replicated) -> Vec<Bytes> {
     let mut view = machine.begin_snapshot();
-    std::iter::from_fn(|| {
-        machine
-            .snapshot_chunk(&mut view, usize::MAX)
-            .expect("it is in memory")
-    })
-    .collect()
+    let mut next_chunk = || machine.snapshot_chunk(&mut view, usize::MAX);
+    std::iter::from_fn(|| next_chunk().expect("it is in memory")).collect()
 }
 
 /// The longest time between two looks, as in production.

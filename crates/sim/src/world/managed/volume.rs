@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::storage::{Opened, SET_ASIDE, Storage, StorageError, identity};
+use quorate_node::storage::{Opened, Options, SET_ASIDE, Storage, StorageError, identity};
 use quorate_raft::{Configuration, EntryId, MemberKind, NodeId};
 use quorate_wal::{Disk, Folder, MemDisk};
 
@@ -129,6 +129,14 @@ impl World {
         gone.iter().try_for_each(|data| self.judge_deletion(host, data))
     }
 
+    /// The options of a storage that belongs to the id of `data`.
+    pub(super) fn storage_options(&mut self, host: usize, data: &Data) -> Options {
+        let profile = self.profile.node.clone();
+        let mut options = self.server(machine(host)).storage_options(&profile);
+        (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
+        options
+    }
+
     /// Opens the storage of `data` on a copy of its disk, and notes what it holds.
     pub(super) fn read(
         &mut self,
@@ -136,12 +144,7 @@ impl World {
         disk: &MemDisk,
         data: &mut Data,
     ) -> Result<(Storage, Opened), StorageError> {
-        let server = self
-            .servers
-            .get_mut(&machine(host))
-            .expect("each host has a server");
-        let mut options = server.storage_options(&self.profile.node);
-        (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
+        let mut options = self.storage_options(host, data);
         options.configuration = Configuration::unknown();
         let disk = disk.fork();
         disk.clear_faults();

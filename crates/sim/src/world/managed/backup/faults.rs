@@ -75,14 +75,8 @@ impl World {
 
     fn harm_bucket(&mut self, rng: &mut Rng) {
         let mut store = self.managed.bucket.store.lock();
-        let names = Vec::from_iter(
-            store.places[0]
-                .objects
-                .keys()
-                .rev()
-                .take(*rng.pick(&[2, 1000]))
-                .cloned(),
-        );
+        let newest = store.places[0].objects.keys().rev();
+        let names = Vec::from_iter(newest.take(*rng.pick(&[2, 1000])).cloned());
         let (mark, name) = if names.is_empty() || rng.below(4) == 0 {
             store.places[0] = BucketContents::default();
             (HealingMark::BucketEmptied, "")

@@ -109,12 +109,8 @@ impl World {
                 applied: self.now(),
                 acknowledged: None,
             };
-            self.managed
-                .bucket
-                .ledger
-                .writes
-                .entry(after.value())
-                .or_insert(write);
+            let ledger = &mut self.managed.bucket.ledger;
+            ledger.writes.entry(after.value()).or_insert(write);
         }
     }
 
@@ -202,14 +198,8 @@ impl World {
         time: Option<Duration>,
     ) -> Checked {
         let (now, cluster) = (self.now(), self.servers[&machine(host)].owner.0);
-        let state = self
-            .running(machine(host))
-            .apply
-            .applier
-            .machine()
-            .machine()
-            .state()
-            .value();
+        let applier = &self.running(machine(host)).apply.applier;
+        let state = applier.machine().machine().state().value();
         let is_wrong = |time: Duration| time.abs_diff(FIRST_DAY + now.since(Time::START)) > PRECISION;
         let (own, ledger) = (&mut self.managed.hosts[host], &mut self.managed.bucket.ledger);
         ledger.has_wrong_time |= time.is_some_and(is_wrong);
@@ -218,10 +208,9 @@ impl World {
         if claims.node.replace(status.id) != Some(status.id) || self.servers[&machine(host)].is_full {
             claims.seen.clear();
         }
-        claims.seen.extend(
-            time.filter(|_| claims.seen.iter().all(|it| it.0 != state))
-                .map(|_| (state, now)),
-        );
+        if time.is_some() && claims.seen.iter().all(|it| it.0 != state) {
+            claims.seen.push((state, now));
+        }
         claims.note_leader(status, verdict, now);
 
         let safe = verdict
@@ -239,9 +228,11 @@ impl World {
             .find(|(_, write)| is_safe(write))
             .map(|(it, _)| it);
         let lag = verdict.backup_lag;
-        ServiceRule::SafeMeansRestorable.require(lag.is_some() || time.is_none(), || {
-            format!("{} knows the cluster's time, and gives no lag", machine(host))
-        })?;
+        ServiceRule::SafeMeansRestorable.require_of(
+            host,
+            lag.is_some() || time.is_none(),
+            || "knows the cluster's time, and gives no lag",
+        )?;
         let by_lag = claims
             .seen
             .iter()
@@ -276,22 +267,12 @@ impl World {
         if self.managed.bucket.ledger.restorable.is_none() {
             let states = self.restore_latest()?;
             let ledger = &mut self.managed.bucket.ledger;
-            ledger.restorable = Some(
-                states
-                    .iter()
-                    .flat_map(|it| ledger.history(it.state))
-                    .map(|it| it.0)
-                    .collect(),
-            );
+            let writes = states.iter().flat_map(|it| ledger.history(it.state));
+            ledger.restorable = Some(writes.map(|it| it.0).collect());
             ledger.restored.extend(states);
         }
-        Ok(self
-            .managed
-            .bucket
-            .ledger
-            .restorable
-            .iter()
-            .any(|all| all.contains(&write)))
+        let ledger = &self.managed.bucket.ledger;
+        Ok(ledger.restorable.iter().any(|all| all.contains(&write)))
     }
 
     /// After harm, a member that has a leader and writes must have a finding within 30 seconds.
@@ -328,10 +309,8 @@ impl World {
             &self.managed.bucket.ledger,
             self.servers[&machine(leader)].owner.0,
         );
-        let (since, (safe, findings)) = (
-            since.max(ledger.helped.unwrap_or_default()),
-            self.host(leader).part.claims.said.clone(),
-        );
+        let since = since.max(ledger.helped.unwrap_or_default());
+        let (safe, findings) = self.host(leader).part.claims.said.clone();
         let mut due = ledger
             .writes
             .values()
@@ -360,11 +339,8 @@ impl World {
         }
         let needs_help = asks && has_reason
             || findings.contains("If-None-Match") && self.managed.bucket.store.lock().overwrites;
-        ServiceRule::BackupCatchesUp.require(needs_help && ledger.helped.is_none(), || {
-            format!(
-                "{} calls only {safe} safe, and reports: {findings}",
-                machine(leader)
-            )
+        ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
+            format!("calls only {safe} safe, and reports: {findings}")
         })?;
         self.judge_bucket()?;
         self.managed.bucket.ledger.helped = Some(now);

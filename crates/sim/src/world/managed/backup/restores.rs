@@ -73,12 +73,8 @@ impl World {
     }
 
     pub(in crate::world::managed) fn note_heir(&mut self, cluster: ClusterId, is_restore: bool) {
-        let now = self.now();
-        self.managed
-            .bucket
-            .ledger
-            .heirs
-            .insert(cluster, (now, is_restore));
+        let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
+        ledger.heirs.insert(cluster, (now, is_restore));
     }
 
     pub(in crate::world::managed) fn has_heirs(&self) -> bool {
@@ -105,14 +101,11 @@ impl World {
             restored => return Ok(Vec::from_iter(restored)),
         };
         self.reach(HealingMark::RestoreAsked);
-        let restored = lineages
-            .into_iter()
-            .map(|it| self.restore(&archive, within(it, Moment::Latest)));
-        Ok(restored
-            .collect::<Checked<Vec<_>>>()?
-            .into_iter()
-            .flatten()
-            .collect())
+        let mut restored = Vec::new();
+        for lineage in lineages {
+            restored.extend(self.restore(&archive, within(lineage, Moment::Latest))?);
+        }
+        Ok(restored)
     }
 
     fn restore(&mut self, archive: &Archive, goal: Goal) -> Outcome<Restored> {
@@ -162,11 +155,8 @@ impl World {
         let is_whole =
             records.is_none_or(|all| all.is_ok_and(|mut all| all.all(|(_, record)| record.is_ok())));
         let is_right = is_known && is_meant && is_whole && next.all(|it| it.index > restored.last);
-        self.refute(
-            is_right && goal.lineage.is_none_or(|it| it == restored.lineage),
-            &goal,
-            &restored,
-        )?;
+        let is_of_lineage = goal.lineage.is_none_or(|it| it == restored.lineage);
+        self.refute(is_right && is_of_lineage, &goal, &restored)?;
         Ok(Ok((replayed, restored)))
     }
 
@@ -202,11 +192,8 @@ impl World {
         let name = bucket.rng.pick(&names).clone();
         if let Some(kept) = kept {
             let again = self.restore(&archive, within(kept.lineage, Moment::Revision(kept.last.0)))?;
-            self.refute(
-                again.as_ref().is_ok_and(|it| it.state == kept.state),
-                &kept,
-                &again,
-            )?;
+            let is_same = again.as_ref().is_ok_and(|it| it.state == kept.state);
+            self.refute(is_same, &kept, &again)?;
         }
         self.judge_time(&archive, &survey, Moment::Time(time))?;
 
@@ -234,11 +221,8 @@ impl World {
         });
         let is_before =
             log_number(&name).is_some() && after.as_ref().is_ok_and(|it| it.spans == survey.spans);
-        self.refute(
-            (is_named || is_end || !is_needed || is_before) && is_spared,
-            &name,
-            &after,
-        )
+        let is_excused = is_end || !is_needed || is_before;
+        self.refute((is_named || is_excused) && is_spared, &name, &after)
     }
 
     /// Spans must restore, losses must not, and only what was `harmed` is damage. An empty name stands for any.
@@ -251,11 +235,8 @@ impl World {
             .damage
             .iter()
             .all(|it| harmed.is_some_and(|name| it.object.starts_with(name)));
-        self.refute(
-            is_explained && (harmed.is_some() || archive.list().as_ref() == Ok(&survey)),
-            &harmed,
-            &survey,
-        )?;
+        let is_listed = || harmed.is_some() || archive.list().as_ref() == Ok(&survey);
+        self.refute(is_explained && is_listed(), &harmed, &survey)?;
         for span in &survey.spans {
             let (first, last, rng) = (
                 span.first.revision,
@@ -269,10 +250,8 @@ impl World {
         }
         for (loss, before) in survey.losses.iter().filter_map(|it| Some((it, it.before?))) {
             self.reach(HealingMark::LossNamed);
-            let restored = self.restore(
-                archive,
-                within(loss.lineage, Moment::Revision(before.revision - 1)),
-            )?;
+            let goal = within(loss.lineage, Moment::Revision(before.revision - 1));
+            let restored = self.restore(archive, goal)?;
             // An object can end between two points, and no survey knows the revisions of its last entries.
             let is_lost = restored
                 .iter()
@@ -309,10 +288,8 @@ impl World {
             .spans
             .iter()
             .rfind(|it| (it.first.time..=it.until).contains(&time));
-        let restored = self.restore(
-            archive,
-            span.map_or(moment.into(), |it| within(it.lineage, moment)),
-        )?;
+        let goal = span.map_or(moment.into(), |it| within(it.lineage, moment));
+        let restored = self.restore(archive, goal)?;
         let is_right = match &restored {
             Ok(_) => survey
                 .spans
@@ -326,11 +303,8 @@ impl World {
             Err(ArchiveError::Undated { .. }) => self.reach(HealingMark::TimeUnknown),
             Err(_) => {}
         }
-        self.refute(
-            is_right || self.managed.bucket.ledger.has_wrong_time,
-            &(moment, span),
-            &restored,
-        )
+        let is_excused = self.managed.bucket.ledger.has_wrong_time;
+        self.refute(is_right || is_excused, &(moment, span), &restored)
     }
 }
 

@@ -108,7 +108,7 @@ impl Store {
         let (objects, rng) = (&mut self.places[0].objects, &mut self.rng);
         let (bytes, time) = objects.remove(name).expect("it was just listed");
         let mut bytes = bytes.to_vec();
-        let at = *rng.pick(&Vec::from_iter(0..bytes.len().max(1)));
+        let at = rng.index(bytes.len().max(1));
         match (rng.below(4), bytes.get_mut(at)) {
             (0, Some(byte)) => *byte = byte.wrapping_add(1 << rng.below(8)),
             (1, _) => bytes.truncate(at),
