@@ -71,10 +71,8 @@ fn random_history(rng: &mut Rng) -> Vec<Operation> {
             Action::Swap { expected, .. } if expected == value => Answer::Swapped,
             Action::Swap { .. } => Answer::Kept(value),
         };
-        let (invoked, at) = (
-            100 * n - rng.below(150).min(100 * n - 1),
-            100 * n + rng.below(150),
-        );
+        let invoked = 100 * n - rng.below(150).min(100 * n - 1);
+        let at = 100 * n + rng.below(150);
         let operation = answered(2 * invoked, 2 * at + 1, action, answer);
         if rng.chance(Chance::percent(50)) {
             value = effect(&operation, value).unwrap();

@@ -171,10 +171,8 @@ impl Cluster<'_> {
             return Ok(Some("the cluster serves no command".to_owned()));
         }
         // Only the members' own comparison looks into a store.
-        let (now, has_store) = (
-            self.now(),
-            self.reference.process(Release::New).store_synced().is_some(),
-        );
+        let now = self.now();
+        let has_store = self.reference.process(Release::New).store_synced().is_some();
         if has_store && now < *self.ending.compared_at.get_or_insert(now + COMPARISON) {
             return Ok(Some("the stores are not compared yet".to_owned()));
         }

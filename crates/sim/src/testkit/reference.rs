@@ -227,10 +227,8 @@ impl<'a> Reference<'a> {
         if self.has_old_ended() {
             return Ok(());
         }
-        let (before, now) = (
-            old.process.notices().last_change(),
-            self.new.process.notices().last_change(),
-        );
+        let before = old.process.notices().last_change();
+        let now = self.new.process.notices().last_change();
         if before != now {
             return self.releases_differ(
                 when,
@@ -270,10 +268,8 @@ impl<'a> Reference<'a> {
     }
 
     fn releases_differ(&self, when: &str, difference: &str) -> Result<(), Problem> {
-        let (version, next) = (
-            self.setup.program(Release::Old).version(),
-            self.setup.new.version(),
-        );
+        let version = self.setup.program(Release::Old).version();
+        let next = self.setup.new.version();
         let advice = match next > version {
             true => format!("Apply the new rule only if `context.version() >= {next}`."),
             false => format!(

@@ -68,10 +68,8 @@ pub(super) fn draw(seed: u64, shape: Shape) -> Vec<ScriptStep> {
     let step = |number| {
         let rng = &mut Rng::new(seed, Stream::Strike(number));
         at += rng.tail(Duration::ZERO, PAUSE).min(PAUSE * 16);
-        let (mut member, lasts) = (
-            *rng.pick(&members),
-            Duration::from_millis(rng.log_between(30, 1_500)),
-        );
+        let mut member = *rng.pick(&members);
+        let lasts = Duration::from_millis(rng.log_between(30, 1_500));
         let action = if number == 0 && is_lossy {
             Action::LossyNetwork
         } else if let Some((_, whom, action)) = deployments.pop_if(|(due, ..)| *due <= number) {

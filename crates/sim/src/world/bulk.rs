@@ -130,11 +130,9 @@ impl World {
         let Some(transfer) = self.transfers.senders.get(&id) else {
             return Ok(());
         };
-        let (from, version, peer) = (
-            transfer.from.0,
-            transfer.version,
-            transfer.request.announcement.from,
-        );
+        let from = transfer.from.0;
+        let version = transfer.version;
+        let peer = transfer.request.announcement.from;
         let to = self.route(from, transfer.request.announcement.to);
         let Some(to) = to.filter(|to| self.servers[to].process.is_some()) else {
             return self.stream_broke(id, None);

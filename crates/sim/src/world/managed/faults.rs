@@ -316,10 +316,8 @@ impl World {
     pub(super) fn swap_disk(&mut self, host: usize, (disk, volume): (MemDisk, Volume)) -> (MemDisk, Volume) {
         self.server(machine(host)).make_room();
         self.host_mut(host).part.claims = Default::default();
-        let (now, old) = (
-            self.now(),
-            std::mem::replace(&mut self.host_mut(host).volume, volume),
-        );
+        let now = self.now();
+        let old = std::mem::replace(&mut self.host_mut(host).volume, volume);
         let lost = old.all().map(|data| (now, data.clone()));
         self.managed.ledger.lost.extend(lost);
         (std::mem::replace(&mut self.server(machine(host)).disk, disk), old)
@@ -387,10 +385,8 @@ impl World {
     }
 
     pub(super) fn copy_of(&self, host: usize) -> (MemDisk, Volume) {
-        let (disk, mut volume) = (
-            self.servers[&machine(host)].disk.fork(),
-            self.host(host).volume.clone(),
-        );
+        let disk = self.servers[&machine(host)].disk.fork();
+        let mut volume = self.host(host).volume.clone();
         let sound = volume
             .0
             .iter_mut()

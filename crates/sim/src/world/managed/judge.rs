@@ -441,11 +441,9 @@ impl World {
 
     /// Judges the voters that remain when a removal begins.
     fn judge_remainder(&self, host: usize, status: &Status, list: &Wanted, target: &Target) -> Checked {
-        let (members, leader, present) = (
-            &*status.configuration,
-            machine(host),
-            Target::of(&status.configuration),
-        );
+        let members = &*status.configuration;
+        let leader = machine(host);
+        let present = Target::of(&status.configuration);
         let is_removed = |node: &&NodeId| {
             members.is_voter(**node) && list.named(letter(name_of(members, **node))).is_none()
         };

@@ -111,11 +111,9 @@ impl World {
 
     /// The time that a question or an answer takes, unless it is lost.
     pub(super) fn latency(&mut self) -> Option<Duration> {
-        let (are_over, network, rng) = (
-            self.are_faults_over(),
-            &self.profile.network,
-            &mut self.managed.rng,
-        );
+        let are_over = self.are_faults_over();
+        let network = &self.profile.network;
+        let rng = &mut self.managed.rng;
         let usual = rng.tail(network.latency, network.jitter);
         match are_over {
             false if rng.chance(network.drop) => None,

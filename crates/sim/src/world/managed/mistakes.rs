@@ -67,11 +67,9 @@ impl World {
     /// Gives a wrong list to one host or to all.
     fn mistype(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
         let person = &self.managed.person;
-        let (text, names, edition) = (
-            person.text(),
-            Vec::from_iter(person.listed.clone()),
-            person.edition,
-        );
+        let text = person.text();
+        let names = Vec::from_iter(person.listed.clone());
+        let edition = person.edition;
         let [own, one, other] = [self.host(host).name, *rng.pick(&names), *rng.pick(&names)].map(letter);
         let (at_one, at_other) = (format!("={one}:"), format!("={other}:"));
         let (text, is_everywhere) = match (rng.below(6), self.cluster_of(host)) {
@@ -112,10 +110,8 @@ impl World {
         if self.data(host).is_none() {
             return;
         }
-        let (disk, copy) = (
-            self.servers[&machine(host)].disk.fork(),
-            self.add_host(self.host(host).name),
-        );
+        let disk = self.servers[&machine(host)].disk.fork();
+        let copy = self.add_host(self.host(host).name);
         self.tell(copy, || format!("starts on a copy of {}", machine(host)));
         disk.clear_faults();
         self.server(machine(copy)).disk = disk;

@@ -168,10 +168,8 @@ impl World {
     /// Starts a node: in a place with its first members, or else from the directory.
     fn launch(&mut self, host: usize, place: Option<(&Place, Configuration)>) -> Checked {
         self.turn_to(host, None);
-        let (node, told) = (
-            machine(host),
-            place.as_ref().map(|(place, _)| place.members.clone()),
-        );
+        let node = machine(host);
+        let told = place.as_ref().map(|(place, _)| place.members.clone());
         let kind = self.data(host).map_or(MemberKind::Full, |data| data.kind);
         let server = self.server(node);
         let owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
@@ -186,11 +184,9 @@ impl World {
         let Some(process) = self.node(host) else {
             return Ok(());
         };
-        let (status, progress, cluster) = (
-            process.driver.status(),
-            process.progress.clone(),
-            self.servers[&node].owner.0,
-        );
+        let status = process.driver.status();
+        let progress = process.progress.clone();
+        let cluster = self.servers[&node].owner.0;
         let timeout = self.profile.node.election_timeout();
         let least_free = Allowance::of(self.profile.node.segment_bytes).scarce_below;
         self.tell(host, || format!("runs as {} of {cluster}", status.id));
@@ -319,10 +315,8 @@ impl World {
     pub(super) fn decide(&mut self, host: usize) -> Checked {
         self.after(ROUND, host, Local::Ask);
         let round = &mut self.host_mut(host).round;
-        let (list, answers) = (
-            round.list.take().expect("a round has begun"),
-            round.answers.clone(),
-        );
+        let list = round.list.take().expect("a round has begun");
+        let answers = round.answers.clone();
         if let Some(is_made) = round.is_made {
             let is_used = self.call(host, |it| it.end_recovery(is_made, &list, &answers))?;
             let Some(is_used) = is_used else { return Ok(()) };

@@ -12,10 +12,8 @@ use crate::scenario::Scenario;
 impl World {
     /// Adds a fault of the backup to a strike. Outside the profile `backup` the bucket only fails.
     pub(in crate::world::managed) fn strike_backup(&mut self, host: usize, lasts: Duration) -> Checked {
-        let (now, rng) = (
-            self.now(),
-            &mut Rng::new(self.seed, Stream::Strike(self.strikes | 2 << 32)),
-        );
+        let now = self.now();
+        let rng = &mut Rng::new(self.seed, Stream::Strike(self.strikes | 2 << 32));
         let shared = Arc::clone(&self.managed.bucket.store);
         shared.lock().now = now;
         shared.lock().land();

@@ -240,10 +240,8 @@ impl World {
         let by_lag = by_lag
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));
-        let (led, has_finding) = (
-            claims.led.map(|(_, since)| since),
-            verdict.findings.iter().any(warns),
-        );
+        let led = claims.led.map(|(_, since)| since);
+        let has_finding = verdict.findings.iter().any(warns);
         if std::mem::replace(&mut claims.said, said.clone()) != said {
             self.tell(host, || format!("reports {said:?}, with a lag of {lag:?}"));
         }
@@ -304,11 +302,9 @@ impl World {
 
     /// True once the backup has caught up with a cluster that has been whole since `since`, and has let old bases go.
     pub(in crate::world::managed) fn is_backup_whole(&mut self, leader: usize, since: Time) -> Checked<bool> {
-        let (now, ledger, cluster) = (
-            self.now(),
-            &self.managed.bucket.ledger,
-            self.servers[&machine(leader)].owner.0,
-        );
+        let now = self.now();
+        let ledger = &self.managed.bucket.ledger;
+        let cluster = self.servers[&machine(leader)].owner.0;
         let since = since.max(ledger.helped.unwrap_or_default());
         let (safe, findings) = self.host(leader).part.claims.said.clone();
         let mut due = ledger

@@ -166,11 +166,9 @@ impl World {
     ) -> Option<LogHold> {
         let (host, now) = (self.managed.bucket.exists().then(|| host_of(node))?, self.now());
         let clocks = Arc::new(Mutex::new(self.servers[&node].clock.reading(now)));
-        let (bucket, part, shared) = (
-            &mut self.managed.bucket,
-            &mut self.managed.hosts[host].part,
-            Arc::clone(&clocks),
-        );
+        let bucket = &mut self.managed.bucket;
+        let part = &mut self.managed.hosts[host].part;
+        let shared = Arc::clone(&clocks);
         let setup = Setup {
             archive: bucket.connect(&bucket.store, part.place, Some(identity.cluster)),
             url: "the bucket".to_owned(),
@@ -232,11 +230,9 @@ impl World {
         let (Some(loops), Some(node)) = (self.loops(host), self.node(host)) else {
             return Ok(());
         };
-        let (status, applied, now) = (
-            node.driver.status(),
-            node.apply.applier.applied().index,
-            self.now(),
-        );
+        let status = node.driver.status();
+        let applied = node.apply.applier.applied().index;
+        let now = self.now();
         self.after(TICK, host, Local::Archive);
         loops.archiver.note_applied(applied, applied.0);
         self.make_backup_verdict(host, &loops, &status)?;

@@ -167,10 +167,8 @@ impl World {
     /// Judges the bucket as it is, and a copy of it in which one object is harmed.
     pub(super) fn judge_bucket(&mut self) -> Checked {
         let (bucket, archive) = (&self.managed.bucket, self.persons_archive());
-        let (mut copy, is_harmed) = (
-            Store::clone(&bucket.store.lock()),
-            bucket.ledger.harmed_at.is_some(),
-        );
+        let mut copy = Store::clone(&bucket.store.lock());
+        let is_harmed = bucket.ledger.harmed_at.is_some();
         let Ok(survey) = self.judge_survey(&archive, is_harmed.then_some(""))? else {
             return self.refute(is_harmed, &"verify", &"an error");
         };
@@ -238,11 +236,9 @@ impl World {
         let is_listed = || harmed.is_some() || archive.list().as_ref() == Ok(&survey);
         self.refute(is_explained && is_listed(), &harmed, &survey)?;
         for span in &survey.spans {
-            let (first, last, rng) = (
-                span.first.revision,
-                span.last.revision,
-                &mut self.managed.bucket.rng,
-            );
+            let first = span.first.revision;
+            let last = span.last.revision;
+            let rng = &mut self.managed.bucket.rng;
             let revisions = [first, last, rng.between(first, last.max(first))];
             let goal = within(span.lineage, Moment::Revision(*rng.pick(&revisions)));
             let restored = self.restore(archive, goal)?;
