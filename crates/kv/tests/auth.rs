@@ -20,8 +20,7 @@ fn caller(keyspace: &Keyspace, name: &str) -> Caller {
 
 /// Applies a command on behalf of a user.
 fn try_as(keyspace: &mut Keyspace, name: &str, command: Command) -> Result<Response, Error> {
-    let caller = caller(keyspace, name);
-    keyspace.apply(Proposal { caller, command }).result
+    apply_as(keyspace, caller(keyspace, name), command).result
 }
 
 fn change(keyspace: &mut Keyspace, command: AuthCommand) {
@@ -155,11 +154,7 @@ fn credentials_of_another_state_are_void() {
     let mut keyspace = guarded();
     let caller = caller(&keyspace, "root");
     change(&mut keyspace, user_add("bob"));
-    let command = put_command("k", "v");
-    let applied = keyspace.apply(Proposal {
-        caller: caller.clone(),
-        command,
-    });
+    let applied = apply_as(&mut keyspace, caller.clone(), put_command("k", "v"));
     assert_eq!(applied.result, Err(Error::AuthOldRevision));
     assert_eq!(
         keyspace.permit(&caller, Action::Read(&single("k"))),
@@ -209,8 +204,7 @@ fn what_members_do_by_themselves_needs_nobodys_rights() {
 }
 
 fn change_as_member(keyspace: &mut Keyspace, command: Command) {
-    let caller = Caller::Member;
-    keyspace.apply(Proposal { caller, command }).result.unwrap();
+    apply_as(keyspace, Caller::Member, command).result.unwrap();
 }
 
 /// A permission for a single key allows no range, no watch and no transaction beyond that key.
@@ -349,8 +343,7 @@ fn who_is_deleted_or_changes_its_password_loses_its_tokens() {
     let mut keyspace = guarded();
     for command in [change_password("alice"), user_delete("alice")] {
         let caller = caller(&keyspace, "root");
-        let command = Command::Auth(command);
-        let applied = keyspace.apply(Proposal { caller, command });
+        let applied = apply_as(&mut keyspace, caller, Command::Auth(command));
         let user = user("alice");
         assert_eq!(applied.sessions, [TokenEvent::UserClosed { user }]);
     }
@@ -400,14 +393,7 @@ fn arb_access() -> impl Strategy<Value = Access> {
 /// Returns enough keys to tell apart all ranges that [`arb_range`] makes.
 fn probes() -> Vec<Bytes> {
     let ends = ["a", "ab", "abc", "b", "b\0", "c", "z"];
-    let near = |end: &str| {
-        [
-            end.to_owned(),
-            format!("{end}\0"),
-            format!("{end}\0\0"),
-            format!("{end}~"),
-        ]
-    };
+    let near = |end: &str| ["", "\0", "\0\0", "~"].map(|suffix| format!("{end}{suffix}"));
     ends.into_iter().flat_map(near).map(Bytes::from).collect()
 }
 

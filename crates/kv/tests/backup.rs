@@ -59,11 +59,8 @@ fn copied(keyspace: &mut Keyspace, between: impl FnMut(&mut Keyspace)) -> Import
 fn assert_same(a: &Keyspace, b: &Keyspace, until: Revision) {
     for at in 1..=until.0 {
         let at = Revision(at);
-        let kvs = |keyspace: &Keyspace| {
-            keyspace
-                .range(&read_at(KeyRange::all(), at.0))
-                .map(|found| found.kvs)
-        };
+        let all = read_at(KeyRange::all(), at.0);
+        let kvs = |keyspace: &Keyspace| keyspace.range(&all).map(|found| found.kvs);
         assert_eq!(kvs(a), kvs(b), "at {at}");
         let hash = |keyspace: &Keyspace| keyspace.hash_kv(Some(at)).map(|hash| hash.hash);
         assert_eq!(hash(a), hash(b), "at {at}");
@@ -220,11 +217,8 @@ fn users_roles_and_alarms_go_through_a_backup() {
     for command in commands {
         keyspace.apply(Command::Auth(command)).result.unwrap();
     }
-    let raise = Proposal {
-        caller: Caller::Member,
-        command: activate(no_space(3)),
-    };
-    keyspace.apply(raise).result.unwrap();
+    let raised = apply_as(&mut keyspace, Caller::Member, activate(no_space(3)));
+    raised.result.unwrap();
     let copy = copied(&mut keyspace, |_| {}).keyspace;
     assert_eq!(copy.begin_backup().head(), keyspace.begin_backup().head());
 }
@@ -259,25 +253,19 @@ fn a_key_whose_lease_is_gone_is_kept_without_one() {
 #[test]
 fn what_contradicts_itself_is_refused() {
     let mut import = Import::default();
-    assert!(
-        import.add_version(&put_at(1, None)).is_err(),
-        "the first revision has no keys"
-    );
-    assert!(import.add_version(&put_at(i64::MAX, None)).is_err());
-    let mut version = put_at(5, None);
-    version.revision = Revision(6);
-    assert!(
-        import.add_version(&version).is_err(),
-        "filed under another revision"
-    );
-    let mut version = put_at(5, None);
-    if let VersionContent::Put(kv) = &mut version.content {
+    let (mut misfiled, mut created_later) = (put_at(5, None), put_at(5, None));
+    misfiled.revision = Revision(6);
+    if let VersionContent::Put(kv) = &mut created_later.content {
         kv.create_revision = Revision(6);
     }
-    assert!(
-        import.add_version(&version).is_err(),
-        "created after it was changed"
-    );
+    for (version, why) in [
+        (put_at(1, None), "the first revision has no keys"),
+        (put_at(i64::MAX, None), "the revision is too high"),
+        (misfiled, "filed under another revision"),
+        (created_later, "created after it was changed"),
+    ] {
+        assert!(import.add_version(&version).is_err(), "{why}");
+    }
     assert!(import.add_lease(LeaseId(0), 60).is_err());
     assert!(import.add_lease(LeaseId(1), i64::MAX).is_err());
     import.add_lease(LeaseId(1), 60).unwrap();
@@ -302,12 +290,8 @@ fn users_are_never_of_the_first_revision() {
         roles: Vec::new(),
     });
     import.set_auth_revision(AuthRevision(0));
-    let status = import
-        .finish(RevisionBump::default())
-        .unwrap()
-        .keyspace
-        .auth()
-        .status();
+    let imported = import.finish(RevisionBump::default()).unwrap();
+    let status = imported.keyspace.auth().status();
     assert_eq!(
         (status.switch, status.revision),
         (AuthSwitch::Off, AuthRevision(2))

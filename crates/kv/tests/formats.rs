@@ -39,6 +39,7 @@ fn announcements() -> Vec<(&'static str, Command)> {
             state_check,
         })
     };
+    let compare = |reason| announce(Some(StateCheck::Compare(reason)));
     let hashed = StateHash {
         asked_at: 300,
         revision: Revision(42),
@@ -46,14 +47,8 @@ fn announcements() -> Vec<(&'static str, Command)> {
     };
     vec![
         ("announce", announce(None)),
-        (
-            "compare",
-            announce(Some(StateCheck::Compare(CheckReason::Periodic))),
-        ),
-        (
-            "compare-start",
-            announce(Some(StateCheck::Compare(CheckReason::Start))),
-        ),
+        ("compare", compare(CheckReason::Periodic)),
+        ("compare-start", compare(CheckReason::Start)),
         ("hashed", announce(Some(StateCheck::Hashed(hashed)))),
     ]
 }
@@ -135,17 +130,7 @@ fn proposals() -> Vec<(&'static str, Proposal)> {
 
 #[test]
 fn proposals_are_written_as_ever_and_read() {
-    let lines = proposals()
-        .into_iter()
-        .map(|(name, proposal)| format!("{name} {}\n", hex(&proposal.encode())));
-    check_golden("commands-v2.txt", &lines.collect::<String>());
-    let golden = golden::text("commands-v2.txt");
-    let read = golden.lines().map(|line| line.split_once(' ').unwrap().1);
-    let read: Vec<_> = read
-        .map(|text| Proposal::decode(unhex(text).into()).unwrap())
-        .collect();
-    let expected: Vec<_> = proposals().into_iter().map(|(_, proposal)| proposal).collect();
-    assert_eq!(read, expected);
+    check_golden_lines("commands-v2.txt", proposals(), Proposal::encode, Proposal::decode);
 }
 
 /// Members older than marks ignore unknown fields, wherever they are in the message.
@@ -154,10 +139,8 @@ fn a_mark_makes_proposals_differ_and_changes_nothing() {
     let commands = commands().into_iter();
     let commands = commands.map(|(name, command)| (name, command.into()));
     for (name, proposal) in proposals().into_iter().chain(commands) {
-        let (plain, marked) = (
-            proposal.encode(),
-            proposal.encode_with_nonce(0x0102_0304_0506_0708),
-        );
+        let plain = proposal.encode();
+        let marked = proposal.encode_with_nonce(0x0102_0304_0506_0708);
         assert_eq!(
             hex(&marked),
             format!("{}710807060504030201{}", hex(&plain[..1]), hex(&plain[1..])),
@@ -234,17 +217,8 @@ struct OldMember {
 /// it has the features.
 #[test]
 fn an_older_member_reads_an_announcement_as_a_member() {
-    let announcements = announcements()
-        .into_iter()
-        .filter_map(|(_, command)| match command {
-            Command::Announce(announcement) => Some(announcement),
-            _ => None,
-        });
-    let announcements: Vec<Announcement> = announcements.collect();
-    assert_eq!(announcements.len(), 4);
-    for announcement in announcements {
-        let own = announcement.member.clone();
-        let bytes = Command::Announce(announcement).encode();
+    for (_, announcement) in announcements() {
+        let (own, bytes) = (member(), announcement.encode());
         let old: OldCommand = prost::Message::decode(&bytes[1..]).unwrap();
         let old = old.publish.unwrap();
         assert_eq!((bytes[0], old.id, old.name), (1, own.id.0, own.name));
@@ -262,17 +236,8 @@ fn a_remark_of_a_later_release_is_passed_over() {
     let mut later = hashed.clone();
     assert_eq!(later[method], 1);
     later[method] = 2;
-    let read = Command::decode(later.into()).unwrap();
-    assert!(
-        matches!(
-            read,
-            Command::Announce(Announcement {
-                state_check: None,
-                ..
-            })
-        ),
-        "{read:?}"
-    );
+    let (_, without_remark) = announcements().remove(0);
+    assert_eq!(Command::decode(later.into()), Ok(without_remark));
 }
 
 #[test]
@@ -346,25 +311,30 @@ fn check_golden_bytes(name: &str, written: &[u8]) {
     check_golden(name, &(hex(written) + "\n"));
 }
 
-#[test]
-fn commands_are_written_as_ever() {
-    let lines = first_format()
-        .into_iter()
-        .map(|(name, command)| format!("{name} {}\n", hex(&command.encode())));
-    check_golden("commands-v1.txt", &lines.collect::<String>());
+/// Checks that the file has a line with the name and the bytes of each item, and that these bytes are read as the item.
+fn check_golden_lines<T: PartialEq + std::fmt::Debug>(
+    file: &str,
+    items: Vec<(&str, T)>,
+    encode: fn(&T) -> Bytes,
+    decode: fn(Bytes) -> Result<T, DecodeError>,
+) {
+    let mut lines = String::new();
+    for (name, item) in items {
+        let bytes = encode(&item);
+        lines += &format!("{name} {}\n", hex(&bytes));
+        assert_eq!(decode(bytes), Ok(item), "{name}");
+    }
+    check_golden(file, &lines);
 }
 
 #[test]
-fn commands_of_old_are_read() {
-    let golden = golden::text("commands-v1.txt");
-    let read = golden.lines().map(|line| {
-        let (name, text) = line.split_once(' ').unwrap();
-        (name.to_owned(), Command::decode(unhex(text).into()).unwrap())
-    });
-    let expected = first_format()
-        .into_iter()
-        .map(|(name, command)| (name.to_owned(), command));
-    assert_eq!(read.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+fn commands_are_written_as_ever_and_read() {
+    check_golden_lines(
+        "commands-v1.txt",
+        first_format(),
+        Command::encode,
+        Command::decode,
+    );
 }
 
 fn sample() -> Keyspace {

@@ -62,7 +62,8 @@ impl Twin {
         })?;
         let response = match command {
             Command::Put(put) => {
-                self.check_put(put, &self.state())?;
+                self.check_lease(put)?;
+                self.check_kept(put, &self.state())?;
                 Response::Put(self.put(put))
             }
             Command::DeleteRange(delete) => Response::DeleteRange(self.delete(delete)),
@@ -147,11 +148,6 @@ impl Twin {
         } else {
             Ok(())
         }
-    }
-
-    fn check_put(&self, put: &Put, before: &State) -> Result<(), Error> {
-        self.check_lease(put)?;
-        self.check_kept(put, before)
     }
 
     fn check_lease(&self, put: &Put) -> Result<(), Error> {
@@ -243,11 +239,7 @@ impl Twin {
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResponse {
-        let old = self
-            .state()
-            .into_values()
-            .filter(|kv| delete.keys.contains(&kv.key));
-        let old: Vec<KeyValue> = old.collect();
+        let old = within(&self.state(), &delete.keys);
         old.iter().for_each(|kv| self.delete_key(&kv.key));
         let deleted = old.len();
         let prev = if delete.prev_kv { old } else { vec![] };
@@ -297,12 +289,8 @@ impl Twin {
     fn range(&self, range: &Range) -> RangeResponse {
         let at = range.at.filter(|at| *at > Revision(0));
         let state = self.state_at(at.unwrap_or(self.visible()));
-        let all: Vec<KeyValue> = state
-            .into_values()
-            .filter(|kv| range.keys.contains(&kv.key))
-            .collect();
-        let count = all.len();
-        let mut kvs = all;
+        let mut kvs = within(&state, &range.keys);
+        let count = kvs.len();
         let filter = range.filter;
         let limit = range.limit.map_or(usize::MAX, |limit| limit.get());
         if range.order == SortOrder::Unsorted && filter == RevisionFilter::default() {
@@ -354,6 +342,10 @@ impl Twin {
     }
 }
 
+fn within(state: &State, keys: &KeyRange) -> Vec<KeyValue> {
+    Vec::from_iter(state.values().filter(|kv| keys.contains(&kv.key)).cloned())
+}
+
 fn without_compacted_prev(event: Event, compacted: Revision) -> Event {
     match event.revision().prev() < compacted {
         true => without_prev(event),
@@ -388,15 +380,12 @@ fn holds(compare: &Compare, before: &State) -> bool {
         version: 0,
         lease: None,
     };
-    let mut kvs: Vec<&KeyValue> = before
-        .values()
-        .filter(|kv| compare.keys.contains(&kv.key))
-        .collect();
+    let mut kvs = within(before, &compare.keys);
     if kvs.is_empty() {
         if matches!(compare.operand, Operand::Value(_)) {
             return false;
         }
-        kvs.push(&missing);
+        kvs.push(missing);
     }
     kvs.iter().all(|kv| {
         let order = match &compare.operand {
@@ -524,18 +513,12 @@ impl Run {
         assert_eq!(self.keyspace.revision(), self.twin.revision);
         assert_eq!(self.keyspace.compacted(), self.twin.compacted);
         assert_eq!(self.keyspace.size().keys, self.twin.state().len());
-        let leases: BTreeMap<_, _> = self
-            .keyspace
-            .leases()
-            .map(|(id, lease)| (id, (lease.ttl_secs, lease.epoch, lease.keys.clone())))
-            .collect();
-        let expected: BTreeMap<_, _> = self
-            .twin
-            .leases
-            .iter()
-            .map(|(id, (ttl, epoch))| (*id, (*ttl, *epoch, self.twin.lease_keys(*id))))
-            .collect();
-        assert_eq!(leases, expected);
+        let mut leases = BTreeMap::new();
+        for (id, lease) in self.keyspace.leases() {
+            assert_eq!(lease.keys, self.twin.lease_keys(id));
+            leases.insert(id, (lease.ttl_secs, lease.epoch));
+        }
+        assert_eq!(leases, self.twin.leases);
         assert!(self.keyspace.alarms().eq(self.twin.alarms.iter().copied()));
     }
 }

@@ -19,12 +19,8 @@ struct Server {
 fn counter() -> (Waker, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    (
-        Arc::new(move || {
-            counted.fetch_add(1, Ordering::Relaxed);
-        }),
-        count,
-    )
+    let wake = move || _ = counted.fetch_add(1, Ordering::Relaxed);
+    (Arc::new(wake), count)
 }
 
 impl Server {
@@ -100,14 +96,10 @@ fn short(output: &WatchOutput) -> String {
             revision,
         } => format!("{id} r{revision} progress"),
         WatchOutput::Progress { id: None, revision } => format!("all r{revision} progress"),
-        WatchOutput::Canceled {
-            id,
-            cause: CancelCause::Compacted { compacted },
-            ..
-        } => {
-            format!("{id} canceled: compacted {compacted}")
-        }
-        WatchOutput::Canceled { id, .. } => format!("{id} canceled"),
+        WatchOutput::Canceled { id, cause, .. } => match cause {
+            CancelCause::Compacted { compacted } => format!("{id} canceled: compacted {compacted}"),
+            _ => format!("{id} canceled"),
+        },
         WatchOutput::Events {
             id,
             revision,
@@ -385,11 +377,8 @@ fn a_slow_stream_is_bounded_and_misses_nothing() {
         server.put("a", &i.to_string());
         server.catch_up();
         fast_events += server.hub.poll(fast).iter().map(events_in).sum::<usize>();
-        assert!(
-            server.hub.stats().pending_bytes < 1000,
-            "{:?}",
-            server.hub.stats()
-        );
+        let stats = server.hub.stats();
+        assert!(stats.pending_bytes < 1000, "{stats:?}");
     }
     assert_eq!(server.hub.stats().slow_watchers, 1);
     let mut slow_events = 0;
@@ -404,10 +393,7 @@ fn a_slow_stream_is_bounded_and_misses_nothing() {
 fn events_in(output: &WatchOutput) -> usize {
     match output {
         WatchOutput::Events { events, .. } => events.len(),
-        WatchOutput::Created { .. }
-        | WatchOutput::Refused { .. }
-        | WatchOutput::Progress { .. }
-        | WatchOutput::Canceled { .. } => 0,
+        _ => 0,
     }
 }
 

@@ -1,17 +1,17 @@
 use super::*;
 
+fn with_lease(id: i64) -> Keyspace {
+    let mut keyspace = Keyspace::new();
+    grant(&mut keyspace, id);
+    keyspace
+}
+
 fn attached(keyspace: &mut Keyspace, key: &str, lease: i64) {
     ok(keyspace, leased_put(key, "v", lease));
 }
 
 fn lease_keys(keyspace: &Keyspace, id: i64) -> Vec<Bytes> {
-    keyspace
-        .lease(LeaseId(id))
-        .unwrap()
-        .keys
-        .iter()
-        .cloned()
-        .collect()
+    Vec::from_iter(keyspace.lease(LeaseId(id)).unwrap().keys.clone())
 }
 
 #[test]
@@ -24,8 +24,7 @@ fn a_put_with_an_unknown_lease_spends_no_revision() {
 
 #[test]
 fn an_id_is_granted_once_and_zero_never() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     let again = grant_command(7, 1);
     assert_eq!(err(&mut keyspace, again), Error::LeaseExists(LeaseId(7)));
     let zero = grant_command(0, 1);
@@ -36,8 +35,7 @@ fn an_id_is_granted_once_and_zero_never() {
 
 #[test]
 fn revoking_deletes_the_keys_in_order_in_one_revision() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     for key in ["c", "a", "b"] {
         attached(&mut keyspace, key, 7);
     }
@@ -50,8 +48,7 @@ fn revoking_deletes_the_keys_in_order_in_one_revision() {
 
 #[test]
 fn revoking_a_lease_without_keys_spends_no_revision() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     ok(&mut keyspace, revoke(7));
     assert_eq!(keyspace.revision(), Revision(1));
     assert_eq!(err(&mut keyspace, revoke(7)), Error::LeaseNotFound(LeaseId(7)));
@@ -59,8 +56,7 @@ fn revoking_a_lease_without_keys_spends_no_revision() {
 
 #[test]
 fn a_put_moves_its_key_between_leases() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     grant(&mut keyspace, 8);
     attached(&mut keyspace, "a", 7);
     attached(&mut keyspace, "a", 8);
@@ -76,24 +72,18 @@ fn a_put_moves_its_key_between_leases() {
 
 #[test]
 fn a_put_may_keep_the_lease() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     attached(&mut keyspace, "a", 7);
-    ok(
-        &mut keyspace,
-        Command::Put(Put {
-            lease: Assign::Keep,
-            ..Put::new("a", "2")
-        }),
-    );
+    let mut keeping = Put::new("a", "2");
+    keeping.lease = Assign::Keep;
+    ok(&mut keyspace, Command::Put(keeping));
     assert_eq!(get(&keyspace, "a").unwrap().lease, Some(LeaseId(7)));
     assert_eq!(lease_keys(&keyspace, 7), ["a"]);
 }
 
 #[test]
 fn a_deleted_key_leaves_its_lease() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     attached(&mut keyspace, "a", 7);
     delete(&mut keyspace, "a");
     assert_eq!(lease_keys(&keyspace, 7).len(), 0);
@@ -101,20 +91,11 @@ fn a_deleted_key_leaves_its_lease() {
 
 #[test]
 fn an_expiry_that_missed_a_renewal_is_void() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     let seen = keyspace.lease(LeaseId(7)).unwrap().epoch;
     let response = ok(&mut keyspace, renew(&[7, 8]));
-    let renewals = vec![
-        Renewal {
-            id: LeaseId(7),
-            ttl_secs: Some(10),
-        },
-        Renewal {
-            id: LeaseId(8),
-            ttl_secs: None,
-        },
-    ];
+    let renewal = |id, ttl_secs| Renewal { id, ttl_secs };
+    let renewals = vec![renewal(LeaseId(7), Some(10)), renewal(LeaseId(8), None)];
     assert_eq!(response, Response::LeaseRenew(renewals));
     assert_eq!(
         err(&mut keyspace, expired(7, seen)),
@@ -126,8 +107,7 @@ fn an_expiry_that_missed_a_renewal_is_void() {
 
 #[test]
 fn an_expiry_of_an_earlier_lease_of_the_same_id_is_void() {
-    let mut keyspace = Keyspace::new();
-    grant(&mut keyspace, 7);
+    let mut keyspace = with_lease(7);
     let seen = keyspace.lease(LeaseId(7)).unwrap().epoch;
     ok(&mut keyspace, revoke(7));
     grant(&mut keyspace, 7);

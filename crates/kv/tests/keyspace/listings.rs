@@ -18,11 +18,8 @@ fn read_in_steps(
     let mut parts = Vec::new();
     while !listing.is_done() {
         meanwhile(keyspace);
-        parts.push(
-            listing
-                .take(&keyspace.reader(), listing.next_bytes(), 300)
-                .unwrap(),
-        );
+        let part = listing.take(&keyspace.reader(), listing.next_bytes(), 300);
+        parts.push(part.unwrap());
         if parts.len() % 3 == 0 {
             listing.shrink();
         }
@@ -34,12 +31,8 @@ fn read_in_steps(
     for part in parts {
         part.read(|kv| kvs.push(kv)).unwrap();
     }
-    assert_eq!(
-        summary.bytes,
-        kvs.iter()
-            .map(|kv| 1 + kv.key.len() + kv.value.len())
-            .sum::<usize>()
-    );
+    let sizes = kvs.iter().map(|kv| 1 + kv.key.len() + kv.value.len());
+    assert_eq!(summary.bytes, sizes.sum::<usize>());
     (summary, kvs)
 }
 
@@ -86,11 +79,8 @@ fn the_listings_of_a_transaction_see_the_operations_before_them() {
     let all = || Op::Range(Range::new(KeyRange::all()));
     let delete = delete_with_prev(single("b"));
     let success = vec![all(), Op::Put(Put::new("c", "new")), delete, all()];
-    let proposal = Proposal {
-        caller: Caller::Anonymous,
-        command: Command::Txn(then(success)),
-    };
-    let listings = keyspace.apply_deferring(proposal).1.unwrap().into_listings();
+    let command = Command::Txn(then(success));
+    let listings = keyspace.apply_deferring(command).1.unwrap().into_listings();
     let read = |(operation, listing)| {
         let (_, kvs) = read_in_steps(listing, &mut keyspace, overwrite_and_compact);
         (

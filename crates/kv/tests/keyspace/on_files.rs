@@ -24,13 +24,8 @@ fn damaged() -> Keyspace {
 fn watch(revision: Revision, prev_kv: bool) -> (WatchHub, StreamId) {
     let mut hub = WatchHub::new(WatchConfig::default(), revision, Arc::new(|| {}));
     let stream = hub.open_stream(Arc::new(|| {}));
-    hub.create(
-        stream,
-        WatchSpec {
-            prev_kv,
-            ..WatchSpec::new(KeyRange::all())
-        },
-    );
+    let spec = WatchSpec::new(KeyRange::all());
+    hub.create(stream, WatchSpec { prev_kv, ..spec });
     (hub, stream)
 }
 
@@ -335,22 +330,15 @@ fn history_ends_before_damage_and_a_backup_skips_it_only_if_told() {
     let keyspace = damaged();
     let (reader, all) = (keyspace.reader(), KeyRanges::from_iter([&KeyRange::all()]));
     let through = |from| {
-        Some(
-            reader
-                .history(&all, Revision(from), &HistoryLimits::default())
-                .ok()?
-                .through
-                .0,
-        )
+        let history = reader.history(&all, Revision(from), &HistoryLimits::default());
+        history.ok().map(|batch| batch.through.0)
     };
     assert_eq!([1, 2, 3].map(through), [Some(1), None, Some(3)]);
-    let (mut backup, limits) = (
-        keyspace.begin_backup(),
-        BackupLimits {
-            bytes: 1000,
-            scanned: 10,
-        },
-    );
+    let mut backup = keyspace.begin_backup();
+    let limits = BackupLimits {
+        bytes: 1000,
+        scanned: 10,
+    };
     assert!(reader.backup_batch(&mut backup.clone(), limits).is_err());
     backup.skip_unreadable();
     let batch = reader.backup_batch(&mut backup, limits).unwrap().unwrap();

@@ -91,15 +91,16 @@ fn reads_see_the_writes_before_them() {
     let mut keyspace = Keyspace::new();
     let read = Op::Range(Range::new(KeyRange::all()));
     let response = txn(&mut keyspace, then(vec![read.clone(), put_op("a"), read]));
-    let revisions_and_counts: Vec<_> = response
-        .responses
-        .iter()
-        .filter_map(|response| match response {
-            OpResponse::Range(range) => Some((range.revision.0, range.count)),
-            OpResponse::Put(_) | OpResponse::DeleteRange(_) | OpResponse::Txn(_) => None,
-        })
-        .collect();
-    assert_eq!(revisions_and_counts, [(1, 0), (2, 1)]);
+    let [
+        OpResponse::Range(before),
+        OpResponse::Put(_),
+        OpResponse::Range(after),
+    ] = &response.responses[..]
+    else {
+        panic!("{response:?}")
+    };
+    assert_eq!((before.revision.0, before.count), (1, 0));
+    assert_eq!((after.revision.0, after.count), (2, 1));
     assert_eq!(response.revision, Revision(2));
 }
 
@@ -145,7 +146,7 @@ fn duplicate_keys_are_refused_when_applied_too() {
 }
 
 #[test]
-fn a_key_is_put_after_a_deletion_without_an_end() {
+fn a_key_that_is_put_after_a_deletion_without_an_end_is_created() {
     let mut keyspace = prefix_of_three();
     let before = get(&keyspace, "a");
     let delete = delete_op(KeyRange::From("a".into()));
@@ -154,13 +155,6 @@ fn a_key_is_put_after_a_deletion_without_an_end() {
     assert_eq!((kv.create_revision.0, kv.version), (6, 1));
     assert_ne!(before, Some(kv));
     assert_eq!(get(&keyspace, "b"), None);
-}
-
-#[test]
-fn a_key_that_is_deleted_and_put_at_once_is_created() {
-    let mut keyspace = prefix_of_three();
-    let delete = delete_op(KeyRange::From("a".into()));
-    txn(&mut keyspace, then(vec![delete, put_op("a")]));
     let events = all_events(&keyspace);
     let of_a: Vec<_> = events
         .iter()
@@ -196,19 +190,12 @@ fn a_revision_below_zero_is_the_newest_or_compacted() {
 #[test]
 fn overlapping_deletes_delete_once() {
     let mut keyspace = prefix_of_three();
-    let response = txn(
-        &mut keyspace,
-        then(vec![delete_op(span("a", "c")), delete_op(KeyRange::all())]),
-    );
-    let deleted: Vec<_> = response
-        .responses
-        .iter()
-        .map(|response| match response {
-            OpResponse::DeleteRange(delete) => delete.deleted,
-            other => panic!("{other:?}"),
-        })
-        .collect();
-    assert_eq!(deleted, [2, 1]);
+    let deletes = vec![delete_op(span("a", "c")), delete_op(KeyRange::all())];
+    let responses = txn(&mut keyspace, then(deletes)).responses;
+    let [OpResponse::DeleteRange(first), OpResponse::DeleteRange(second)] = &responses[..] else {
+        panic!("{responses:?}")
+    };
+    assert_eq!((first.deleted, second.deleted), (2, 1));
 }
 
 #[test]

@@ -29,6 +29,10 @@ pub fn ok(keyspace: &mut Keyspace, command: Command) -> Response {
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
+pub fn apply_as(keyspace: &mut Keyspace, caller: Caller, command: Command) -> Applied {
+    keyspace.apply(Proposal { caller, command })
+}
+
 /// Applies a command that must fail, and checks that it has changed nothing.
 pub fn err(keyspace: &mut Keyspace, command: Command) -> Error {
     let state = |keyspace: &Keyspace| {
@@ -223,12 +227,8 @@ pub fn get_at(keyspace: &Keyspace, key: &str, revision: i64) -> Result<Option<Ke
 
 /// Returns the keys of a response, joined.
 pub fn keys(response: &RangeResponse) -> String {
-    let keys: Vec<_> = response
-        .kvs
-        .iter()
-        .map(|kv| String::from_utf8_lossy(&kv.key))
-        .collect();
-    keys.join(" ")
+    let keys = response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key));
+    Vec::from_iter(keys).join(" ")
 }
 
 /// Reads a whole snapshot as chunks.
@@ -382,11 +382,7 @@ fn arb_compare() -> impl Strategy<Value = Compare> {
         arb_value().prop_map(Operand::Value),
         prop::option::of(arb_lease()).prop_map(Operand::Lease),
     ];
-    (arb_range(), relation, operand).prop_map(|(keys, relation, operand)| Compare {
-        keys,
-        relation,
-        operand,
-    })
+    (arb_range(), relation, operand).prop_map(|(keys, relation, operand)| compare(keys, relation, operand))
 }
 
 pub fn arb_txn() -> impl Strategy<Value = Txn> {
@@ -419,10 +415,7 @@ pub fn arb_command() -> impl Strategy<Value = Command> {
         2 => arb_revision().prop_map(|revision| Command::Compact { revision }),
         3 => arb_lease().prop_map(|id| Command::LeaseGrant { id, ttl_secs: id.0 * 10 }),
         1 => arb_lease().prop_map(|id| Command::LeaseRevoke { id, cause: RevokeCause::Requested }),
-        1 => (arb_lease(), 0u64..12).prop_map(|(id, epoch)| Command::LeaseRevoke {
-            id,
-            cause: RevokeCause::Expired { epoch: LeaseEpoch(epoch) },
-        }),
+        1 => (arb_lease(), 0u64..12).prop_map(|(id, epoch)| expired(id.0, LeaseEpoch(epoch))),
         1 => prop::collection::vec(arb_lease(), 0..3).prop_map(|ids| Command::LeaseRenew { ids }),
         1 => Just(Command::PublishMember(Member {
             id: member,
