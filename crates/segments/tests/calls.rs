@@ -190,10 +190,7 @@ fn a_full_disk_is_named_and_the_work_goes_on_when_there_is_room() {
         list.through() < at(count - 1),
         "the list was begun on the full disk"
     );
-    let list = background.list().unwrap();
-    disk.lose_unsynced();
-    let (segments, _background) = open(&disk, &[list]).unwrap();
-    let found = contents(&segments);
+    let found = contents_after_restart(&disk, &mut background);
     assert_eq!(found.len() as u64, count - 1);
     assert_objects(&found);
 }
@@ -281,7 +278,6 @@ fn after_a_failure_every_call_says_so() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn a_background_that_panics_stops_the_engine() {
     let disk = BusyDisk::new(&MemDisk::new());
     let (segments, mut background) = disk.open(options(), &[]).unwrap();
@@ -311,7 +307,6 @@ fn places_outlive_their_segments() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test needs a second thread")]
 fn threads_read_while_segments_are_written_and_rewritten() {
     let (segments, mut background) = open(&MemDisk::new(), &[]).unwrap();
     let done = Arc::new(AtomicBool::new(false));
@@ -359,16 +354,9 @@ fn the_same_calls_leave_the_same_bytes() {
 
 #[test]
 fn bad_options_are_refused() {
-    let bad = [
-        Options {
-            segment_bytes: 100,
-            ..options()
-        },
-        Options {
-            dictionary_bytes: 0,
-            ..options()
-        },
-    ];
+    let mut bad = [options(); 2];
+    bad[0].segment_bytes = 100;
+    bad[1].dictionary_bytes = 0;
     for options in bad {
         let opened = open_with(&MemDisk::new(), options, &[]);
         assert!(matches!(opened, Err(OpenError::BadOptions(_))));
@@ -400,11 +388,8 @@ fn the_step_of_earlier_releases_writes_reclaims_and_scrubs() {
         .take(150)
         .for_each(|position| assert!(segments.remove(position).unwrap()));
     while background.step(1000).unwrap() {}
-    assert!(
-        segments.usage().disk_bytes < written / 2,
-        "{:?}",
-        segments.usage()
-    );
+    let usage = segments.usage();
+    assert!(usage.disk_bytes < written / 2, "{usage:?}");
 
     let (disk, list) = stored(20);
     let (segments, mut background) = open(&disk, &[list]).unwrap();

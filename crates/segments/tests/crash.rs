@@ -6,6 +6,7 @@ use std::ops::Range;
 use crate::common::*;
 use bytes::Bytes;
 use quorate_segments::{Background, Position, SegmentList, Segments, SegmentsError};
+use quorate_wal::DiskOp::{Allocate, Create, Sync, SyncDir, Write};
 use quorate_wal::{DiskOp, MemDisk};
 
 type Map = BTreeMap<Position, Bytes>;
@@ -52,10 +53,7 @@ fn go_on(segments: &Segments, background: &mut Background, disk: &MemDisk, map: 
         map.insert(at(main), object(main));
         background.maintain(1000).unwrap();
     }
-    let list = background.list().unwrap();
-    disk.lose_unsynced();
-    let (segments, _background) = open(disk, &[list]).unwrap();
-    assert!(contents(&segments) == map);
+    assert!(contents_after_restart(disk, background) == map);
 }
 
 /// Fills several segments, takes two lists, and has most of the first rewritten in between.
@@ -134,26 +132,8 @@ fn fail_every(op: DiskOp) {
 }
 
 #[test]
-fn a_crash_after_a_failed_create() {
-    fail_every(DiskOp::Create);
-}
-
-#[test]
-fn a_crash_after_a_failed_write() {
-    fail_every(DiskOp::Write);
-}
-
-#[test]
-fn a_crash_after_a_failed_reservation() {
-    fail_every(DiskOp::Allocate);
-}
-
-#[test]
-fn a_crash_after_a_failed_sync() {
-    fail_every(DiskOp::Sync);
-}
-
-#[test]
-fn a_crash_after_a_failed_sync_of_names() {
-    fail_every(DiskOp::SyncDir);
+fn a_crash_after_any_failed_call_leaves_the_lists_whole() {
+    for op in [Create, Write, Allocate, Sync, SyncDir] {
+        fail_every(op);
+    }
 }

@@ -218,14 +218,9 @@ fn a_damaged_list_is_refused() {
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 4;
-        assert!(
-            matches!(SegmentList::decode(&flipped), Err(ListError::Damaged(_))),
-            "byte {at}"
-        );
-        assert!(
-            matches!(SegmentList::decode(&bytes[..at]), Err(ListError::Damaged(_))),
-            "{at} bytes"
-        );
+        let is_damaged = |bytes: &[u8]| matches!(SegmentList::decode(bytes), Err(ListError::Damaged(_)));
+        assert!(is_damaged(&flipped), "byte {at}");
+        assert!(is_damaged(&bytes[..at]), "{at} bytes");
     }
 }
 
@@ -286,10 +281,8 @@ fn damage_is_found_without_reading_and_repaired() {
     );
     assert_eq!(contents(&segments).len(), 200, "it is served at once");
     work(&mut background);
-    let list = background.list().unwrap();
-    disk.lose_unsynced();
-    let (segments, _background) = open(&disk, &[list]).unwrap();
-    assert_objects(&contents(&segments));
+    let found = contents_after_restart(&disk, &mut background);
+    assert_objects(&found);
 }
 
 #[test]
@@ -323,10 +316,8 @@ fn a_segment_whose_table_has_rotted_is_rewritten_in_time() {
     let length = disk.contents(&file).unwrap().len() as u64;
     disk.flip(&file, length - 70, 1).unwrap();
     take_steps(&mut background, 20);
-    let list = background.list().unwrap();
-    disk.lose_unsynced();
-    let (reopened, _background) = open(&disk, &[list]).unwrap();
-    assert_eq!(contents(&reopened).len(), usize::try_from(RECORDS).unwrap());
+    let found = contents_after_restart(&disk, &mut background);
+    assert_eq!(found.len(), usize::try_from(RECORDS).unwrap());
     drop(segments);
 }
 
@@ -338,8 +329,6 @@ fn a_dictionary_that_has_rotted_is_restored_in_time() {
     let (_segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
     disk.flip(&file, in_dictionary(&disk, &file), 1).unwrap();
     take_steps(&mut background, 20);
-    let list = background.list().unwrap();
-    disk.lose_unsynced();
-    let (segments, _background) = open(&disk, &[list]).unwrap();
-    assert_eq!(contents(&segments).len(), usize::try_from(RECORDS).unwrap());
+    let found = contents_after_restart(&disk, &mut background);
+    assert_eq!(found.len(), usize::try_from(RECORDS).unwrap());
 }

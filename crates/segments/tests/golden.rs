@@ -51,21 +51,16 @@ fn load(dir: &str) -> (Segments, SegmentList, MemDisk) {
 
 /// Records of a few bytes, which are stored as they are.
 fn plain_records() -> Vec<(Position, Bytes)> {
-    let positions = [
-        (1, 0),
-        (2, 0),
-        (2, 1),
-        (2, 2),
-        (5, 7),
-        (300, 0),
-        (u64::MAX, u32::MAX),
-    ];
-    let records = positions
-        .into_iter()
-        .zip(["one", "", "three", "4", "five", "six", "the last"]);
-    records
-        .map(|((main, sub), record)| (Position::new(main, sub), Bytes::from(record)))
-        .collect()
+    let record = |main, sub, text: &'static str| (Position::new(main, sub), Bytes::from(text));
+    vec![
+        record(1, 0, "one"),
+        record(2, 0, ""),
+        record(2, 1, "three"),
+        record(2, 2, "4"),
+        record(5, 7, "five"),
+        record(300, 0, "six"),
+        record(u64::MAX, u32::MAX, "the last"),
+    ]
 }
 
 #[test]

@@ -10,7 +10,8 @@ use crate::common::busy_disk::BusyDisk;
 use crate::common::*;
 use bytes::Bytes;
 use quorate_segments::{Background, OpenError, Position, SegmentList, Segments, SegmentsError};
-use quorate_wal::{Disk, DiskOp, MemDisk};
+use quorate_wal::DiskOp::{Allocate, Create, Remove, SetLen, Sync, SyncDir, Write};
+use quorate_wal::{Disk, MemDisk};
 
 type Map = BTreeMap<Position, Bytes>;
 
@@ -22,20 +23,20 @@ struct Front {
     last: Position,
     /// What the map had when the pending list was begun.
     cut: Option<(Position, Map)>,
-    seen: Seen,
+    seen: Vec<Rare>,
 }
 
-/// How often the rare things happened.
-#[derive(Debug, Default)]
-struct Seen {
-    behind: u64,
-    disk_full: u64,
-    failures: u64,
-    reopened_from_list: u64,
-    /// Lists that were finished some time after they were begun.
-    late_lists: u64,
-    /// Steps after which there were fewer segments.
-    merged: u64,
+/// The things that must have happened often enough.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rare {
+    Behind,
+    DiskFull,
+    Failure,
+    ReopenedFromList,
+    /// A list was finished some time after it was begun.
+    LateList,
+    /// There were fewer segments after a step.
+    Merged,
 }
 
 impl Front {
@@ -69,7 +70,7 @@ impl Front {
             };
             match self.segments.push(next, record.clone()) {
                 Err(SegmentsError::Behind { .. }) => {
-                    self.seen.behind += 1;
+                    self.seen.push(Rare::Behind);
                     return Ok(());
                 }
                 pushed => pushed?,
@@ -168,7 +169,7 @@ impl Twins {
             map: Map::new(),
             last: Position::START,
             cut: None,
-            seen: Seen::default(),
+            seen: Vec::new(),
         }));
         let other = Arc::clone(&front);
         let mut numbers = Numbers(seed + 1000);
@@ -207,7 +208,9 @@ impl Twins {
         let segments = self.front.lock().unwrap().segments.clone();
         let before = segments.usage().segments;
         let stepped = self.background.maintain(budget).map(|_| ());
-        self.front.lock().unwrap().seen.merged += u64::from(segments.usage().segments < before);
+        if segments.usage().segments < before {
+            self.front.lock().unwrap().seen.push(Rare::Merged);
+        }
         self.survive(stepped);
     }
 
@@ -223,7 +226,9 @@ impl Twins {
                 let mut front = self.front.lock().unwrap();
                 let (through, map) = front.cut.take().unwrap();
                 assert_eq!(list.through(), through);
-                front.seen.late_lists += u64::from(through < front.last);
+                if through < front.last {
+                    front.seen.push(Rare::LateList);
+                }
                 let list = SegmentList::decode(&list.encode()).unwrap();
                 self.kept.push((list, map));
             }
@@ -257,15 +262,7 @@ impl Twins {
     }
 
     fn fail_soon(&mut self) {
-        let ops = [
-            DiskOp::Create,
-            DiskOp::Write,
-            DiskOp::Allocate,
-            DiskOp::SetLen,
-            DiskOp::Sync,
-            DiskOp::Remove,
-            DiskOp::SyncDir,
-        ];
+        let ops = [Create, Write, Allocate, SetLen, Sync, Remove, SyncDir];
         let op = ops[usize::try_from(self.numbers.below(7)).unwrap()];
         self.disk.disk.fail_nth(op, 1 + self.numbers.below(4));
     }
@@ -274,11 +271,11 @@ impl Twins {
     fn survive(&mut self, result: Result<(), SegmentsError>) {
         match result {
             Ok(()) => {}
-            Err(SegmentsError::DiskFull { .. }) => self.front.lock().unwrap().seen.disk_full += 1,
+            Err(SegmentsError::DiskFull { .. }) => self.front.lock().unwrap().seen.push(Rare::DiskFull),
             Err(SegmentsError::Io { .. }) => {
                 {
                     let mut front = self.front.lock().unwrap();
-                    front.seen.failures += 1;
+                    front.seen.push(Rare::Failure);
                     let place = front.segments.place(front.last);
                     assert!(matches!(place, Err(SegmentsError::Stopped { .. })));
                 }
@@ -314,14 +311,15 @@ impl Twins {
         front.map = newest.map_or_else(Map::new, |(_, map)| map.clone());
         front.last = newest.map_or(Position::START, |(list, _)| list.through());
         front.cut = None;
-        front.seen.reopened_from_list += u64::from(newest.is_some());
+        front.seen.extend(newest.map(|_| Rare::ReopenedFromList));
         front.compare();
     }
 }
 
 #[test]
 fn the_engine_holds_what_a_map_holds() {
-    let mut all = Seen::default();
+    use Rare::*;
+    let mut all = Vec::new();
     for seed in 0..SEEDS {
         let mut twins = Twins::new(seed);
         for _ in 0..400 {
@@ -329,33 +327,12 @@ fn the_engine_holds_what_a_map_holds() {
         }
         let mut front = twins.front.lock().unwrap();
         front.compare();
-        let seen = &front.seen;
-        all.behind += seen.behind;
-        all.disk_full += seen.disk_full;
-        all.failures += seen.failures;
-        all.reopened_from_list += seen.reopened_from_list;
-        all.late_lists += seen.late_lists;
-        all.merged += seen.merged;
+        all.append(&mut front.seen);
     }
-    let Seen {
-        behind,
-        disk_full,
-        failures,
-        reopened_from_list,
-        late_lists,
-        merged,
-    } = all;
-    let rarest = [
-        behind,
-        disk_full,
-        failures,
-        reopened_from_list,
-        late_lists,
-        merged,
-    ]
-    .into_iter()
-    .min();
-    assert!(rarest > Some(SEEDS / 2), "{all:?}");
+    for rare in [Behind, DiskFull, Failure, ReopenedFromList, LateList, Merged] {
+        let count = all.iter().filter(|seen| **seen == rare).count() as u64;
+        assert!(count > SEEDS / 2, "{rare:?} happened {count} times");
+    }
 }
 
 const SEEDS: u64 = if option_env!("QUORATE_LONG_TESTS").is_some() {

@@ -102,6 +102,14 @@ pub fn contents(segments: &Segments) -> BTreeMap<Position, Bytes> {
         .collect()
 }
 
+/// Makes a list, and reads all that an engine has which is opened from it after a loss of power.
+pub fn contents_after_restart(disk: &MemDisk, background: &mut Background) -> BTreeMap<Position, Bytes> {
+    let list = background.list().unwrap();
+    disk.lose_unsynced();
+    let (segments, _background) = open(disk, &[list]).unwrap();
+    contents(&segments)
+}
+
 /// An object as a cluster would store it: long enough to be worth packing, with parts that differ.
 pub fn object(seed: u64) -> Bytes {
     let mut numbers = Numbers(seed);
