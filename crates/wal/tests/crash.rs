@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::common::*;
 use proptest::prelude::*;
+use quorate_wal::DiskOp::{Allocate, Create, Remove, Rename, SetLen, Sync, SyncDir, Write};
 use quorate_wal::{DiskOp, MemDisk, Record, Wal, read_log};
 
 /// Batches of records. The first `synced` of them were synced together, the others not.
@@ -59,10 +60,7 @@ impl Scenario {
 
     fn go_on(&self, wal: &mut Wal, disk: &MemDisk, found: &Model) {
         let mut expected = found.clone();
-        let next = found
-            .0
-            .get(&1)
-            .map_or(0, |g| g.base.index.max(g.entries.keys().last().map_or(0, |i| *i)));
+        let next = found.0.get(&1).map_or(0, |group| last_of(group).index);
         for record in [entry(next + 1, 9, body(77, 900)), state("after the crash")] {
             durably(wal, std::slice::from_ref(&record));
             expected.apply(&record);
@@ -116,17 +114,10 @@ fn in_a_recycled_segment() -> Scenario {
 }
 
 #[test]
-fn every_set_of_torn_sectors_in_a_fresh_segment_leaves_a_prefix() {
-    let scenario = in_a_fresh_segment();
-    let kept = every_outcome(&scenario);
-    assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
-}
-
-#[test]
-fn every_set_of_torn_sectors_in_a_recycled_segment_leaves_a_prefix() {
-    let scenario = in_a_recycled_segment();
-    let kept = every_outcome(&scenario);
-    assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
+fn every_set_of_torn_sectors_leaves_a_prefix() {
+    let every_prefix = [1, 2, 3, 4, 5].into();
+    assert_eq!(every_outcome(&in_a_fresh_segment()), every_prefix);
+    assert_eq!(every_outcome(&in_a_recycled_segment()), every_prefix);
 }
 
 /// Tries all combinations of unsynced sectors that do or do not reach the disk.
@@ -249,16 +240,7 @@ fn check_prefix(disk: &MemDisk, records: &[Record], synced: usize) -> usize {
 
 #[test]
 fn a_crash_after_any_failed_call_leaves_a_prefix() {
-    let ops = [
-        DiskOp::Create,
-        DiskOp::Write,
-        DiskOp::Allocate,
-        DiskOp::SetLen,
-        DiskOp::Sync,
-        DiskOp::Rename,
-        DiskOp::Remove,
-        DiskOp::SyncDir,
-    ];
+    let ops = [Create, Write, Allocate, SetLen, Sync, Rename, Remove, SyncDir];
     ops.into_iter().for_each(fail_every);
 }
 
@@ -268,14 +250,7 @@ fn a_crash_while_opening_changes_nothing_that_the_next_open_finds() {
         let mut numbers = Numbers(5);
         let mut failures = 0;
         for seed in 0..60 {
-            for op in [
-                DiskOp::Write,
-                DiskOp::Sync,
-                DiskOp::SyncDir,
-                DiskOp::Rename,
-                DiskOp::SetLen,
-                DiskOp::Create,
-            ] {
+            for op in [Write, Sync, SyncDir, Rename, SetLen, Create] {
                 let disk = scenario.disk.fork();
                 let mut tears = Numbers(seed);
                 disk.crash(&mut || tears.next());

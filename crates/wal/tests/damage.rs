@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use crate::common::*;
 use crate::golden::disk_with;
+use quorate_wal::DiskOp::{Remove, Rename, SetLen, Sync, Write};
 use quorate_wal::salvage::{flipped_bits, salvage_log};
-use quorate_wal::{Disk, DiskOp, MemDisk, OpenError, Options, ReadError, Record, read_log};
+use quorate_wal::{Disk, MemDisk, OpenError, Options, ReadError, Record, read_log};
 
 /// Creates a log and syncs each of the batches.
 fn synced(batches: &[Vec<Record>]) -> MemDisk {
@@ -57,13 +58,7 @@ fn a_damaged_log_is_read_up_to_the_damage_and_left_as_it_is() {
     let disk = synced(&batches());
     let at = offset_of(&disk, b"one sector");
     disk.flip(Path::new(FIRST), at, 1).unwrap();
-    let written = [
-        DiskOp::Write,
-        DiskOp::SetLen,
-        DiskOp::Sync,
-        DiskOp::Rename,
-        DiskOp::Remove,
-    ];
+    let written = [Write, SetLen, Sync, Rename, Remove];
     let count = || written.map(|op| disk.count(op));
     let before = count();
     let read = read_log(Arc::new(disk.clone()), Path::new(DIR)).unwrap();

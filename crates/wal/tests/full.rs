@@ -148,14 +148,11 @@ fn a_start_after_a_crash_needs_no_room() {
         fill(&disk);
         // The recovery may be interrupted too, at any of its steps.
         let step = numbers.below(6);
-        disk.fail_nth(
-            if numbers.below(2) == 0 {
-                DiskOp::Write
-            } else {
-                DiskOp::Sync
-            },
-            step + 1,
-        );
+        let op = match numbers.below(2) {
+            0 => DiskOp::Write,
+            _ => DiskOp::Sync,
+        };
+        disk.fail_nth(op, step + 1);
         match open(&disk) {
             Ok(_) => disk.kill_process(),
             Err(_) => {

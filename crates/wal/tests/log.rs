@@ -34,12 +34,8 @@ fn a_reader_sees_what_is_appended_and_stops_at_max_bytes() {
         .unwrap();
     wal.append(&[entry(3, 2, body(3, 100))]).unwrap();
     let indexes = |from, to, max| -> Vec<u64> {
-        reader
-            .read(1, from, to, max)
-            .unwrap()
-            .iter()
-            .map(|entry| entry.index)
-            .collect()
+        let entries = reader.read(1, from, to, max).unwrap();
+        entries.iter().map(|entry| entry.index).collect()
     };
     assert_eq!(indexes(1, 3, 300), [1, 2, 3]);
     assert_eq!(indexes(1, 3, 299), [1, 2]);
@@ -280,12 +276,8 @@ fn segments_that_a_crash_kept_from_being_let_go_are_let_go_at_the_next_open() {
         wal.append(&[entry(index, 1, body(index, 900))]).unwrap();
     }
     durably(&mut wal, &[compact(60, 1)]);
-    let spare = disk
-        .list(Path::new(DIR))
-        .unwrap()
-        .into_iter()
-        .find(|name| name.starts_with("spare"))
-        .unwrap();
+    let names = disk.list(Path::new(DIR)).unwrap();
+    let spare = names.iter().find(|name| name.starts_with("spare")).unwrap();
     disk.rename(&Path::new(DIR).join(spare), Path::new(FIRST))
         .unwrap();
     drop(wal);

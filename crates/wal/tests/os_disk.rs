@@ -46,18 +46,10 @@ fn a_log_on_real_files_is_found_again() {
 fn a_file_is_made_read_and_cut_as_the_trait_says() {
     let (dir, disk) = real_disk();
     let path = Path::new("f");
-    assert_eq!(
-        disk.open(path, OpenMode::Read).map(|_| ()).unwrap_err().kind(),
-        ErrorKind::NotFound
-    );
+    let refusal = |mode| disk.open(path, mode).err().unwrap().kind();
+    assert_eq!(refusal(OpenMode::Read), ErrorKind::NotFound);
     let file = disk.open(path, OpenMode::CreateNew).unwrap();
-    assert_eq!(
-        disk.open(path, OpenMode::CreateNew)
-            .map(|_| ())
-            .unwrap_err()
-            .kind(),
-        ErrorKind::AlreadyExists
-    );
+    assert_eq!(refusal(OpenMode::CreateNew), ErrorKind::AlreadyExists);
     assert!(file.is_empty().unwrap());
     file.allocate(10_000).unwrap();
     file.write_at(9_998, b"ab").unwrap();
@@ -68,12 +60,9 @@ fn a_file_is_made_read_and_cut_as_the_trait_says() {
     file.set_len(5).unwrap();
     file.allocate(0).unwrap();
     assert_eq!(file.len().unwrap(), 0);
-    assert!(
-        disk.open(path, OpenMode::Read)
-            .unwrap()
-            .write_at(0, b"x")
-            .is_err()
-    );
+    let read_only = disk.open(path, OpenMode::Read).unwrap();
+    assert!(read_only.write_at(0, b"x").is_err());
+    drop(read_only);
     disk.rename(path, Path::new("g")).unwrap();
     disk.sync_dir(Path::new("")).unwrap();
     assert_eq!(disk.list(Path::new("")).unwrap(), ["g"]);

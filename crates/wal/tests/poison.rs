@@ -3,18 +3,12 @@
 use std::path::Path;
 
 use crate::common::*;
-use quorate_wal::{DiskOp, MemDisk, OpenError, Wal, WalError};
+use quorate_wal::DiskOp::{Allocate, Create, Read, Remove, Rename, Sync, SyncDir, Write};
+use quorate_wal::{MemDisk, OpenError, Wal, WalError};
 
 /// Returns the number of calls that change the disk.
 fn writes(disk: &MemDisk) -> Vec<u64> {
-    let ops = [
-        DiskOp::Write,
-        DiskOp::Sync,
-        DiskOp::Allocate,
-        DiskOp::Rename,
-        DiskOp::SyncDir,
-        DiskOp::Create,
-    ];
+    let ops = [Write, Sync, Allocate, Rename, SyncDir, Create];
     ops.into_iter().map(|op| disk.count(op)).collect()
 }
 
@@ -35,13 +29,13 @@ fn run(wal: &mut Wal) -> WalError {
 #[test]
 fn every_kind_of_error_stops_the_log_for_good() {
     for (op, nth) in [
-        (DiskOp::Write, 5),
-        (DiskOp::Sync, 5),
-        (DiskOp::Allocate, 2),
-        (DiskOp::Create, 1),
-        (DiskOp::Rename, 1),
-        (DiskOp::SyncDir, 1),
-        (DiskOp::Remove, 1),
+        (Write, 5),
+        (Sync, 5),
+        (Allocate, 2),
+        (Create, 1),
+        (Rename, 1),
+        (SyncDir, 1),
+        (Remove, 1),
     ] {
         let (disk, mut wal) = new_log();
         disk.fail_nth(op, nth);
@@ -94,11 +88,11 @@ fn a_full_disk_stops_the_log_between_segments_and_loses_nothing() {
 #[test]
 fn an_error_while_opening_is_told_and_opening_again_works() {
     let disk = MemDisk::new();
-    disk.fail_nth(DiskOp::Allocate, 1);
+    disk.fail_nth(Allocate, 1);
     assert!(matches!(open(&disk).map(|_| ()), Err(OpenError::Io { .. })));
     let (mut wal, _) = open(&disk).unwrap();
     durably(&mut wal, &[state("x")]);
-    disk.fail_nth(DiskOp::Read, 1);
+    disk.fail_nth(Read, 1);
     let Err(OpenError::Io { file, .. }) = open(&disk).map(|_| ()) else {
         panic!("a read failed")
     };
