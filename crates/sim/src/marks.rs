@@ -183,7 +183,6 @@ impl Mark {
                 StepDown::LostQuorum => Some(Self::QuorumLost),
                 StepDown::Removed => Some(Self::LeaderRemoved),
                 StepDown::StalledDisk => Some(Self::LeaderStalled),
-                _ => None,
             },
             Event::LogFetched { .. } => Some(Self::LogFetched),
             Event::LeaderGone { .. } => Some(Self::LeaderGone),

@@ -16,7 +16,6 @@ use crate::marks::Marks;
 use crate::profile::{Options, Profile, Size};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
-use crate::spec_trace::SpecTrace;
 use crate::world::{Wiring, World};
 
 /// The result of a run that found nothing wrong.
@@ -99,11 +98,7 @@ pub fn spec_trace(seed: u64, options: &Options, most_lines: usize) -> Result<Str
     let mut world = World::new(seed, options, (Scenario::Ordinary, Wiring::Sound));
     world.record_for_spec(most_lines);
     run_world(&mut world, seed, options)?;
-    Ok(world
-        .spec_trace
-        .as_ref()
-        .map(SpecTrace::module)
-        .unwrap_or_default())
+    Ok(world.spec_trace.map(|trace| trace.module()).unwrap_or_default())
 }
 
 /// Runs a cluster that is assembled as `wiring` says, in a scenario.

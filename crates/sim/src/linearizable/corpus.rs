@@ -1,4 +1,4 @@
-//! Histories that are known to be good or bad, by name.
+//! Histories that are known to be good or bad, each after its name and a colon.
 //!
 //! Each operation on the key is `write V`, `read V`, or `swap EXPECTED NEW` with its answer, followed by the
 //! moments of its call and its return, as in `1..4`. `-` stands for no value, and `?` for the return of an

@@ -320,12 +320,8 @@ impl Setup {
             "`upgrade_from` has version {from} and the new release {to}: exchange the two types"
         );
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        if let Some(run) = self
-            .settings
-            .replay
-            .clone()
-            .or_else(|| variable("QUORATE_REPLAY"))
-        {
+        let replay = self.settings.replay.clone();
+        if let Some(run) = replay.or_else(|| variable("QUORATE_REPLAY")) {
             return search::replay(self, &run.parse().unwrap_or_else(|error| panic!("{error}")));
         }
         let seeds = variable("QUORATE_SEEDS").map_or(seeds.clone(), |count| match count.parse() {

@@ -168,10 +168,8 @@ impl World {
         };
         let request = self.clients.nobody_asks(node);
         let line = || {
-            format!(
-                "{node} takes {request:?}: {:.120}",
-                format!("{:?}", proposal.command)
-            )
+            let command = format!("{:?}", proposal.command);
+            format!("{node} takes {request:?}: {command:.120}")
         };
         self.trace.add(self.now(), Digest::EMPTY.number(request.0), line);
         let command = Replicated::encode_proposal(proposal, request.0);

@@ -215,16 +215,10 @@ impl World {
             }
             Next::Join(place) => {
                 let is_admitted = ledger.of(place.cluster).admitted.contains(&place.node);
-                ServiceRule::LastCopyStays.require_of(
-                    host,
-                    is_admitted || self.data(host).is_none(),
-                    || {
-                        format!(
-                            "moves its data aside, and no committed entry names {}",
-                            place.node
-                        )
-                    },
-                )?;
+                let (node, is_empty) = (place.node, self.data(host).is_none());
+                ServiceRule::LastCopyStays.require_of(host, is_admitted || is_empty, || {
+                    format!("moves its data aside, and no committed entry names {node}")
+                })?;
                 self.reach(HealingMark::Joined);
                 false
             }
