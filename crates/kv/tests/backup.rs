@@ -68,7 +68,7 @@ fn assert_same(a: &Keyspace, b: &Keyspace, until: Revision) {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum Edit {
     Put(u8, u8, Option<u8>),
     Delete(u8, u8),
     Grant(u8),
@@ -77,14 +77,14 @@ enum Step {
     Sweep,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = Edit> {
     prop_oneof![
-        6 => (0..12u8, any::<u8>(), proptest::option::of(1..4u8)).prop_map(|(k, v, l)| Step::Put(k, v, l)),
-        2 => (0..12u8, 0..4u8).prop_map(|(from, count)| Step::Delete(from, count)),
-        1 => (1..4u8).prop_map(Step::Grant),
-        1 => (1..4u8).prop_map(Step::Revoke),
-        1 => any::<u8>().prop_map(Step::Compact),
-        1 => Just(Step::Sweep),
+        6 => (0..12u8, any::<u8>(), proptest::option::of(1..4u8)).prop_map(|(k, v, l)| Edit::Put(k, v, l)),
+        2 => (0..12u8, 0..4u8).prop_map(|(from, count)| Edit::Delete(from, count)),
+        1 => (1..4u8).prop_map(Edit::Grant),
+        1 => (1..4u8).prop_map(Edit::Revoke),
+        1 => any::<u8>().prop_map(Edit::Compact),
+        1 => Just(Edit::Sweep),
     ]
 }
 
@@ -92,23 +92,23 @@ fn key(number: u8) -> Bytes {
     Bytes::from(vec![b'k', number])
 }
 
-fn apply(keyspace: &mut Keyspace, step: &Step) {
+fn apply(keyspace: &mut Keyspace, step: &Edit) {
     let command = match *step {
-        Step::Put(number, value, lease) => {
+        Edit::Put(number, value, lease) => {
             let put = Put::new(key(number), vec![value; usize::from(value) % 40]);
             Command::Put(match lease {
                 Some(lease) => put.with_lease(LeaseId(i64::from(lease))),
                 None => put,
             })
         }
-        Step::Delete(from, count) => delete_command(KeyRange::Span {
+        Edit::Delete(from, count) => delete_command(KeyRange::Span {
             start: key(from),
             end: key(from + count),
         }),
-        Step::Grant(id) => grant_command(id.into(), 60),
-        Step::Revoke(id) => revoke(id.into()),
-        Step::Compact(part) => compact(keyspace.revision().0 * i64::from(part) / 255),
-        Step::Sweep => {
+        Edit::Grant(id) => grant_command(id.into(), 60),
+        Edit::Revoke(id) => revoke(id.into()),
+        Edit::Compact(part) => compact(keyspace.revision().0 * i64::from(part) / 255),
+        Edit::Sweep => {
             keyspace.compact_step(5);
             return;
         }

@@ -405,7 +405,7 @@ fn holds(compare: &Compare, before: &State) -> bool {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum KeyspaceOp {
     Apply(Command),
     Read(Range),
     History(KeyRange, Revision),
@@ -417,15 +417,15 @@ enum Step {
     Finish(usize),
 }
 
-fn arb_step() -> impl Strategy<Value = Step> {
+fn arb_step() -> impl Strategy<Value = KeyspaceOp> {
     prop_oneof![
-        12 => arb_command().prop_map(Step::Apply),
-        4 => arb_read().prop_map(Step::Read),
-        2 => (arb_range(), arb_revision()).prop_map(|(keys, from)| Step::History(keys, from)),
-        3 => (1usize..4).prop_map(Step::Sweep),
-        1 => (1usize..200).prop_map(Step::Restore),
-        1 => Just(Step::Begin),
-        1 => (1usize..200).prop_map(Step::Finish),
+        12 => arb_command().prop_map(KeyspaceOp::Apply),
+        4 => arb_read().prop_map(KeyspaceOp::Read),
+        2 => (arb_range(), arb_revision()).prop_map(|(keys, from)| KeyspaceOp::History(keys, from)),
+        3 => (1usize..4).prop_map(KeyspaceOp::Sweep),
+        1 => (1usize..200).prop_map(KeyspaceOp::Restore),
+        1 => Just(KeyspaceOp::Begin),
+        1 => (1usize..200).prop_map(KeyspaceOp::Finish),
     ]
 }
 
@@ -438,24 +438,24 @@ struct Run {
 }
 
 impl Run {
-    fn step(&mut self, step: Step) {
+    fn step(&mut self, step: KeyspaceOp) {
         match step {
-            Step::Apply(command) => self.apply(&command),
-            Step::Read(range) => {
+            KeyspaceOp::Apply(command) => self.apply(&command),
+            KeyspaceOp::Read(range) => {
                 let expected = self.twin.check_range(&range).map(|()| self.twin.range(&range));
                 assert_eq!(self.keyspace.range(&range), expected, "{range:?}");
             }
-            Step::History(keys, from) => self.check_history(&keys, from),
-            Step::Sweep(budget) => drop(self.keyspace.compact_step(budget)),
-            Step::Restore(chunk) => {
+            KeyspaceOp::History(keys, from) => self.check_history(&keys, from),
+            KeyspaceOp::Sweep(budget) => drop(self.keyspace.compact_step(budget)),
+            KeyspaceOp::Restore(chunk) => {
                 self.open = None;
                 self.keyspace = restore(snapshot(&mut self.keyspace, chunk)).unwrap();
             }
-            Step::Begin => {
+            KeyspaceOp::Begin => {
                 let hash = self.keyspace.state_hash();
                 self.open = Some((self.keyspace.begin_snapshot(), hash));
             }
-            Step::Finish(chunk) => {
+            KeyspaceOp::Finish(chunk) => {
                 if let Some((open, hash)) = self.open.take() {
                     let restored = restore(finish_snapshot(&mut self.keyspace, open, chunk)).unwrap();
                     assert_eq!(restored.state_hash(), hash);

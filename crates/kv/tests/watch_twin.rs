@@ -12,7 +12,7 @@ use quorate_kv::*;
 const STREAMS: usize = 2;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum HubOp {
     /// Applies commands and publishes their changes together.
     Apply(Vec<Command>),
     Create(usize, WatchSpec),
@@ -58,20 +58,20 @@ fn arb_spec() -> impl Strategy<Value = WatchSpec> {
     )
 }
 
-fn arb_step() -> impl Strategy<Value = Step> {
+fn arb_step() -> impl Strategy<Value = HubOp> {
     let writes = || prop::collection::vec(arb_write(), 1..6);
     let stream = || 0..STREAMS;
     prop_oneof![
-        8 => writes().prop_map(Step::Apply),
-        4 => (stream(), arb_spec()).prop_map(|(stream, spec)| Step::Create(stream, spec)),
-        1 => (stream(), 0i64..5).prop_map(|(stream, id)| Step::Cancel(stream, id)),
-        2 => stream().prop_map(Step::Progress),
-        1 => Just(Step::Tick),
-        4 => stream().prop_map(Step::Poll),
-        4 => Just(Step::Read),
-        4 => Just(Step::HandOver),
-        1 => Just(Step::Sweep),
-        1 => writes().prop_map(Step::Restore),
+        8 => writes().prop_map(HubOp::Apply),
+        4 => (stream(), arb_spec()).prop_map(|(stream, spec)| HubOp::Create(stream, spec)),
+        1 => (stream(), 0i64..5).prop_map(|(stream, id)| HubOp::Cancel(stream, id)),
+        2 => stream().prop_map(HubOp::Progress),
+        1 => Just(HubOp::Tick),
+        4 => stream().prop_map(HubOp::Poll),
+        4 => Just(HubOp::Read),
+        4 => Just(HubOp::HandOver),
+        1 => Just(HubOp::Sweep),
+        1 => writes().prop_map(HubOp::Restore),
     ]
 }
 
@@ -129,29 +129,29 @@ impl Run {
         }
     }
 
-    fn step(&mut self, step: Step) {
+    fn step(&mut self, step: HubOp) {
         match step {
-            Step::Apply(commands) => {
+            HubOp::Apply(commands) => {
                 let changes = self.apply(commands);
                 self.hub.publish(&changes, self.keyspace.revision());
             }
-            Step::Create(stream, spec) => {
+            HubOp::Create(stream, spec) => {
                 self.clients[stream]
                     .asked
                     .push_back((spec.clone(), self.hub.revision()));
                 self.hub.create(self.streams[stream], spec);
             }
-            Step::Cancel(stream, id) => self.hub.cancel(self.streams[stream], WatchId(id)),
-            Step::Progress(stream) => self.hub.request_progress(self.streams[stream]),
-            Step::Tick => {
+            HubOp::Cancel(stream, id) => self.hub.cancel(self.streams[stream], WatchId(id)),
+            HubOp::Progress(stream) => self.hub.request_progress(self.streams[stream]),
+            HubOp::Tick => {
                 self.now += Duration::from_secs(1);
                 self.hub.tick(self.now);
             }
-            Step::Poll(stream) => self.poll(stream),
-            Step::Read => self.read(),
-            Step::HandOver => self.hand_over(),
-            Step::Sweep => drop(self.keyspace.compact_step(3)),
-            Step::Restore(commands) => {
+            HubOp::Poll(stream) => self.poll(stream),
+            HubOp::Read => self.read(),
+            HubOp::HandOver => self.hand_over(),
+            HubOp::Sweep => drop(self.keyspace.compact_step(3)),
+            HubOp::Restore(commands) => {
                 self.apply(commands);
                 self.keyspace = restore(snapshot(&mut self.keyspace, 1000)).unwrap();
                 self.hub.restored(self.keyspace.revision());

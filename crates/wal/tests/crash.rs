@@ -265,7 +265,7 @@ fn a_crash_while_opening_changes_nothing_that_the_next_open_finds() {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum LogOp {
     Put {
         group: u64,
         back: u64,
@@ -290,21 +290,21 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogOp> {
     let group = 1..4_u64;
     prop_oneof![
         12 => (group.clone(), prop_oneof![6 => Just(0), 1 => 1..5_u64], 0..3_u64, 0..1500_usize)
-            .prop_map(|(group, back, term, len)| Step::Put { group, back, term, len }),
-        2 => (group.clone(), 0..200_usize).prop_map(|(group, len)| Step::State { group, len }),
-        2 => (group.clone(), 0..6_u64).prop_map(|(group, back)| Step::Compact { group, back }),
-        1 => (group, 0..9_u64).prop_map(|(group, ahead)| Step::Reset { group, ahead }),
-        5 => Just(Step::Sync),
-        1 => any::<u64>().prop_map(|seed| Step::Crash { seed }),
+            .prop_map(|(group, back, term, len)| LogOp::Put { group, back, term, len }),
+        2 => (group.clone(), 0..200_usize).prop_map(|(group, len)| LogOp::State { group, len }),
+        2 => (group.clone(), 0..6_u64).prop_map(|(group, back)| LogOp::Compact { group, back }),
+        1 => (group, 0..9_u64).prop_map(|(group, ahead)| LogOp::Reset { group, ahead }),
+        5 => Just(LogOp::Sync),
+        1 => any::<u64>().prop_map(|seed| LogOp::Crash { seed }),
     ]
 }
 
 /// Turns a step into a record that fits the present state of the log.
-fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
+fn record_for(model: &Model, step: &LogOp, number: u64) -> Option<Record> {
     let nothing = GroupModel::default();
     let head = |group: &u64| {
         let group = model.0.get(group).unwrap_or(&nothing);
@@ -312,7 +312,7 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
         (group.base, last.index, last.term)
     };
     Some(match step {
-        Step::Put {
+        LogOp::Put {
             group,
             back,
             term,
@@ -327,35 +327,35 @@ fn record_for(model: &Model, step: &Step, number: u64) -> Option<Record> {
             };
             entry_of(*group, index, term, body(number, *len))
         }
-        Step::State { group, len } => Record::State {
+        LogOp::State { group, len } => Record::State {
             group: *group,
             body: body(number, *len),
         },
-        Step::Compact { group, back } => {
+        LogOp::Compact { group, back } => {
             let (_, last, term) = head(group);
             let index = last.saturating_sub(*back);
             let known = model.0.get(group).and_then(|group| group.entries.get(&index));
             compact_of(*group, index, known.map_or(term, |(term, _)| *term))
         }
-        Step::Reset { group, ahead } => {
+        LogOp::Reset { group, ahead } => {
             let (_, last, term) = head(group);
             reset_of(*group, last + ahead, term + 1)
         }
-        Step::Sync | Step::Crash { .. } => return None,
+        LogOp::Sync | LogOp::Crash { .. } => return None,
     })
 }
 
-fn run_against_twin(steps: &[Step]) {
+fn run_against_twin(steps: &[LogOp]) {
     let (disk, mut wal) = new_log();
     let (mut records, mut synced) = (Vec::new(), 0);
     let mut model = Model::default();
     for (number, step) in steps.iter().enumerate() {
         match step {
-            Step::Sync => {
+            LogOp::Sync => {
                 wal.sync().unwrap();
                 synced = records.len();
             }
-            Step::Crash { seed } => {
+            LogOp::Crash { seed } => {
                 let mut numbers = Numbers(*seed);
                 disk.crash(&mut || numbers.next());
                 records.truncate(check_prefix(&disk, &records, synced));
@@ -363,7 +363,7 @@ fn run_against_twin(steps: &[Step]) {
                 model = Model::of(&records);
                 wal = open(&disk).unwrap().0;
             }
-            Step::Put { .. } | Step::State { .. } | Step::Compact { .. } | Step::Reset { .. } => {
+            LogOp::Put { .. } | LogOp::State { .. } | LogOp::Compact { .. } | LogOp::Reset { .. } => {
                 let record = record_for(&model, step, number as u64).unwrap();
                 wal.append(std::slice::from_ref(&record)).unwrap();
                 model.apply(&record);

@@ -108,7 +108,7 @@ fn a_hash_visits_blocks_instead_of_versions() {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum IndexOp {
     Put(usize),
     Delete(usize),
     Compact {
@@ -122,13 +122,13 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = IndexOp> {
     prop_oneof![
-        6 => (0..40usize).prop_map(Step::Put),
-        3 => (0..40usize).prop_map(Step::Delete),
-        2 => (0..4i64).prop_map(|behind| Step::Compact { behind }),
-        3 => (1..500usize).prop_map(Step::Remove),
-        2 => any::<(prop::sample::Index, bool)>().prop_map(|(kept, restarts)| Step::Save { kept, restarts }),
+        6 => (0..40usize).prop_map(IndexOp::Put),
+        3 => (0..40usize).prop_map(IndexOp::Delete),
+        2 => (0..4i64).prop_map(|behind| IndexOp::Compact { behind }),
+        3 => (1..500usize).prop_map(IndexOp::Remove),
+        2 => any::<(prop::sample::Index, bool)>().prop_map(|(kept, restarts)| IndexOp::Save { kept, restarts }),
     ]
 }
 
@@ -144,11 +144,11 @@ proptest! {
         let mut layers = vec![(keyspace.revision(), index_snapshot(&mut keyspace))];
         for step in steps {
             match step {
-                Step::Put(number) => _ = put(&mut keyspace, &key(number), "new"),
-                Step::Delete(number) => _ = delete(&mut keyspace, &key(number)),
-                Step::Compact { behind } => _ = keyspace.apply(compact(keyspace.revision().0 - behind)),
-                Step::Remove(budget) => _ = keyspace.compact_step(budget),
-                Step::Save { kept, restarts } => {
+                IndexOp::Put(number) => _ = put(&mut keyspace, &key(number), "new"),
+                IndexOp::Delete(number) => _ = delete(&mut keyspace, &key(number)),
+                IndexOp::Compact { behind } => _ = keyspace.apply(compact(keyspace.revision().0 - behind)),
+                IndexOp::Remove(budget) => _ = keyspace.compact_step(budget),
+                IndexOp::Save { kept, restarts } => {
                     layers.truncate(kept.index(layers.len()) + 1);
                     let changes = changes_snapshot(&mut keyspace, layers[layers.len() - 1].0).unwrap();
                     layers.push((keyspace.revision(), changes));
