@@ -393,7 +393,10 @@ fn a_slow_stream_is_bounded_and_misses_nothing() {
 fn events_in(output: &WatchOutput) -> usize {
     match output {
         WatchOutput::Events { events, .. } => events.len(),
-        _ => 0,
+        WatchOutput::Created { .. }
+        | WatchOutput::Refused { .. }
+        | WatchOutput::Progress { .. }
+        | WatchOutput::Canceled { .. } => 0,
     }
 }
 

@@ -176,7 +176,16 @@ fn draw_nodes(rng: &mut Rng, options: &Options) -> u64 {
         (Size::Drawn, Kind::Lite) => 3,
         (Size::Drawn, Kind::Keyspace) => drawn.min(3),
         (Size::Drawn, Kind::Partial | Kind::Forgetting | Kind::Fetch) => drawn.max(3),
-        (Size::Drawn, _) => drawn,
+        (
+            Size::Drawn,
+            Kind::Swarm
+            | Kind::Membership
+            | Kind::Calm
+            | Kind::OneFault
+            | Kind::Disk
+            | Kind::Clock
+            | Kind::Performance,
+        ) => drawn,
     }
 }
 

@@ -150,17 +150,45 @@ impl Fault {
     /// True if it strikes at random moments. The others affect packets and chunks as they pass, or hold during the
     /// whole run.
     pub(crate) fn strikes(self) -> bool {
-        !matches!(
-            self,
+        match self {
             Self::Drop
-                | Self::Duplicate
-                | Self::Reorder
-                | Self::SlowTail
-                | Self::Corrupt
-                | Self::Replay
-                | Self::Drift
-                | Self::BrokenSnapshot
-        )
+            | Self::Duplicate
+            | Self::Reorder
+            | Self::SlowTail
+            | Self::Corrupt
+            | Self::Replay
+            | Self::Drift
+            | Self::BrokenSnapshot => false,
+            Self::Clog
+            | Self::Halves
+            | Self::Isolate
+            | Self::OneWay
+            | Self::Bridge
+            | Self::Ring
+            | Self::Chain
+            | Self::Star
+            | Self::HalfOpen
+            | Self::Blackhole
+            | Self::Crash
+            | Self::RestartLoop
+            | Self::PowerLoss
+            | Self::Pause
+            | Self::SlowNode
+            | Self::ClockJump
+            | Self::Strobe
+            | Self::DiskStall
+            | Self::DiskError
+            | Self::DiskFull
+            | Self::Transfer
+            | Self::Reconfigure
+            | Self::LostDirectory
+            | Self::FalseReport
+            | Self::Comeback
+            | Self::OldCopy
+            | Self::Rot
+            | Self::BrokenStep
+            | Self::LostEnd => true,
+        }
     }
 }
 

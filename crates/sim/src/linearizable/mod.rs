@@ -301,7 +301,7 @@ fn value_needed(operation: &Operation) -> Option<Value> {
     match (operation.answer(), operation.action) {
         (Some(Answer::Found(value) | Answer::Kept(value)), _) => value,
         (Some(Answer::Swapped), Action::Swap { expected, .. }) => expected,
-        _ => None,
+        (Some(Answer::Written | Answer::Swapped) | None, _) => None,
     }
 }
 
