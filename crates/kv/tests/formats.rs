@@ -217,6 +217,7 @@ struct OldMember {
 /// it has the features.
 #[test]
 fn an_older_member_reads_an_announcement_as_a_member() {
+    assert_eq!(announcements().len(), 4);
     for (_, announcement) in announcements() {
         let (own, bytes) = (member(), announcement.encode());
         let old: OldCommand = prost::Message::decode(&bytes[1..]).unwrap();

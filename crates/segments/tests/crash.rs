@@ -6,7 +6,6 @@ use std::ops::Range;
 use crate::common::*;
 use bytes::Bytes;
 use quorate_segments::{Background, Position, SegmentList, Segments, SegmentsError};
-use quorate_wal::DiskOp::{Allocate, Create, Sync, SyncDir, Write};
 use quorate_wal::{DiskOp, MemDisk};
 
 type Map = BTreeMap<Position, Bytes>;
@@ -132,8 +131,26 @@ fn fail_every(op: DiskOp) {
 }
 
 #[test]
-fn a_crash_after_any_failed_call_leaves_the_lists_whole() {
-    for op in [Create, Write, Allocate, Sync, SyncDir] {
-        fail_every(op);
-    }
+fn a_crash_after_a_failed_create() {
+    fail_every(DiskOp::Create);
+}
+
+#[test]
+fn a_crash_after_a_failed_write() {
+    fail_every(DiskOp::Write);
+}
+
+#[test]
+fn a_crash_after_a_failed_reservation() {
+    fail_every(DiskOp::Allocate);
+}
+
+#[test]
+fn a_crash_after_a_failed_sync() {
+    fail_every(DiskOp::Sync);
+}
+
+#[test]
+fn a_crash_after_a_failed_sync_of_names() {
+    fail_every(DiskOp::SyncDir);
 }

@@ -311,7 +311,9 @@ impl Twins {
         front.map = newest.map_or_else(Map::new, |(_, map)| map.clone());
         front.last = newest.map_or(Position::START, |(list, _)| list.through());
         front.cut = None;
-        front.seen.extend(newest.map(|_| Rare::ReopenedFromList));
+        if newest.is_some() {
+            front.seen.push(Rare::ReopenedFromList);
+        }
         front.compare();
     }
 }

@@ -114,10 +114,17 @@ fn in_a_recycled_segment() -> Scenario {
 }
 
 #[test]
-fn every_set_of_torn_sectors_leaves_a_prefix() {
-    let every_prefix = [1, 2, 3, 4, 5].into();
-    assert_eq!(every_outcome(&in_a_fresh_segment()), every_prefix);
-    assert_eq!(every_outcome(&in_a_recycled_segment()), every_prefix);
+fn every_set_of_torn_sectors_in_a_fresh_segment_leaves_a_prefix() {
+    let scenario = in_a_fresh_segment();
+    let kept = every_outcome(&scenario);
+    assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
+}
+
+#[test]
+fn every_set_of_torn_sectors_in_a_recycled_segment_leaves_a_prefix() {
+    let scenario = in_a_recycled_segment();
+    let kept = every_outcome(&scenario);
+    assert_eq!(kept, [1, 2, 3, 4, 5].into(), "every prefix comes up");
 }
 
 /// Tries all combinations of unsynced sectors that do or do not reach the disk.

@@ -28,7 +28,12 @@ fn the_future_and_the_past_cannot_be_compacted() {
 #[test]
 fn a_fresh_keyspace_may_be_compacted_at_zero_once() {
     let mut keyspace = Keyspace::new();
-    assert_eq!(err(&mut keyspace, compact(-1)), compacted_at(-1));
+    assert_eq!(
+        err(&mut keyspace, compact(-1)),
+        Error::Compacted {
+            compacted: Revision::NOTHING_COMPACTED
+        }
+    );
     ok(&mut keyspace, compact(0));
     assert_eq!(err(&mut keyspace, compact(0)), compacted_at(0));
 }
