@@ -138,10 +138,10 @@ impl DisruptionCheck {
     ) -> Result<(), Violation> {
         if let Event::BecamePreCandidate { term } = event {
             self.asked = true;
-            return Invariant::LeaderSheltered
-                .require(leader_to_respect.is_none_or(|heard| heard.term != *term), || {
-                    format!("{node} asks for pre-votes in term {term} and has heard of {leader_to_respect:?}")
-                });
+            let may_ask = leader_to_respect.is_none_or(|heard| heard.term != *term);
+            return Invariant::LeaderSheltered.require(may_ask, || {
+                format!("{node} asks for pre-votes in term {term} and has heard of {leader_to_respect:?}")
+            });
         }
         if let Event::BecameCandidate { term } = event {
             let asked = std::mem::take(&mut self.asked);

@@ -85,7 +85,7 @@ struct Clog {
     held: Vec<Time>,
 }
 
-/// The faults that strike one packet.
+/// The faults that strike one packet. The default is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PacketFaults {
     drop: bool,
@@ -135,15 +135,18 @@ impl Network {
         if faults != PacketFaults::default() && !self.incidents.happens(Incident::Packet { from, to, nth }) {
             faults = PacketFaults::default();
         }
-        if faults.replay {
-            self.replay_one(&mut rng).map(&mut arrive);
+        if faults.replay
+            && let Some(arrival) = self.replay_one(&mut rng)
+        {
+            arrive(arrival);
         }
         self.record(&packet, &mut rng);
         if self.cut.1.blocks(from, to) {
             return;
         }
         if faults.drop {
-            return self.count(Fault::Drop);
+            self.count(Fault::Drop);
+            return;
         }
         if faults.corrupt {
             self.count(Fault::Corrupt);
@@ -318,7 +321,7 @@ impl Network {
         Some(Arrival { after, packet })
     }
 
-    /// A random recorded packet, moved to the connection that is open now.
+    /// The arrival of a random recorded packet, moved to the connection that is open now.
     fn replay_one(&mut self, rng: &mut Rng) -> Option<Arrival> {
         if self.recorded.is_empty() {
             return None;

@@ -38,6 +38,7 @@ impl Add<Duration> for Time {
 pub(crate) struct Schedule<T> {
     now: Time,
     scheduled: u64,
+    /// The events by their time, then by the order in which they were scheduled.
     events: BTreeMap<(Time, u64), T>,
 }
 

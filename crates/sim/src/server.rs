@@ -414,7 +414,7 @@ impl Server {
             let snapshots = self.disk.list(Path::new("snapshots")).unwrap_or_default();
             snapshots.iter().any(|name| name.ends_with(".ckpt"))
         };
-        self.is_armed || self.is_full && !has_snapshot()
+        self.is_armed || (self.is_full && !has_snapshot())
     }
 
     pub(crate) fn not_started(&self, error: impl Display) -> NotStarted {

@@ -58,6 +58,7 @@ pub fn soak_with(
             });
         }
         drop(sender);
+        // A break drops the receiver, which ends the threads.
         let _ = verdicts.into_iter().try_for_each(each);
     });
 }

@@ -401,8 +401,8 @@ impl Clients {
         };
         let naps = self.profile.sessions.map(|sessions| sessions.naps);
         let Client { rng, session, .. } = self.client(client);
-        let naps = session.is_some() && naps.is_some_and(|naps| rng.chance(naps));
-        let after = rng.span(Duration::ZERO, if naps { LONGEST_NAP } else { longest });
+        let takes_nap = session.is_some() && naps.is_some_and(|naps| rng.chance(naps));
+        let after = rng.span(Duration::ZERO, if takes_nap { LONGEST_NAP } else { longest });
         Wake { client, after }
     }
 

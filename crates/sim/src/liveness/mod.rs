@@ -168,8 +168,10 @@ impl fmt::Display for Liveness {
         for (from, to) in &self.conditions.cuts {
             write!(f, " cut={from}->{to}")?;
         }
-        let bandwidth = self.conditions.bandwidth;
-        bandwidth.map_or(Ok(()), |bandwidth| write!(f, " bandwidth={bandwidth}"))
+        if let Some(bandwidth) = self.conditions.bandwidth {
+            write!(f, " bandwidth={bandwidth}")?;
+        }
+        Ok(())
     }
 }
 

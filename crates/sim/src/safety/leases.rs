@@ -113,10 +113,10 @@ impl Safety {
                 )
             })?;
             let called = self.leases.called.get(holder);
-            Invariant::LeaseIsPromised
-                .require(called.is_none() || called.copied() != watched.leads, || {
-                    format!("{holder} serves reads by a lease and has told a successor to campaign")
-                })?;
+            let has_called = called.is_some() && called.copied() == watched.leads;
+            Invariant::LeaseIsPromised.require(!has_called, || {
+                format!("{holder} serves reads by a lease and has told a successor to campaign")
+            })?;
         }
         Ok(())
     }

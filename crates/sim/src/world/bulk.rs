@@ -212,7 +212,8 @@ impl World {
     ) -> Result<(), Violation> {
         let Pipe { from, to, .. } = self.transfers.pipes[&pipe];
         self.prepare_keyspace(from);
-        let (&mut Pipe { transfer: id, .. }, transfer) = self.transfers.stream(pipe);
+        let id = self.transfers.pipes[&pipe].transfer;
+        let (_, transfer) = self.transfers.stream(pipe);
         let (budget, mut frames) = (draw_budget(&mut transfer.rng), Vec::new());
         let sent = step(&mut transfer.sender, budget, &mut |frame| {
             frames.push(frame);
@@ -240,8 +241,13 @@ impl World {
     }
 
     fn step_receiver(&mut self, id: PipeId, frame: Frame) -> Result<(), Violation> {
-        let pipe = &self.transfers.pipes[&id];
-        let (from, peer, (node, life), mark) = (pipe.from, pipe.peer, pipe.to, pipe.mark);
+        let Pipe {
+            from,
+            peer,
+            to: (node, life),
+            mark,
+            ..
+        } = self.transfers.pipes[&id];
         let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
         let offers_data =
             matches!(&frame, Frame::SnapshotOffer(offer) | Frame::ListOffer(offer) if offer.chunks > 0);

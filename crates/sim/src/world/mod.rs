@@ -157,9 +157,10 @@ impl World {
         };
         let incidents = Incidents::new(options.edits.kept.clone());
         let operations = options.edits.operations;
-        let retries = match wiring == Wiring::RepeatedWrites {
-            true => RetryPolicy::Repeat,
-            false => RetryPolicy::NeverRepeat,
+        let retries = if wiring == Wiring::RepeatedWrites {
+            RetryPolicy::Repeat
+        } else {
+            RetryPolicy::NeverRepeat
         };
         Self {
             scenario,

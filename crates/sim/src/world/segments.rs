@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_node::storage::{RecordStore, SEGMENTS_DIR, Snapshots, StorageError};
 use quorate_node::tuning::{PACE, Pace};
 use quorate_raft::NodeId;
-use quorate_segments::{Load, Position};
+use quorate_segments::{Load, Position, Usage};
 use quorate_wal::Disk;
 
 use super::World;
@@ -157,27 +157,34 @@ impl World {
         }
         come_to_rest(&records).map_err(failed)?;
         self.save_now(node)?;
-        let mut read_back = || {
-            let process = self.running(node);
-            let id = process.apply.applier.applied();
-            process.snapshots.make_room_for(id)?;
-            come_to_rest(&records)?;
-            let disk = self.server(node).disk.fork();
-            let mut files = disk.list(Path::new(SEGMENTS_DIR))?;
-            files.retain(|name| name.ends_with(".segment"));
-            disk.lose_unsynced();
-            let listed = Snapshots::of(Arc::new(disk)).segments(id)?;
-            let listed = listed.ok_or("its snapshot has no list")?;
-            for (_, record) in listed.from(Position::START)? {
-                record?;
-            }
-            Ok((listed.usage(), files))
-        };
-        let (usage, files) = read_back().map_err(failed)?;
+        let (usage, files) = self.read_back(node, &records).map_err(failed)?;
         Invariant::Reclaimed.require(
             (usage.live_records, usage.segments) == (versions, files.len()),
             || format!("{node} needs {versions} versions, lists {usage:?}, and keeps {files:?}"),
         )
+    }
+
+    /// Reads all records of the newest snapshot as a power failure would leave it. Returns the usage of its segments,
+    /// and the names of the segments in the directory.
+    fn read_back(
+        &mut self,
+        node: NodeId,
+        records: &RecordStore,
+    ) -> Result<(Usage, Vec<String>), Box<dyn Error>> {
+        let process = self.running(node);
+        let id = process.apply.applier.applied();
+        process.snapshots.make_room_for(id)?;
+        come_to_rest(records)?;
+        let disk = self.server(node).disk.fork();
+        let mut files = disk.list(Path::new(SEGMENTS_DIR))?;
+        files.retain(|name| name.ends_with(".segment"));
+        disk.lose_unsynced();
+        let listed = Snapshots::of(Arc::new(disk)).segments(id)?;
+        let listed = listed.ok_or("its snapshot has no list")?;
+        for (_, record) in listed.from(Position::START)? {
+            record?;
+        }
+        Ok((listed.usage(), files))
     }
 
     pub(super) fn save_now(&mut self, node: NodeId) -> Result<(), Violation> {
