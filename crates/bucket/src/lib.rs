@@ -30,7 +30,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
 pub use location::Location;
-use location::{Checksum, Place};
+use location::{Checksum, LocationKind};
 
 /// The connection to a [`Location`].
 pub struct Store {
@@ -146,11 +146,11 @@ impl Store {
         // `object_store` panics at a setting that does not fit into a request, and that must not stop a member.
         match (
             AssertUnwindSafe(call(&*client)).catch_unwind().await,
-            &self.location.place,
+            &self.location.kind,
         ) {
             (Ok(done), _) => done.map_err(|error| problem::of_call(&self.location, &error)),
-            (Err(_), Place::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
-            (Err(panic), Place::Folder(_)) => std::panic::resume_unwind(panic),
+            (Err(_), LocationKind::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
+            (Err(panic), LocationKind::Folder(_)) => std::panic::resume_unwind(panic),
         }
     }
 
@@ -159,7 +159,7 @@ impl Store {
         &self,
         work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BucketError> {
-        let Place::Folder(root) = self.location.place.clone() else {
+        let LocationKind::Folder(root) = self.location.kind.clone() else {
             unreachable!("a bucket has a client");
         };
         let done = tokio::task::spawn_blocking(move || work(&root)).await;

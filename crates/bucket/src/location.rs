@@ -18,13 +18,13 @@ use crate::problem;
 /// A folder, or a folder in a bucket. It has no credentials, so it may be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
-    pub(crate) place: Place,
+    pub(crate) kind: LocationKind,
     /// The folder within a bucket.
     pub(crate) prefix: Path,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum LocationKind {
     Folder(PathBuf),
     Bucket(Cloud, String),
 }
@@ -49,7 +49,7 @@ impl FromStr for Location {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let folder = |path: &str| Self {
-            place: Place::Folder(path.into()),
+            kind: LocationKind::Folder(path.into()),
             prefix: Path::default(),
         };
         let (scheme, rest) = match text.split_once("://") {
@@ -80,7 +80,7 @@ impl FromStr for Location {
             return Err(ENDPOINT);
         }
         Ok(Self {
-            place: Place::Bucket(cloud, bucket.to_owned()),
+            kind: LocationKind::Bucket(cloud, bucket.to_owned()),
             prefix: Path::parse(prefix)
                 .map_err(|_| "the folder in a bucket must not have the parts `.`, `..` or an empty one")?,
         })
@@ -89,11 +89,11 @@ impl FromStr for Location {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, bucket) = match &self.place {
-            Place::Folder(path) => return path.display().fmt(f),
-            Place::Bucket(Cloud::S3, bucket) => ("s3", bucket),
-            Place::Bucket(Cloud::Gcs, bucket) => ("gs", bucket),
-            Place::Bucket(Cloud::Azure, bucket) => ("az", bucket),
+        let (scheme, bucket) = match &self.kind {
+            LocationKind::Folder(path) => return path.display().fmt(f),
+            LocationKind::Bucket(Cloud::S3, bucket) => ("s3", bucket),
+            LocationKind::Bucket(Cloud::Gcs, bucket) => ("gs", bucket),
+            LocationKind::Bucket(Cloud::Azure, bucket) => ("az", bucket),
         };
         f.write_str(format!("{scheme}://{bucket}/{}", self.prefix).trim_end_matches('/'))
     }
@@ -102,7 +102,7 @@ impl fmt::Display for Location {
 impl Location {
     /// The client of a bucket, with the settings of the environment.
     pub(crate) fn client(&self, checksum: Checksum) -> Result<Option<Arc<dyn ObjectStore>>, BucketError> {
-        let Place::Bucket(cloud, bucket) = &self.place else {
+        let LocationKind::Bucket(cloud, bucket) = &self.kind else {
             return Ok(None);
         };
         // This fails if the program has chosen its own.

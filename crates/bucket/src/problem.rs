@@ -10,7 +10,7 @@ use std::time::Duration;
 use object_store::Error;
 use quorate_archive::BucketError;
 
-use crate::location::{Cloud, Location, Place};
+use crate::location::{Cloud, Location, LocationKind};
 
 pub(crate) fn lasting(problem: String) -> BucketError {
     BucketError {
@@ -35,9 +35,9 @@ pub(crate) fn of_settings(location: &Location, cloud: Cloud) -> BucketError {
 }
 
 pub(crate) fn of_silence(location: &Location, timeout: Duration) -> BucketError {
-    let advice = match location.place {
-        Place::Folder(_) => "its file system",
-        Place::Bucket(..) => "the service, the network to it, and that there are credentials",
+    let advice = match location.kind {
+        LocationKind::Folder(_) => "its file system",
+        LocationKind::Bucket(..) => "the service, the network to it, and that there are credentials",
     };
     passing(format!(
         "{location} has not answered within {} s: check {advice}",
@@ -71,11 +71,11 @@ pub(crate) fn of_call(location: &Location, error: &Error) -> BucketError {
     let system = causes()
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .last();
-    match (&location.place, system) {
-        (Place::Folder(_), Some(system)) => of_folder(location, system),
+    match (&location.kind, system) {
+        (LocationKind::Folder(_), Some(system)) => of_folder(location, system),
         // The texts about a folder have nothing but paths.
-        (Place::Folder(_), None) => passing(format!("{location}: {error}")),
-        (Place::Bucket(cloud, _), system) => {
+        (LocationKind::Folder(_), None) => passing(format!("{location}: {error}")),
+        (LocationKind::Bucket(cloud, _), system) => {
             let text = causes().fold(error.to_string(), |text, cause| format!("{text}\n{cause}"));
             of_request(location, *cloud, &text, system)
         }

@@ -11,13 +11,13 @@ pub struct JsonObjects {
     seen: usize,
     /// The number of brackets open at that position.
     depth: usize,
-    place: Place,
+    state: ScanState,
     max_bytes: usize,
 }
 
 /// The syntactic position of the next byte.
 #[derive(Clone, Copy)]
-enum Place {
+enum ScanState {
     Plain,
     Text,
     /// Inside a string, after a backslash.
@@ -51,7 +51,7 @@ impl JsonObjects {
             unread: BytesMut::new(),
             seen: 0,
             depth: 0,
-            place: Place::Plain,
+            state: ScanState::Plain,
             max_bytes,
         }
     }
@@ -107,20 +107,20 @@ impl JsonObjects {
     }
 
     fn look_at(&mut self, byte: u8) {
-        self.place = match (self.place, byte) {
-            (Place::Plain, b'"') | (Place::Escape, _) => Place::Text,
-            (Place::Text, b'\\') => Place::Escape,
-            (Place::Text, b'"') => Place::Plain,
-            (Place::Plain, b'{' | b'[') => {
+        self.state = match (self.state, byte) {
+            (ScanState::Plain, b'"') | (ScanState::Escape, _) => ScanState::Text,
+            (ScanState::Text, b'\\') => ScanState::Escape,
+            (ScanState::Text, b'"') => ScanState::Plain,
+            (ScanState::Plain, b'{' | b'[') => {
                 self.depth += 1;
-                Place::Plain
+                ScanState::Plain
             }
-            (Place::Plain, b'}' | b']') => {
+            (ScanState::Plain, b'}' | b']') => {
                 // Never below 0: `next` begins at an opening bracket, and ends the object at depth 0.
                 self.depth -= 1;
-                Place::Plain
+                ScanState::Plain
             }
-            (place, _) => place,
+            (state, _) => state,
         };
     }
 }

@@ -17,10 +17,10 @@ use crate::{
 /// A transaction whose conditions have been evaluated: only the operations that will run are left.
 pub(crate) struct EvaluatedTxn<'a> {
     succeeded: bool,
-    steps: Vec<Step<'a>>,
+    ops: Vec<EvaluatedOp<'a>>,
 }
 
-enum Step<'a> {
+enum EvaluatedOp<'a> {
     Plain(&'a Op),
     Nested(EvaluatedTxn<'a>),
 }
@@ -33,13 +33,13 @@ impl Txn {
             succeeded = succeeded && compare.holds(store)?;
         }
         let ops = if succeeded { &self.success } else { &self.failure };
-        let step = |op: &'a Op| match op {
-            Op::Txn(nested) => nested.evaluate(store).map(Step::Nested),
-            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(Step::Plain(op)),
+        let evaluate = |op: &'a Op| match op {
+            Op::Txn(nested) => nested.evaluate(store).map(EvaluatedOp::Nested),
+            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(EvaluatedOp::Plain(op)),
         };
         Ok(EvaluatedTxn {
             succeeded,
-            steps: ops.iter().map(step).collect::<Result<_, _>>()?,
+            ops: ops.iter().map(evaluate).collect::<Result<_, _>>()?,
         })
     }
 
@@ -63,33 +63,33 @@ impl EvaluatedTxn<'_> {
     }
 
     fn check_puts(&self, keyspace: &Keyspace) -> Result<(), Error> {
-        self.steps.iter().try_for_each(|step| match step {
-            Step::Plain(Op::Put(put)) => keyspace.check_put_within(put),
-            Step::Plain(Op::Range(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
-            Step::Nested(nested) => nested.check_puts(keyspace),
+        self.ops.iter().try_for_each(|op| match op {
+            EvaluatedOp::Plain(Op::Put(put)) => keyspace.check_put_within(put),
+            EvaluatedOp::Plain(Op::Range(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
+            EvaluatedOp::Nested(nested) => nested.check_puts(keyspace),
         })
     }
 
     fn check_ranges(&self, store: &Store) -> Result<(), Error> {
-        self.steps.iter().try_for_each(|step| match step {
-            Step::Plain(Op::Range(range)) => range.check(store),
-            Step::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
-            Step::Nested(nested) => nested.check_ranges(store),
+        self.ops.iter().try_for_each(|op| match op {
+            EvaluatedOp::Plain(Op::Range(range)) => range.check(store),
+            EvaluatedOp::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
+            EvaluatedOp::Nested(nested) => nested.check_ranges(store),
         })
     }
 
     fn run(self, writer: &mut Writer<'_>) -> Result<TxnResponse, Error> {
-        let mut responses = Vec::with_capacity(self.steps.len());
-        for step in self.steps {
-            responses.extend(match step {
-                Step::Nested(nested) => Some(OpResponse::Txn(nested.run(writer)?)),
-                Step::Plain(Op::Range(range)) => Some(OpResponse::Range(writer.range(range))),
-                Step::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put)?)),
-                Step::Plain(Op::DeleteRange(delete)) => {
+        let mut responses = Vec::with_capacity(self.ops.len());
+        for op in self.ops {
+            responses.extend(match op {
+                EvaluatedOp::Nested(nested) => Some(OpResponse::Txn(nested.run(writer)?)),
+                EvaluatedOp::Plain(Op::Range(range)) => Some(OpResponse::Range(writer.range(range))),
+                EvaluatedOp::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put)?)),
+                EvaluatedOp::Plain(Op::DeleteRange(delete)) => {
                     Some(OpResponse::DeleteRange(writer.delete_range(delete)?))
                 }
                 // `evaluate` has made each of these `Nested`.
-                Step::Plain(Op::Txn(_)) => None,
+                EvaluatedOp::Plain(Op::Txn(_)) => None,
             });
         }
         Ok(TxnResponse {
@@ -105,9 +105,9 @@ impl EvaluatedTxn<'_> {
         revision: Revision,
         mut read: impl FnMut(&Range) -> Result<RangeResponse, E>,
     ) -> Result<TxnResponse, E> {
-        let ranges = self.steps.iter().filter_map(|step| match step {
-            Step::Plain(Op::Range(range)) => Some(read(range).map(OpResponse::Range)),
-            Step::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) | Step::Nested(_) => None,
+        let ranges = self.ops.iter().filter_map(|op| match op {
+            EvaluatedOp::Plain(Op::Range(range)) => Some(read(range).map(OpResponse::Range)),
+            EvaluatedOp::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) | EvaluatedOp::Nested(_) => None,
         });
         Ok(TxnResponse {
             revision,

@@ -43,7 +43,7 @@ impl Keyspace {
                 None
             }
         };
-        let CallerRights::Restricted(granted) = self.auth().process_status(caller)? else {
+        let CallerRights::Restricted(granted) = self.auth().rights_of(caller)? else {
             return Ok(());
         };
         let check = Check {
@@ -65,7 +65,7 @@ impl Keyspace {
 /// Checks of calls about users and roles, which involve no keys.
 impl AuthStore {
     pub(crate) fn permit_root(&self, caller: &Caller) -> Result<(), Error> {
-        match self.process_status(caller)? {
+        match self.rights_of(caller)? {
             CallerRights::Unrestricted => Ok(()),
             CallerRights::Restricted(_) => Err(Error::PermissionDenied),
         }
@@ -80,14 +80,14 @@ impl AuthStore {
     }
 
     fn permit_own(&self, caller: &Caller, is_own: impl Fn(&UserName) -> bool) -> Result<(), Error> {
-        match (self.process_status(caller)?, caller) {
+        match (self.rights_of(caller)?, caller) {
             (CallerRights::Unrestricted, _) => Ok(()),
             (CallerRights::Restricted(_), Caller::User(credentials)) => permitted(is_own(&credentials.user)),
             (CallerRights::Restricted(_), Caller::Anonymous | Caller::Member) => Err(Error::PermissionDenied),
         }
     }
 
-    fn process_status(&self, caller: &Caller) -> Result<CallerRights<'_>, Error> {
+    fn rights_of(&self, caller: &Caller) -> Result<CallerRights<'_>, Error> {
         let status = self.status();
         let credentials = match (status.switch, caller) {
             (AuthSwitch::Off, _) | (AuthSwitch::On, Caller::Member) => return Ok(CallerRights::Unrestricted),

@@ -25,7 +25,7 @@ impl WatchHub {
             .chain(stream.watchers.values())
             .take(looked_at);
         let watchers = serials.filter_map(|serial| self.watchers.get(serial));
-        let unsynced = watchers.filter(|watcher| watcher.place != WatcherState::Synced);
+        let unsynced = watchers.filter(|watcher| watcher.state != WatcherState::Synced);
         unsynced
             .map(|watcher| (watcher.next, watcher.id))
             .chain(queued)

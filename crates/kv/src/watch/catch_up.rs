@@ -127,7 +127,7 @@ impl WatchHub {
         let watcher = self
             .watchers
             .get(&serial)
-            .filter(|watcher| watcher.place == WatcherState::Reading)?;
+            .filter(|watcher| watcher.state == WatcherState::Reading)?;
         Some(watcher.next)
     }
 }

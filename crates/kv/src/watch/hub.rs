@@ -130,7 +130,7 @@ impl WatchHub {
             id,
             spec,
             next,
-            place: WatcherState::Reading,
+            state: WatcherState::Reading,
             had_events: false,
         };
         self.watchers.insert(serial, watcher);
@@ -200,7 +200,7 @@ impl WatchHub {
         let synced = self
             .watchers
             .iter()
-            .filter(|(_, watcher)| watcher.place == WatcherState::Synced);
+            .filter(|(_, watcher)| watcher.state == WatcherState::Synced);
         // Publishing does not update `next` of synced watchers, so it can be from long ago.
         let synced: Vec<(WatcherKey, Revision)> = synced
             .map(|(serial, watcher)| (*serial, watcher.next.max(missed)))
@@ -239,25 +239,25 @@ impl WatchHub {
         self.move_to(serial, WatcherState::Reading);
         if let Some(watcher) = self.watchers.get_mut(&serial) {
             watcher.next = next;
-            let place = if next > self.revision {
+            let state = if next > self.revision {
                 WatcherState::Synced
             } else {
                 WatcherState::Queued
             };
-            self.move_to(serial, place);
+            self.move_to(serial, state);
         }
         self.wake_catch_up();
     }
 
-    /// Changes the place of a watcher, and updates everything that depends on it.
-    pub(super) fn move_to(&mut self, serial: WatcherKey, place: WatcherState) {
+    /// Changes the state of a watcher, and updates everything that depends on it.
+    pub(super) fn move_to(&mut self, serial: WatcherKey, state: WatcherState) {
         let Some(watcher) = self.watchers.get_mut(&serial) else {
             return;
         };
         let Some(stream) = self.streams.get_mut(&watcher.stream) else {
             return;
         };
-        match watcher.place {
+        match watcher.state {
             WatcherState::Synced => {
                 stream.unsynced += 1;
                 self.synced.remove(&watcher.spec.keys, serial);
@@ -266,7 +266,7 @@ impl WatchHub {
             WatcherState::Parked => drop(stream.parked.remove(&serial)),
             WatcherState::Reading => {}
         }
-        match place {
+        match state {
             WatcherState::Synced => {
                 stream.unsynced -= 1;
                 self.synced.insert(&watcher.spec.keys, serial);
@@ -275,7 +275,7 @@ impl WatchHub {
             WatcherState::Parked => drop(stream.parked.insert(serial)),
             WatcherState::Reading => {}
         }
-        watcher.place = place;
+        watcher.state = state;
     }
 
     /// Removes a watcher and reports its end on the stream.

@@ -19,7 +19,7 @@ pub(super) struct Watcher {
     pub(super) spec: WatchSpec,
     /// The first revision that the watcher has not been given.
     pub(super) next: Revision,
-    pub(super) place: WatcherState,
+    pub(super) state: WatcherState,
     /// True if the watcher was given events since the last periodic progress.
     pub(super) had_events: bool,
 }
@@ -54,7 +54,7 @@ impl Watcher {
             WatchStart::Now => true,
             WatchStart::At(start) => start <= published,
         };
-        begun && self.place == WatcherState::Synced
+        begun && self.state == WatcherState::Synced
     }
 }
 
