@@ -69,13 +69,6 @@ impl Position {
     }
 }
 
-/// The kind of a version: a value, or the deletion of its key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Put,
-    Tombstone,
-}
-
 /// The contents of a new version that a put writes.
 pub(crate) struct NewVersion<'a> {
     pub(crate) position: Position,
@@ -142,16 +135,9 @@ impl Record {
         LeaseId::from_wire(self.i64_at(32))
     }
 
-    pub(crate) fn kind(&self) -> Kind {
-        if self.version() == 0 {
-            Kind::Tombstone
-        } else {
-            Kind::Put
-        }
-    }
-
+    /// False for a tombstone, which marks the deletion of its key.
     pub(crate) fn is_put(&self) -> bool {
-        self.kind() == Kind::Put
+        self.version() != 0
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -202,7 +188,8 @@ impl Record {
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { main, sub } = self.position();
-        write!(f, "{}@{main}.{sub} {:?}", self.key().escape_ascii(), self.kind())
+        let kind = if self.is_put() { "Put" } else { "Tombstone" };
+        write!(f, "{}@{main}.{sub} {kind}", self.key().escape_ascii())
     }
 }
 

@@ -174,11 +174,7 @@ impl Store {
                 compacted: self.compacted,
             });
         }
-        if revision > self.revision {
-            return Err(Error::FutureRevision {
-                current: self.revision,
-            });
-        }
+        self.check_readable(revision)?;
         self.compacted = revision;
         Ok(Arc::downgrade(&std::mem::take(&mut self.readers)))
     }

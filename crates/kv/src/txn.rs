@@ -10,8 +10,8 @@ use crate::keyspace::Effects;
 use crate::store::Store;
 use crate::writer::Writer;
 use crate::{
-    Compare, Error, KeyRange, Keyspace, LeaseId, Listing, Op, OpResponse, Operand, Range, RangeResponse,
-    ReadTxn, Reader, Relation, Revision, Txn, TxnResponse,
+    Compare, DeleteRange, Error, KeyRange, Keyspace, LeaseId, Listing, Op, OpResponse, Operand, Put, Range,
+    RangeResponse, ReadTxn, Reader, Relation, Revision, Txn, TxnResponse,
 };
 
 /// A transaction whose conditions have been evaluated: only the operations that will run are left.
@@ -21,7 +21,9 @@ pub(crate) struct EvaluatedTxn<'a> {
 }
 
 enum EvaluatedOp<'a> {
-    Plain(&'a Op),
+    Range(&'a Range),
+    Put(&'a Put),
+    DeleteRange(&'a DeleteRange),
     Nested(EvaluatedTxn<'a>),
 }
 
@@ -35,7 +37,9 @@ impl Txn {
         let ops = if succeeded { &self.success } else { &self.failure };
         let evaluate = |op: &'a Op| match op {
             Op::Txn(nested) => nested.evaluate(store).map(EvaluatedOp::Nested),
-            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(EvaluatedOp::Plain(op)),
+            Op::Range(range) => Ok(EvaluatedOp::Range(range)),
+            Op::Put(put) => Ok(EvaluatedOp::Put(put)),
+            Op::DeleteRange(delete) => Ok(EvaluatedOp::DeleteRange(delete)),
         };
         Ok(EvaluatedTxn {
             succeeded,
@@ -64,16 +68,16 @@ impl EvaluatedTxn<'_> {
 
     fn check_puts(&self, keyspace: &Keyspace) -> Result<(), Error> {
         self.ops.iter().try_for_each(|op| match op {
-            EvaluatedOp::Plain(Op::Put(put)) => keyspace.check_put_within(put),
-            EvaluatedOp::Plain(Op::Range(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
+            EvaluatedOp::Put(put) => keyspace.check_put_within(put),
+            EvaluatedOp::Range(_) | EvaluatedOp::DeleteRange(_) => Ok(()),
             EvaluatedOp::Nested(nested) => nested.check_puts(keyspace),
         })
     }
 
     fn check_ranges(&self, store: &Store) -> Result<(), Error> {
         self.ops.iter().try_for_each(|op| match op {
-            EvaluatedOp::Plain(Op::Range(range)) => range.check(store),
-            EvaluatedOp::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) => Ok(()),
+            EvaluatedOp::Range(range) => range.check(store),
+            EvaluatedOp::Put(_) | EvaluatedOp::DeleteRange(_) => Ok(()),
             EvaluatedOp::Nested(nested) => nested.check_ranges(store),
         })
     }
@@ -81,15 +85,11 @@ impl EvaluatedTxn<'_> {
     fn run(self, writer: &mut Writer<'_>) -> Result<TxnResponse, Error> {
         let mut responses = Vec::with_capacity(self.ops.len());
         for op in self.ops {
-            responses.extend(match op {
-                EvaluatedOp::Nested(nested) => Some(OpResponse::Txn(nested.run(writer)?)),
-                EvaluatedOp::Plain(Op::Range(range)) => Some(OpResponse::Range(writer.range(range))),
-                EvaluatedOp::Plain(Op::Put(put)) => Some(OpResponse::Put(writer.put(put)?)),
-                EvaluatedOp::Plain(Op::DeleteRange(delete)) => {
-                    Some(OpResponse::DeleteRange(writer.delete_range(delete)?))
-                }
-                // `evaluate` has made each of these `Nested`.
-                EvaluatedOp::Plain(Op::Txn(_)) => None,
+            responses.push(match op {
+                EvaluatedOp::Range(range) => OpResponse::Range(writer.range(range)),
+                EvaluatedOp::Put(put) => OpResponse::Put(writer.put(put)?),
+                EvaluatedOp::DeleteRange(delete) => OpResponse::DeleteRange(writer.delete_range(delete)?),
+                EvaluatedOp::Nested(nested) => OpResponse::Txn(nested.run(writer)?),
             });
         }
         Ok(TxnResponse {
@@ -106,8 +106,8 @@ impl EvaluatedTxn<'_> {
         mut read: impl FnMut(&Range) -> Result<RangeResponse, E>,
     ) -> Result<TxnResponse, E> {
         let ranges = self.ops.iter().filter_map(|op| match op {
-            EvaluatedOp::Plain(Op::Range(range)) => Some(read(range).map(OpResponse::Range)),
-            EvaluatedOp::Plain(Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_)) | EvaluatedOp::Nested(_) => None,
+            EvaluatedOp::Range(range) => Some(read(range).map(OpResponse::Range)),
+            EvaluatedOp::Put(_) | EvaluatedOp::DeleteRange(_) | EvaluatedOp::Nested(_) => None,
         });
         Ok(TxnResponse {
             revision,

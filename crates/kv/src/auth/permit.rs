@@ -36,13 +36,9 @@ impl Keyspace {
     /// [`Error::UserEmpty`] if the caller is anonymous; [`Error::AuthOldRevision`] if its credentials were
     /// established at another revision of users and roles; [`Error::PermissionDenied`].
     pub fn permit(&self, caller: &Caller, right: Action<'_>) -> Result<(), Error> {
-        let command = match right {
-            Action::Apply(command) if needs_no_permission(command) => return Ok(()),
-            Action::Apply(command) => Some(command),
-            Action::Login | Action::Root | Action::Read(_) | Action::ReadTxn(_) | Action::LeaseKeys(_) => {
-                None
-            }
-        };
+        if matches!(right, Action::Apply(command) if needs_no_permission(command)) {
+            return Ok(());
+        }
         let CallerRights::Restricted(granted) = self.auth().rights_of(caller)? else {
             return Ok(());
         };
@@ -50,15 +46,14 @@ impl Keyspace {
             keyspace: self,
             granted,
         };
-        let allowed = match (right, command) {
-            (_, Some(command)) => check.command(command),
-            (Action::Login, _) => true,
-            (Action::Root | Action::Apply(_), _) => false,
-            (Action::Read(keys), _) => check.reads(keys),
-            (Action::ReadTxn(read), _) => check.txn(&read.txn),
-            (Action::LeaseKeys(lease), _) => check.lease(lease, |key| granted.reads.contains(key)),
-        };
-        permitted(allowed)
+        permitted(match right {
+            Action::Login => true,
+            Action::Root => false,
+            Action::Read(keys) => check.reads(keys),
+            Action::ReadTxn(read) => check.txn(&read.txn),
+            Action::LeaseKeys(lease) => check.lease(lease, |key| granted.reads.contains(key)),
+            Action::Apply(command) => check.command(command),
+        })
     }
 }
 

@@ -149,8 +149,7 @@ impl WatchHub {
     /// Requests the revision, to be sent as soon as all watchers of the stream have been given everything. Several
     /// requests before the answer get a single one. A stream without watchers gets none.
     pub fn request_progress(&mut self, stream: StreamId) {
-        if let Some(on) = self.streams.get_mut(&stream) {
-            on.progress_requested = true;
+        if self.streams.contains_key(&stream) {
             self.progress_waiting.insert(stream);
             self.answer_progress();
         }

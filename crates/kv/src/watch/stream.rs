@@ -65,8 +65,6 @@ pub(super) struct Stream {
     pub(super) parked: BTreeSet<WatcherKey>,
     /// The number of watchers that are not synced.
     pub(super) unsynced: usize,
-    /// True if the client has asked for the revision at which all its watchers are up to date.
-    pub(super) progress_requested: bool,
     /// The queued events that lack a previous value.
     pub(super) incomplete: Vec<(Arc<Event>, Arc<Unread>)>,
     waker: Waker,
@@ -86,7 +84,6 @@ impl Stream {
             watchers: BTreeMap::new(),
             parked: BTreeSet::new(),
             unsynced: 0,
-            progress_requested: false,
             incomplete: Vec::new(),
             waker,
             woken: false,
