@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::disk::DiskFile;
-use crate::layout::{Kind, SegmentId};
+use crate::layout::{Kind, RecordHeader, SegmentId};
 use crate::record::{LogId, Record, RecoveredGroup};
 
 /// The location of an entry's record, and the checksum of its body.
@@ -37,6 +37,24 @@ pub(crate) struct IndexUpdate {
     pub(crate) location: Location,
     /// The body, if the record is a state.
     pub(crate) state: Option<Bytes>,
+}
+
+impl IndexUpdate {
+    /// The effect of the record whose header is at `offset` in a segment.
+    pub(crate) fn new(header: &RecordHeader, segment: SegmentId, offset: u64, state: Option<Bytes>) -> Self {
+        IndexUpdate {
+            kind: header.kind,
+            group: header.group,
+            id: LogId::new(header.index, header.term),
+            location: Location {
+                segment,
+                offset: u32::try_from(offset).expect("segments are at most 1 GiB"),
+                length: header.length,
+                body_crc: header.body_crc,
+            },
+            state,
+        }
+    }
 }
 
 /// The index of a whole log.

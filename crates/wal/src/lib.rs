@@ -18,7 +18,7 @@
 //! (writing), [`reader`], `tail` and `tail_scan` (the end of a log after a crash), `recovery` (the decision table),
 //! [`read_only`] (reading a log without changing it), [`flipped`] and [`salvage`] (what damage leaves of it), and
 //! apart from all these [`checkpoint`]. Other crates that keep
-//! files on a [`Disk`] share [`io_failure`], [`numbers`] and [`locks`].
+//! files on a [`Disk`] share [`disk_error`], [`numbers`] and [`locks`].
 //! `docs/internals/formats/wal.md` describes the formats.
 //!
 //! Repairing damaged records from a peer, scrubbing in the background and encryption are not supported.

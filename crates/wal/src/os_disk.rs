@@ -343,7 +343,7 @@ impl DirLock {
 /// # Errors
 /// If something cannot be read or written.
 pub fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    create_private(to)?;
     if !fs::exists(from)? {
         return Ok(());
     }

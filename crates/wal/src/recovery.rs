@@ -26,12 +26,12 @@ use bytes::Bytes;
 use crate::disk_error::{DiskContext, Operation};
 use crate::error::{OpenError, damaged};
 use crate::frame::{Cause, DecodedRecord, decode_frame};
-use crate::index::{Index, IndexUpdate, Location};
+use crate::index::{Index, IndexUpdate};
 use crate::layout::{
     DATA_START, FilePosition, Footer, FrameHeader, Kind, SECTOR, SegmentHeader, SegmentId, size,
 };
 use crate::open_segment::OpenSegment;
-use crate::record::{Cut, LogId};
+use crate::record::Cut;
 use crate::segment::{Listing, SegmentDir};
 use crate::tail::{Tail, Window};
 use crate::tail_scan::{TailScan, footer_of};
@@ -423,20 +423,7 @@ impl Broken {
 fn effect(segment: SegmentId, offset: u64, frame: &[u8], record: &DecodedRecord) -> IndexUpdate {
     let header = &record.header;
     let state = (header.kind == Kind::State).then(|| Bytes::copy_from_slice(&frame[record.body.clone()]));
-    let location = Location {
-        segment,
-        offset: u32::try_from(offset).expect("segments are at most 1 GiB"),
-        length: header.length,
-        body_crc: header.body_crc,
-    };
-    let id = LogId::new(header.index, header.term);
-    IndexUpdate {
-        kind: header.kind,
-        group: header.group,
-        id,
-        location,
-        state,
-    }
+    IndexUpdate::new(header, segment, offset, state)
 }
 
 fn missing(file: PathBuf) -> OpenError {

@@ -156,18 +156,7 @@ fn take_record(file: &dyn DiskFile, place: FilePosition, header: &RecordHeader, 
     {
         return;
     }
-    let update = IndexUpdate {
-        kind: header.kind,
-        group: header.group,
-        id: LogId::new(header.index, header.term),
-        location: Location {
-            segment: place.segment,
-            offset: u32::try_from(place.offset).expect("segments are at most 1 GiB"),
-            length: header.length,
-            body_crc: header.body_crc,
-        },
-        state: state.map(Bytes::from),
-    };
+    let update = IndexUpdate::new(header, place.segment, place.offset, state.map(Bytes::from));
     let Err(gap) = index.apply(update.clone()) else {
         return;
     };

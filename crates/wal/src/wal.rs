@@ -17,14 +17,14 @@ use crate::disk::{Disk, DiskFile};
 use crate::disk_error::{DiskContext, DiskError, Operation};
 use crate::error::{OpenError, WalError};
 use crate::frame::{FrameBuilder, Stamp, frame_len};
-use crate::index::{Index, IndexUpdate, Location};
+use crate::index::{Index, IndexUpdate};
 use crate::layout::{
     DATA_START, FilePosition, MAX_BODY, MAX_SEGMENT, MIN_SEGMENT, RECORD_HEADER, SECTOR, SegmentHeader,
     SegmentId, body,
 };
 use crate::locks::RwLock;
 use crate::reader::Reader;
-use crate::record::{LogId, Record, Recovered};
+use crate::record::{Record, Recovered};
 use crate::recovery::{self, Recovery};
 use crate::segment::SegmentDir;
 
@@ -287,7 +287,7 @@ impl Wal {
     }
 
     fn place(&mut self, record: &Record) {
-        let offset = u32::try_from(self.builder.next_offset()).expect("segments are at most 1 GiB");
+        let offset = self.builder.next_offset();
         let header = self.builder.push(record);
         // A state stays in memory, because it is written again before its segment is freed.
         let state = match record {
@@ -295,20 +295,8 @@ impl Wal {
             Record::Entry { .. } | Record::Reset { .. } | Record::Compact { .. } => None,
         };
         self.compacted |= matches!(record, Record::Reset { .. } | Record::Compact { .. });
-        let location = Location {
-            segment: self.active.segment,
-            offset,
-            length: header.length,
-            body_crc: header.body_crc,
-        };
-        let id = LogId::new(header.index, header.term);
-        self.effects.push(IndexUpdate {
-            kind: header.kind,
-            group: header.group,
-            id,
-            location,
-            state,
-        });
+        let effect = IndexUpdate::new(&header, self.active.segment, offset, state);
+        self.effects.push(effect);
     }
 
     /// Writes the frame that was built. Readers see its records only after the write has succeeded.
