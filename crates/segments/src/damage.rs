@@ -26,9 +26,7 @@ impl State {
             self.changes += 1;
             return Err(SegmentsError::Behind { waiting, limit });
         }
-        let found = self
-            .stored(position)
-            .is_some_and(|(segment, number)| !segment.dead.contains(number));
+        let found = self.is_stored(position);
         if found {
             self.forget_damage(position);
             self.forget_repair(position);

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 use quorate_wal::disk_error::{DiskContext, DiskError, Operation};
 use quorate_wal::locks::Mutex;
-use quorate_wal::{Disk, OpenMode};
+use quorate_wal::{Disk, DiskFile, OpenMode};
 
 use crate::dictionary::Dictionary;
 use crate::place::SegmentFile;
@@ -114,6 +114,24 @@ impl Directory {
             repairer: Arc::clone(&self.repairer),
             is_last_copy: false,
             claim,
+        })
+    }
+
+    /// Claims the file of a finished segment. `file` is `None` if it is lost.
+    pub(crate) fn claim_file(
+        &self,
+        number: u64,
+        file: Option<Arc<dyn DiskFile>>,
+        dictionary: Arc<Dictionary>,
+    ) -> Arc<SegmentFile> {
+        Arc::new(SegmentFile {
+            number,
+            path: self.path_of(number),
+            file,
+            dictionary,
+            repairer: Arc::clone(&self.repairer),
+            is_last_copy: self.is_last_copy,
+            claim: self.claim(number),
         })
     }
 

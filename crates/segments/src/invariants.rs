@@ -75,7 +75,7 @@ fn check_tail(state: &State) {
     for (position, record) in written {
         assert_eq!(
             record.is_some(),
-            is_stored(state, position),
+            state.is_stored(position),
             "the tail and its segment differ at {position}"
         );
     }
@@ -85,7 +85,7 @@ fn check_tail(state: &State) {
 fn check_repairs(state: &State) {
     for position in state.repairs.keys() {
         assert!(
-            is_stored(state, *position),
+            state.is_stored(*position),
             "the repair at {position} has no record"
         );
     }
@@ -95,14 +95,4 @@ fn check_repairs(state: &State) {
         state.repair_bytes,
         "the memory of the repairs"
     );
-}
-
-fn is_stored(state: &State, position: Position) -> bool {
-    let segment = state.segment_of(position).map(|at| &state.segments[at]);
-    segment.is_some_and(|segment| {
-        segment
-            .table
-            .find(position)
-            .is_some_and(|entry| !segment.dead.contains(entry.number))
-    })
 }

@@ -1,7 +1,6 @@
 //! Lists of segments: what a snapshot stores to find its records again.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use quorate_wal::numbers::{get_u32, get_u64, put_u32, put_u64};
@@ -20,7 +19,8 @@ use crate::state::Seal;
 /// removed. All of that is durable before the list is returned.
 ///
 /// The owner stores [`SegmentList::encode`], usually in a snapshot, and passes the list to [`crate::Segments::open`].
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("list {number} through {through}, {} segments", segments.len())]
 pub struct SegmentList {
     pub(crate) number: u64,
     pub(crate) through: Position,
@@ -217,17 +217,6 @@ fn decode_segment(bytes: &[u8]) -> Option<(ListedSegment, &[u8])> {
     let fits = count as u64 <= length / RECORD_HEADER as u64
         && segment.dead.highest().is_none_or(|number| number < count);
     fits.then_some((segment, rest))
-}
-
-impl fmt::Debug for SegmentList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SegmentList { number, through, .. } = self;
-        write!(
-            f,
-            "list {number} through {through}, {} segments",
-            self.segments.len()
-        )
-    }
 }
 
 /// The bytes of a segment in a list, before its removed records.

@@ -13,7 +13,6 @@ use crate::layout::{
     BadHeader, HEADER, MAX_DICTIONARY, RECORD_HEADER, SegmentHeader, TRAILER, Trailer, VERSION,
 };
 use crate::list::{ListedSegment, SegmentList};
-use crate::place::SegmentFile;
 use crate::rebuild::{Certainty, rebuild};
 use crate::state::{Seal, Segment};
 use crate::table::Table;
@@ -98,16 +97,8 @@ fn lost(directory: &Directory, listed: &ListedSegment) -> Segment {
         .positions
         .iter()
         .for_each(|position| table.push(position, length));
-    let file = SegmentFile {
-        number: listed.number,
-        path: directory.path_of(listed.number),
-        file: None,
-        dictionary: directory.empty_dictionary(),
-        repairer: Arc::clone(&directory.repairer),
-        is_last_copy: directory.is_last_copy,
-        claim: directory.claim(listed.number),
-    };
-    let mut segment = Segment::finished(Arc::new(file), Arc::new(table), listed.seal());
+    let file = directory.claim_file(listed.number, None, directory.empty_dictionary());
+    let mut segment = Segment::finished(file, Arc::new(table), listed.seal());
     segment.positions = listed.positions.clone();
     segment.worn = true;
     segment.set_dead(Arc::clone(&listed.dead));
@@ -163,18 +154,10 @@ pub(crate) fn read_file(directory: &Directory, number: u64, seal: Seal) -> Resul
             .repairer
             .notice(format!("{damage}; the file is written anew with a sound copy"));
     }
-    let file = SegmentFile {
-        number,
-        path,
-        file: Some(file),
-        dictionary,
-        repairer: Arc::clone(&directory.repairer),
-        is_last_copy: directory.is_last_copy,
-        claim: directory.claim(number),
-    };
+    let file = directory.claim_file(number, Some(file), dictionary);
     Ok(Segment {
         worn,
-        ..Segment::finished(Arc::new(file), Arc::new(table), seal)
+        ..Segment::finished(file, Arc::new(table), seal)
     })
 }
 

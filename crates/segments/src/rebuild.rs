@@ -21,7 +21,6 @@ use crate::layout::{
     decode_record, stored_crc,
 };
 use crate::list::ListedSegment;
-use crate::place::SegmentFile;
 use crate::position::Position;
 use crate::state::Segment;
 use crate::table::Table;
@@ -70,16 +69,9 @@ pub(crate) fn rebuild(directory: &Directory, listed: &ListedSegment) -> Option<(
     };
     let certainty = proven.as_ref().map_or(Certainty::Likely, |_| Certainty::Proven);
     let dictionary = proven.or_else(|| directory.find_dictionary(|known| found.names(known)));
-    let file = SegmentFile {
-        number: listed.number,
-        path,
-        file: Some(file),
-        dictionary: dictionary.unwrap_or_else(|| directory.empty_dictionary()),
-        repairer: Arc::clone(&directory.repairer),
-        is_last_copy: directory.is_last_copy,
-        claim: directory.claim(listed.number),
-    };
-    let mut segment = Segment::finished(Arc::new(file), Arc::new(found.table), seal);
+    let dictionary = dictionary.unwrap_or_else(|| directory.empty_dictionary());
+    let file = directory.claim_file(listed.number, Some(file), dictionary);
+    let mut segment = Segment::finished(file, Arc::new(found.table), seal);
     segment.worn = true;
     Some((segment, certainty))
 }

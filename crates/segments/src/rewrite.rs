@@ -186,17 +186,15 @@ impl Background {
                 .map(|(position, record)| (*position, record.clone()))
                 .collect::<Vec<_>>()
         };
-        if rewrite.draft.is_none() {
+        let draft = match &mut rewrite.draft {
+            Some(draft) => draft,
             // Room for all records is reserved at once, so that a full disk is found before they are copied.
-            rewrite.draft = Some(Draft::create(
+            None => rewrite.draft.insert(Draft::create(
                 &self.directory,
                 Arc::clone(&rewrite.dictionary),
                 self.options,
                 rewrite.expected,
-            )?);
-        }
-        let Some(draft) = &mut rewrite.draft else {
-            return Ok(Copied::All);
+            )?),
         };
         let mut batch = Batch::default();
         let (mut repaired, mut damaged) = (Vec::new(), Vec::new());

@@ -146,8 +146,7 @@ impl Segment {
 
     /// Marks a record as removed. Returns false if it is not there, or was removed before.
     pub(crate) fn remove(&mut self, position: Position) -> bool {
-        let entry = self.table.find(position);
-        let Some(entry) = entry.filter(|entry| !self.dead.contains(entry.number)) else {
+        let Some(entry) = self.find(position) else {
             return false;
         };
         // Lists and the rewriting share the set, and need it as it was. This copies it if they do.
@@ -155,6 +154,12 @@ impl Segment {
         self.dead_records += 1;
         self.dead_bytes += u64::from(entry.length);
         true
+    }
+
+    /// The living record at a position.
+    pub(crate) fn find(&self, position: Position) -> Option<Entry> {
+        let entry = self.table.find(position)?;
+        (!self.dead.contains(entry.number)).then_some(entry)
     }
 
     /// The living records at and after a position.
@@ -209,9 +214,7 @@ impl State {
             return Some(Place::of_record(position, record.clone()));
         }
         let segment = &self.segments[self.segment_of(position)?];
-        let entry = segment.table.find(position)?;
-        let alive = !segment.dead.contains(entry.number);
-        alive.then(|| self.place_of(segment, entry))
+        Some(self.place_of(segment, segment.find(position)?))
     }
 
     /// The next places at and after a position, of about `budget` bytes. Returns them with the position to go on from, or
@@ -314,6 +317,12 @@ impl State {
             let segment = &self.segments[self.segment_of(position)?];
             Some(self.place_of(segment, segment.table.find(position)?))
         })
+    }
+
+    /// True if a segment has a living record at this position.
+    pub(crate) fn is_stored(&self, position: Position) -> bool {
+        self.segment_of(position)
+            .is_some_and(|at| self.segments[at].find(position).is_some())
     }
 
     /// The index of the only segment that can hold the position.
