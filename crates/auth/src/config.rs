@@ -29,7 +29,7 @@ impl Default for AuthConfig {
     fn default() -> AuthConfig {
         AuthConfig {
             tokens: TokenKind::Simple,
-            simple_ttl: Duration::from_secs(300),
+            simple_ttl: DEFAULT_TOKEN_TTL,
             bcrypt_cost: BcryptCost::default(),
             min_password_bytes: 1,
             max_failed_logins: 10,
@@ -63,49 +63,16 @@ pub struct JwtConfig {
 /// A signature algorithm, parsed from its JOSE name: `RS256`, `ES384`, `EdDSA`, `HS512`, …
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignMethod {
-    algorithm: Algorithm,
-    family: Family,
-}
-
-/// The kind of key that an algorithm needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
-    Secret,
-    Rsa,
-    Ec,
-    Ed,
-}
-
-impl SignMethod {
-    pub(crate) fn algorithm(self) -> Algorithm {
-        self.algorithm
-    }
-
-    pub(crate) fn family(self) -> Family {
-        self.family
-    }
+    pub(crate) algorithm: Algorithm,
 }
 
 impl FromStr for SignMethod {
     type Err = AuthTokenError;
 
     fn from_str(text: &str) -> Result<SignMethod, AuthTokenError> {
-        let (algorithm, family) = match text {
-            "HS256" => (Algorithm::HS256, Family::Secret),
-            "HS384" => (Algorithm::HS384, Family::Secret),
-            "HS512" => (Algorithm::HS512, Family::Secret),
-            "RS256" => (Algorithm::RS256, Family::Rsa),
-            "RS384" => (Algorithm::RS384, Family::Rsa),
-            "RS512" => (Algorithm::RS512, Family::Rsa),
-            "PS256" => (Algorithm::PS256, Family::Rsa),
-            "PS384" => (Algorithm::PS384, Family::Rsa),
-            "PS512" => (Algorithm::PS512, Family::Rsa),
-            "ES256" => (Algorithm::ES256, Family::Ec),
-            "ES384" => (Algorithm::ES384, Family::Ec),
-            "EdDSA" => (Algorithm::EdDSA, Family::Ed),
-            _ => return Err(AuthTokenError::UnknownSignMethod(text.to_owned())),
-        };
-        Ok(SignMethod { algorithm, family })
+        let unknown = |_| AuthTokenError::UnknownSignMethod(text.to_owned());
+        let algorithm = text.parse().map_err(unknown)?;
+        Ok(SignMethod { algorithm })
     }
 }
 
@@ -181,7 +148,7 @@ impl FromStr for TokenKind {
             _ => return Err(AuthTokenError::UnknownKind(text.to_owned())),
         }
         let (mut sign_method, mut public_key, mut private_key) = (None, None, None);
-        let mut ttl = DEFAULT_JWT_TTL;
+        let mut ttl = DEFAULT_TOKEN_TTL;
         for part in parts {
             match part.split_once('=') {
                 Some(("sign-method", method)) => sign_method = Some(method.parse()?),
@@ -239,7 +206,7 @@ fn duration(text: &str) -> Option<Duration> {
     (!total.is_zero()).then_some(total)
 }
 
-const DEFAULT_JWT_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {

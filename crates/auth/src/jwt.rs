@@ -6,12 +6,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, AlgorithmFamily as Family, DecodingKey, EncodingKey, Header, Validation};
 use quorate_kv::{AuthRevision, Credentials, MemberId, UnixSeconds, UserName};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::config::{AuthTokenError, Family, JwtConfig, SignMethod};
+use crate::config::{AuthTokenError, JwtConfig};
 use crate::issuer_clock::{is_in_future, own_time};
 use crate::ring_provider;
 use crate::token::Token;
@@ -51,24 +51,25 @@ impl Jwt {
     /// Loads the keys named in the configuration.
     pub fn load(config: &JwtConfig) -> Result<Jwt, AuthTokenError> {
         ring_provider::install();
-        let method = config.sign_method;
+        let algorithm = config.sign_method.algorithm;
+        let family = algorithm.family();
         let private = config.private_key.as_deref().map(read).transpose()?;
         let public = config.public_key.as_deref().map(read).transpose()?;
-        let signing = private.as_ref().map(|key| key.signing(method)).transpose()?;
+        let signing = private.as_ref().map(|key| key.signing(family)).transpose()?;
         let checking = match (&public, &private, &signing) {
             // A secret signs and verifies, so there is no public key.
-            (_, Some(private), _) if method.family() == Family::Secret => private.checking(method)?,
-            (Some(public), _, _) => public.checking(method)?,
+            (_, Some(private), _) if family == Family::Hmac => private.checking(family)?,
+            (Some(public), _, _) => public.checking(family)?,
             (None, Some(private), Some(signing)) => {
-                private.of(ring_provider::checking(method.algorithm(), signing))?
+                private.of(ring_provider::checking(algorithm, signing))?
             }
             (None, _, _) => return Err(AuthTokenError::Missing("pub-key")),
         };
-        let mut validation = Validation::new(method.algorithm());
+        let mut validation = Validation::new(algorithm);
         // The library would go by the clock of this member.
         validation.validate_exp = false;
         let jwt = Jwt {
-            algorithm: method.algorithm(),
+            algorithm,
             signing,
             checking,
             validation,
@@ -133,11 +134,10 @@ impl Jwt {
     /// Signs and verifies a test token, so that keys which do not match are reported at the start and not to
     /// every client.
     fn try_out(&self, config: &JwtConfig) -> Result<(), AuthTokenError> {
-        let Some(key) = &self.signing else { return Ok(()) };
-        let problem = |problem: String| AuthTokenError::Key {
-            path: path_text(config.private_key.as_deref()),
-            problem,
+        let (Some(key), Some(path)) = (&self.signing, &config.private_key) else {
+            return Ok(());
         };
+        let problem = |problem| unusable(path, problem);
         let nobody = Credentials {
             user: UserName::root(),
             revision: AuthRevision(0),
@@ -145,45 +145,37 @@ impl Jwt {
         // The library's error is not passed on, because it might quote the key.
         let token = self
             .sign_with(key, &nobody, MemberId(0))
-            .map_err(|_| problem("the key in it cannot sign by sign-method".to_owned()))?;
+            .map_err(|_| problem("the key in it cannot sign by sign-method"))?;
         match self.check(&token, |_| None) {
             Some(_) => Ok(()),
-            None => Err(problem(
-                "it does not belong to pub-key, or ttl is below a second".to_owned(),
-            )),
+            None => Err(problem("it does not belong to pub-key, or ttl is below a second")),
         }
     }
 }
 
-fn path_text(path: Option<&Path>) -> String {
-    path.map_or_else(String::new, |path| path.display().to_string())
-}
-
-/// The contents of a key file.
-struct KeyFile {
-    path: String,
-    bytes: Vec<u8>,
-}
-
-fn read(path: &Path) -> Result<KeyFile, AuthTokenError> {
-    let path_text = path.display().to_string();
-    match std::fs::read(path) {
-        Ok(bytes) => Ok(KeyFile {
-            path: path_text,
-            bytes,
-        }),
-        Err(error) => Err(AuthTokenError::Key {
-            path: path_text,
-            problem: error.to_string(),
-        }),
+fn unusable(path: &Path, problem: impl ToString) -> AuthTokenError {
+    AuthTokenError::Key {
+        path: path.display().to_string(),
+        problem: problem.to_string(),
     }
 }
 
-impl KeyFile {
-    fn signing(&self, method: SignMethod) -> Result<EncodingKey, AuthTokenError> {
-        self.check_length(method)?;
-        self.of(match method.family() {
-            Family::Secret => Ok(EncodingKey::from_secret(&self.bytes)),
+/// The contents of a key file.
+struct KeyFile<'a> {
+    path: &'a Path,
+    bytes: Vec<u8>,
+}
+
+fn read(path: &Path) -> Result<KeyFile<'_>, AuthTokenError> {
+    let bytes = std::fs::read(path).map_err(|error| unusable(path, error))?;
+    Ok(KeyFile { path, bytes })
+}
+
+impl KeyFile<'_> {
+    fn signing(&self, family: Family) -> Result<EncodingKey, AuthTokenError> {
+        self.check_length(family)?;
+        self.of(match family {
+            Family::Hmac => Ok(EncodingKey::from_secret(&self.bytes)),
             Family::Rsa => EncodingKey::from_rsa_pem(&self.bytes),
             Family::Ec => EncodingKey::from_ec_pem(&self.bytes),
             Family::Ed => EncodingKey::from_ed_pem(&self.bytes),
@@ -191,19 +183,19 @@ impl KeyFile {
     }
 
     /// Refuses a short secret: whoever guesses it can issue tokens.
-    fn check_length(&self, method: SignMethod) -> Result<(), AuthTokenError> {
-        match method.family() {
-            Family::Secret if self.bytes.len() < MIN_SECRET => Err(AuthTokenError::Key {
-                path: self.path.clone(),
-                problem: format!("a secret needs at least {MIN_SECRET} bytes"),
-            }),
-            Family::Secret | Family::Rsa | Family::Ec | Family::Ed => Ok(()),
+    fn check_length(&self, family: Family) -> Result<(), AuthTokenError> {
+        match family {
+            Family::Hmac if self.bytes.len() < MIN_SECRET => Err(unusable(
+                self.path,
+                format!("a secret needs at least {MIN_SECRET} bytes"),
+            )),
+            Family::Hmac | Family::Rsa | Family::Ec | Family::Ed => Ok(()),
         }
     }
 
-    fn checking(&self, method: SignMethod) -> Result<DecodingKey, AuthTokenError> {
-        self.of(match method.family() {
-            Family::Secret => Ok(DecodingKey::from_secret(&self.bytes)),
+    fn checking(&self, family: Family) -> Result<DecodingKey, AuthTokenError> {
+        self.of(match family {
+            Family::Hmac => Ok(DecodingKey::from_secret(&self.bytes)),
             Family::Rsa => DecodingKey::from_rsa_pem(&self.bytes),
             Family::Ec => DecodingKey::from_ec_pem(&self.bytes),
             Family::Ed => DecodingKey::from_ed_pem(&self.bytes),
@@ -212,12 +204,8 @@ impl KeyFile {
 
     fn of<T>(&self, key: Result<T, jsonwebtoken::errors::Error>) -> Result<T, AuthTokenError> {
         let damaged = "there is no key for sign-method in it";
-        key.map_err(|_| AuthTokenError::Key {
-            path: self.path.clone(),
-            problem: quorate_tls::unreadable_pem(&self.bytes)
-                .unwrap_or(damaged)
-                .to_owned(),
-        })
+        let problem = || quorate_tls::unreadable_pem(&self.bytes).unwrap_or(damaged);
+        key.map_err(|_| unusable(self.path, problem()))
     }
 }
 

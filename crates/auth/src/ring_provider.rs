@@ -44,7 +44,7 @@ fn signer_factory(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn Jw
 
 fn secret(algorithm: Algorithm, key: &EncodingKey) -> Result<Secret, Error> {
     let how = scheme(algorithm)?;
-    expect_family(&how, key.family())?;
+    expect_family(algorithm, key.family())?;
     let bytes = key.as_bytes();
     let invalid = |_| Error::from(ErrorKind::InvalidKeyFormat);
     Ok(match how {
@@ -60,7 +60,7 @@ fn secret(algorithm: Algorithm, key: &EncodingKey) -> Result<Secret, Error> {
 
 fn verifier_factory(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>, Error> {
     let how = scheme(*algorithm)?;
-    expect_family(&how, key.family())?;
+    expect_family(*algorithm, key.family())?;
     match key.kind() {
         DecodingKeyKind::SecretOrDer(bytes) => Ok(Box::new(Checking {
             algorithm: *algorithm,
@@ -101,14 +101,8 @@ fn scheme(algorithm: Algorithm) -> Result<Scheme, Error> {
 }
 
 /// Refuses a key of another family, whose bytes would otherwise be misinterpreted.
-fn expect_family(scheme: &Scheme, family: AlgorithmFamily) -> Result<(), Error> {
-    let expected = match scheme {
-        Scheme::Hmac(_) => AlgorithmFamily::Hmac,
-        Scheme::Rsa(..) => AlgorithmFamily::Rsa,
-        Scheme::Ecdsa(..) => AlgorithmFamily::Ec,
-        Scheme::Ed => AlgorithmFamily::Ed,
-    };
-    match family == expected {
+fn expect_family(algorithm: Algorithm, family: AlgorithmFamily) -> Result<(), Error> {
+    match family == algorithm.family() {
         true => Ok(()),
         false => Err(ErrorKind::InvalidKeyFormat.into()),
     }

@@ -71,7 +71,7 @@ impl fmt::Debug for Token {
 
 /// The way in which this member issues and verifies tokens.
 pub enum Tokens {
-    /// Random tokens, whose digests [`quorate_kv::Sessions`] maps to users.
+    /// Random tokens, whose digests [`quorate_kv::TokenTable`] maps to users.
     Simple,
     /// Signed tokens.
     Jwt(Box<Jwt>),
