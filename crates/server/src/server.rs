@@ -360,7 +360,7 @@ impl Server {
     fn door(&self, binding: &Binding, terms: &Terms, ready: watch::Receiver<bool>) -> ListenerSettings {
         let config = self.node.config();
         ListenerSettings {
-            entry: terms.entry.clone().filter(|_| binding.serves(Scheme::Https)),
+            tls: terms.entry.clone().filter(|_| binding.serves(Scheme::Https)),
             is_plain_served: binding.serves(Scheme::Http),
             connections: Arc::clone(&terms.connections),
             budget: Arc::clone(&self.node.shared().budget),

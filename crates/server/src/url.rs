@@ -16,11 +16,11 @@ use thiserror::Error;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     scheme: Scheme,
-    place: Place,
+    endpoint: Endpoint,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum Endpoint {
     Port { host: String, port: u16 },
     Socket(String),
 }
@@ -66,7 +66,7 @@ impl Url {
         let host = host.into();
         Url {
             scheme: Scheme::Http,
-            place: Place::Port { host, port },
+            endpoint: Endpoint::Port { host, port },
         }
     }
 
@@ -83,9 +83,9 @@ impl Url {
 
     /// The host, without brackets. For a Unix socket, `localhost`.
     pub fn host(&self) -> &str {
-        match &self.place {
-            Place::Port { host, .. } => host,
-            Place::Socket(_) => "localhost",
+        match &self.endpoint {
+            Endpoint::Port { host, .. } => host,
+            Endpoint::Socket(_) => "localhost",
         }
     }
 
@@ -96,33 +96,33 @@ impl Url {
 
     /// `host:port`, with brackets around an IPv6 address. For a Unix socket, its path.
     pub fn authority(&self) -> String {
-        match &self.place {
-            Place::Port { host, port } if host.contains(':') => format!("[{host}]:{port}"),
-            Place::Port { host, port } => format!("{host}:{port}"),
-            Place::Socket(path) => path.clone(),
+        match &self.endpoint {
+            Endpoint::Port { host, port } if host.contains(':') => format!("[{host}]:{port}"),
+            Endpoint::Port { host, port } => format!("{host}:{port}"),
+            Endpoint::Socket(path) => path.clone(),
         }
     }
 
     /// The port. For a Unix socket, 0.
     pub fn port(&self) -> u16 {
-        match &self.place {
-            Place::Port { port, .. } => *port,
-            Place::Socket(_) => 0,
+        match &self.endpoint {
+            Endpoint::Port { port, .. } => *port,
+            Endpoint::Socket(_) => 0,
         }
     }
 
     /// The path of the Unix socket; `None` for a host and port.
     pub fn socket(&self) -> Option<&Path> {
-        match &self.place {
-            Place::Port { .. } => None,
-            Place::Socket(path) => Some(Path::new(path)),
+        match &self.endpoint {
+            Endpoint::Port { .. } => None,
+            Endpoint::Socket(path) => Some(Path::new(path)),
         }
     }
 
     /// The first address of the host. IPv4 addresses come first, because etcd listens on the IPv4 address of
     /// `localhost`.
     pub fn resolve(&self) -> std::io::Result<SocketAddr> {
-        let Place::Port { host, port } = &self.place else {
+        let Endpoint::Port { host, port } = &self.endpoint else {
             return Err(std::io::Error::other("a socket has no address"));
         };
         let mut addrs: Vec<SocketAddr> = (host.as_str(), *port)
@@ -143,10 +143,10 @@ impl FromStr for Url {
     fn from_str(text: &str) -> Result<Url, UrlError> {
         let socket = |(scheme, prefix): (Scheme, &str)| Some((scheme, text.strip_prefix(prefix)?));
         if let Some((scheme, path)) = SOCKETS.into_iter().find_map(socket) {
-            let place = Place::Socket(path.to_owned());
+            let endpoint = Endpoint::Socket(path.to_owned());
             let is_path = !path.is_empty() && !path.contains(|c: char| c.is_control() || "?#".contains(c));
             return is_path
-                .then_some(Url { scheme, place })
+                .then_some(Url { scheme, endpoint })
                 .ok_or_else(|| UrlError::Socket(text.to_owned()));
         }
         let (scheme, authority) = [Scheme::Http, Scheme::Https]
@@ -197,8 +197,8 @@ fn parse_port(port: &str, url: &str) -> Result<u16, UrlError> {
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let socket = SOCKETS.iter().find(|(scheme, _)| *scheme == self.scheme);
-        let prefix = match (&self.place, socket) {
-            (Place::Socket(_), Some((_, prefix))) => prefix,
+        let prefix = match (&self.endpoint, socket) {
+            (Endpoint::Socket(_), Some((_, prefix))) => prefix,
             _ => self.scheme.prefix(),
         };
         write!(f, "{prefix}{}", self.authority())

@@ -46,7 +46,7 @@ use crate::routing::request_router::{CountedResponse, RequestRouter};
 #[derive(Clone)]
 pub(crate) struct ListenerSettings {
     /// The TLS settings; `None` if the listener does not serve TLS.
-    pub(crate) entry: Option<Arc<ClientTlsAcceptor>>,
+    pub(crate) tls: Option<Arc<ClientTlsAcceptor>>,
     /// True if the listener also serves clients without TLS.
     pub(crate) is_plain_served: bool,
     /// The connection counts, shared by all listeners.
@@ -64,13 +64,13 @@ pub(crate) struct ListenerSettings {
 /// Serves the connections that arrive at `listener` until `stop` turns true.
 pub(crate) async fn serve(
     listener: Listener,
-    door: ListenerSettings,
-    surface: Arc<dyn RequestHandler>,
+    settings: ListenerSettings,
+    handler: Arc<dyn RequestHandler>,
     mut stop: watch::Receiver<bool>,
 ) {
     let common = Arc::new(Common {
-        door,
-        surface,
+        settings,
+        handler,
         stop: stop.clone(),
     });
     let mut connections = JoinSet::new();
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let ListenerSettings { connections: by_address, budget, .. } = &common.door;
+                    let ListenerSettings { connections: by_address, budget, .. } = &common.settings;
                     if let Some(entered) = by_address.enter(peer.ip())
                         && let Some(connected) = budget.connect(peer)
                     {
@@ -109,8 +109,8 @@ pub(crate) async fn serve(
 
 /// The state shared by all connections of a listener.
 struct Common {
-    door: ListenerSettings,
-    surface: Arc<dyn RequestHandler>,
+    settings: ListenerSettings,
+    handler: Arc<dyn RequestHandler>,
     stop: watch::Receiver<bool>,
 }
 
@@ -120,14 +120,14 @@ impl Common {
     /// Serves a connection until it ends.
     async fn receive(self: Arc<Common>, stream: TcpStream, entered: ConnectionPermit, connected: Connected) {
         let (account, peer) = (connected.account(), connected.account().address());
-        prepare(&stream, peer, self.door.budget.stream_window());
+        prepare(&stream, peer, self.settings.budget.stream_window());
         // A port that serves TLS only need not look at the first byte: whoever speaks plain text fails the
         // handshake.
-        let entry = match &self.door.entry {
-            Some(entry) if !self.door.is_plain_served || self.speaks_tls(&stream).await => entry,
+        let tls = match &self.settings.tls {
+            Some(tls) if !self.settings.is_plain_served || self.speaks_tls(&stream).await => tls,
             _ => return self.converse(Stream::Plain(stream), account).await,
         };
-        let Some((stream, certificate)) = shake_hands(entry, stream, peer, &entered).await else {
+        let Some((stream, certificate)) = shake_hands(tls, stream, peer, &entered).await else {
             return;
         };
         tokio::select! {
@@ -142,7 +142,7 @@ impl Common {
     /// for a client that sends nothing in time, whose connection [`FirstBytes`] then closes.
     async fn speaks_tls(&self, stream: &TcpStream) -> bool {
         let mut first = [0];
-        let seen = tokio::time::timeout(self.door.timeout, stream.peek(&mut first)).await;
+        let seen = tokio::time::timeout(self.settings.timeout, stream.peek(&mut first)).await;
         matches!(seen, Ok(Ok(1))) && first[0] == TLS_HANDSHAKE
     }
 
@@ -158,9 +158,9 @@ impl Common {
                 return tracing::debug!(%peer, %error, "a client connection ended without a request");
             }
         };
-        let calls = Calls::of(&stream, account, Arc::clone(&self.surface));
+        let calls = Calls::of(&stream, account, Arc::clone(&self.handler));
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
-        let metered = Metered::new(account, (!is_http2).then_some(self.door.timeout));
+        let metered = Metered::new(account, (!is_http2).then_some(self.settings.timeout));
         let stream = FilteredStream::new(metered, stream);
         let outcome = match is_http2 {
             true => self.serve_http2(stream, calls).await,
@@ -184,7 +184,7 @@ impl Common {
 
     async fn serve_http2(&self, stream: ClientStream, calls: Calls) -> io::Result<()> {
         let (cork, executor) = (Cork::new(stream), CallExecutor::default());
-        let builder = http2_builder(&self.door, executor.clone());
+        let builder = http2_builder(&self.settings, executor.clone());
         let connection = pin!(builder.serve_connection(TokioIo::new(cork.clone()), calls));
         let connection = self.finish_at_stop(connection, http2::Connection::graceful_shutdown);
         executor.run(connection, &cork).await?
@@ -210,8 +210,8 @@ impl Common {
     /// Reads until the version of HTTP is known. An HTTP/2 client then waits until the member is ready, or
     /// until it has requested a page.
     async fn begin(&self, stream: &mut Stream) -> io::Result<FirstBytes> {
-        let mut beginning = FirstBytes::read(stream, self.door.timeout).await?;
-        let mut ready = self.door.ready.clone();
+        let mut beginning = FirstBytes::read(stream, self.settings.timeout).await?;
+        let mut ready = self.settings.ready.clone();
         // Until the member is ready, its state may be outdated. A gRPC client that gets no answer to its
         // preface treats the server as not started, and tries another one.
         if beginning.is_http2() && !*ready.borrow() {
@@ -228,16 +228,16 @@ impl Common {
 
 /// Performs the TLS handshake once there is room for it, and logs a failure.
 async fn shake_hands(
-    entry: &ClientTlsAcceptor,
+    tls: &ClientTlsAcceptor,
     stream: TcpStream,
     peer: SocketAddr,
     entered: &ConnectionPermit,
 ) -> Option<(Stream, Option<CertificateWatch>)> {
     // Held for the handshake only, so that open connections do not use up the share of their address.
     let _permit = entered.handshake().await;
-    match entry.enter(stream).await {
+    match tls.enter(stream).await {
         Ok(shaken) => Some(shaken),
-        Err(error) if entry.is_due(Instant::now()) => {
+        Err(error) if tls.is_due(Instant::now()) => {
             tracing::warn!(%peer, %error, "a client was refused");
             None
         }
@@ -281,20 +281,20 @@ fn prepare(stream: &TcpStream, peer: SocketAddr, window: usize) {
     }
 }
 
-fn http2_builder(door: &ListenerSettings, executor: CallExecutor) -> http2::Builder<CallExecutor> {
+fn http2_builder(settings: &ListenerSettings, executor: CallExecutor) -> http2::Builder<CallExecutor> {
     let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         // Go's gRPC servers send no date either.
         .auto_date_header(false)
-        .initial_stream_window_size(u32::try_from(door.budget.stream_window()).ok())
+        .initial_stream_window_size(u32::try_from(settings.budget.stream_window()).ok())
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(SEND_BUFFER)
-        .max_concurrent_streams(door.max_concurrent_streams)
+        .max_concurrent_streams(settings.max_concurrent_streams)
         .max_pending_accept_reset_streams(MAX_EARLY_RESETS)
         .max_header_list_size(MAX_METADATA)
-        .keep_alive_interval(door.keep_alive.interval)
-        .keep_alive_timeout(door.keep_alive.timeout);
+        .keep_alive_interval(settings.keep_alive.interval)
+        .keep_alive_timeout(settings.keep_alive.timeout);
     builder
 }
 
@@ -311,7 +311,7 @@ impl RequestHandler for RequestRouter {
 
 /// The request handler as seen by one connection. It adds the client's account and certificate to each request.
 struct Calls {
-    surface: Arc<dyn RequestHandler>,
+    handler: Arc<dyn RequestHandler>,
     account: Arc<Account>,
     client: Option<ClientName>,
     secured: Option<ByTls>,
@@ -319,9 +319,9 @@ struct Calls {
 
 impl Calls {
     /// The handler for the requests of one connection.
-    fn of(stream: &Stream, account: &Arc<Account>, surface: Arc<dyn RequestHandler>) -> Calls {
+    fn of(stream: &Stream, account: &Arc<Account>, handler: Arc<dyn RequestHandler>) -> Calls {
         Calls {
-            surface,
+            handler,
             account: Arc::clone(account),
             client: ClientName::of(stream),
             secured: match stream {
@@ -345,7 +345,7 @@ impl Service<Request<Incoming>> for Calls {
         if let Some(secured) = self.secured {
             request.extensions_mut().insert(secured);
         }
-        Arc::clone(&self.surface)
+        Arc::clone(&self.handler)
             .answer(request)
             .charged_to(&self.account)
     }
@@ -417,7 +417,7 @@ mod tests {
         let pair = authority.issue(directory.path(), "server", &Leaf::for_hosts(["127.0.0.1"]));
         let clients = Clients::CertifiedBy(authority.write(directory.path(), "ca"));
         let acceptor = Acceptor::open(pair, &clients, &[b"h2", b"http/1.1"]).unwrap();
-        let entry = Arc::new(ClientTlsAcceptor::new(acceptor, timeout));
+        let tls = Arc::new(ClientTlsAcceptor::new(acceptor, timeout));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let names = Arc::new(Names::default());
@@ -426,8 +426,8 @@ mod tests {
             total: handshakes,
             per_address: 2,
         };
-        let door = ListenerSettings {
-            entry: Some(entry),
+        let settings = ListenerSettings {
+            tls: Some(tls),
             is_plain_served: false,
             connections: Arc::new(ClientConnections::new(3, handshakes, Counter::default())),
             budget: Budget::for_tests(1024),
@@ -436,7 +436,7 @@ mod tests {
             timeout: HANDSHAKE,
             ready: watch::channel(true).1,
         };
-        tokio::spawn(serve(Listener::Port(listener), door, names.clone(), stopping));
+        tokio::spawn(serve(Listener::Port(listener), settings, names.clone(), stopping));
         World {
             authority,
             directory,

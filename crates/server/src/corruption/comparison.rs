@@ -29,7 +29,7 @@ pub(crate) struct Comparison {
 
 /// The result of a comparison so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Agreement {
     /// All hashes are equal, but fewer than a majority have arrived.
     Open,
     /// All hashes are equal, and they are a majority.
@@ -92,10 +92,10 @@ impl Comparison {
     pub(crate) fn is_right(&self, member: MemberId, members: &BTreeSet<MemberId>) -> Option<bool> {
         // A majority may be complete long before this member has published its hash.
         self.hashes.get(&member)?;
-        match self.verdict(members) {
-            Verdict::Alike => Some(true),
-            Verdict::Differ(wrong) => Some(!wrong.contains(&member)),
-            Verdict::Open | Verdict::Undecided { .. } => None,
+        match self.agreement(members) {
+            Agreement::Alike => Some(true),
+            Agreement::Differ(wrong) => Some(!wrong.contains(&member)),
+            Agreement::Open | Agreement::Undecided { .. } => None,
         }
     }
 
@@ -108,7 +108,7 @@ impl Comparison {
     }
 
     /// The result of the comparison among `members`, which must all keep a state.
-    pub(crate) fn verdict(&self, members: &BTreeSet<MemberId>) -> Verdict {
+    pub(crate) fn agreement(&self, members: &BTreeSet<MemberId>) -> Agreement {
         let mut alike: BTreeMap<u32, BTreeSet<MemberId>> = BTreeMap::new();
         for (member, hash) in self.hashes.iter().filter(|(member, _)| members.contains(member)) {
             alike.entry(*hash).or_default().insert(*member);
@@ -117,14 +117,14 @@ impl Comparison {
         // A majority of all members and not of the answers, because those that are silent may differ.
         let majority = alike.values().find(|alike| alike.len() > members.len() / 2);
         match (majority, alike.len()) {
-            (Some(_), 1) => Verdict::Alike,
-            (None, 0 | 1) => Verdict::Open,
-            (None, _) => Verdict::Undecided {
+            (Some(_), 1) => Agreement::Alike,
+            (None, 0 | 1) => Agreement::Open,
+            (None, _) => Agreement::Undecided {
                 is_complete: told == members.len(),
             },
             (Some(majority), _) => {
                 let others = alike.values().filter(|alike| *alike != majority);
-                Verdict::Differ(others.flatten().copied().collect())
+                Agreement::Differ(others.flatten().copied().collect())
             }
         }
     }
@@ -150,33 +150,33 @@ mod tests {
     }
 
     /// The result for a cluster of this size, with the hashes of members 1, 2 and so on.
-    fn verdict(members: u64, hashes: &[u32]) -> Verdict {
+    fn agreement(members: u64, hashes: &[u32]) -> Agreement {
         let mut comparisons = Comparisons::default();
         comparisons.begin(5, MemberId(1), CheckReason::Periodic);
         for (member, hash) in (1..).zip(hashes) {
             comparisons.add(MemberId(member), said(5, *hash));
         }
-        comparisons.recent[0].verdict(&ids(1..=members))
+        comparisons.recent[0].agreement(&ids(1..=members))
     }
 
     #[test]
     fn the_majority_is_right() {
-        assert_eq!(verdict(3, &[7, 7, 7]), Verdict::Alike);
-        assert_eq!(verdict(3, &[7, 7, 8]), Verdict::Differ(ids([3])));
-        assert_eq!(verdict(5, &[8, 7, 7, 9, 7]), Verdict::Differ(ids([1, 4])));
-        assert_eq!(verdict(1, &[7]), Verdict::Alike);
+        assert_eq!(agreement(3, &[7, 7, 7]), Agreement::Alike);
+        assert_eq!(agreement(3, &[7, 7, 8]), Agreement::Differ(ids([3])));
+        assert_eq!(agreement(5, &[8, 7, 7, 9, 7]), Agreement::Differ(ids([1, 4])));
+        assert_eq!(agreement(1, &[7]), Agreement::Alike);
     }
 
     #[test]
     fn without_a_majority_nobody_is_named() {
-        let undecided = |is_complete| Verdict::Undecided { is_complete };
-        assert_eq!(verdict(2, &[7, 8]), undecided(true));
-        assert_eq!(verdict(3, &[7, 8]), undecided(false));
-        assert_eq!(verdict(3, &[7, 8, 9]), undecided(true));
-        assert_eq!(verdict(4, &[7, 7, 8, 8]), undecided(true));
+        let undecided = |is_complete| Agreement::Undecided { is_complete };
+        assert_eq!(agreement(2, &[7, 8]), undecided(true));
+        assert_eq!(agreement(3, &[7, 8]), undecided(false));
+        assert_eq!(agreement(3, &[7, 8, 9]), undecided(true));
+        assert_eq!(agreement(4, &[7, 7, 8, 8]), undecided(true));
         // Two equal hashes among four members are no majority yet.
-        assert_eq!(verdict(4, &[7, 7]), Verdict::Open);
-        assert_eq!(verdict(3, &[]), Verdict::Open);
+        assert_eq!(agreement(4, &[7, 7]), Agreement::Open);
+        assert_eq!(agreement(3, &[]), Agreement::Open);
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
             comparisons.add(MemberId(member), said(5, hash));
         }
         let comparison = &comparisons.recent[0];
-        assert_eq!(comparison.verdict(&ids([1, 2, 4])), Verdict::Alike);
+        assert_eq!(comparison.agreement(&ids([1, 2, 4])), Agreement::Alike);
     }
 
     #[test]

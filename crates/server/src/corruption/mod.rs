@@ -28,7 +28,7 @@ use quorate_kv::{
 };
 use tonic::Status;
 
-use self::comparison::{Comparison, Verdict};
+use self::comparison::{Agreement, Comparison};
 use crate::background::features::{announce, appliers};
 use crate::node::Node;
 use crate::remedy::START_EMPTY;
@@ -213,15 +213,15 @@ impl ComparisonHandler {
         self.undecided.retain(|asked_at, _| *asked_at >= oldest);
         let mut is_settled = true;
         for comparison in &recent {
-            let wrong = match comparison.verdict(&members) {
-                Verdict::Open => continue,
-                Verdict::Alike => {
+            let wrong = match comparison.agreement(&members) {
+                Agreement::Open => continue,
+                Agreement::Alike => {
                     let is_last = Some(comparison) == recent.last();
                     self.report_alike(comparison, &members, is_last);
                     continue;
                 }
-                Verdict::Differ(wrong) => wrong,
-                Verdict::Undecided { is_complete } => {
+                Agreement::Differ(wrong) => wrong,
+                Agreement::Undecided { is_complete } => {
                     let since = self.undecided.entry(comparison.asked_at);
                     let is_due = is_complete || since.or_insert_with(Instant::now).elapsed() > TIMEOUT;
                     if !is_due {

@@ -72,7 +72,7 @@ pub(crate) struct Entry {
 }
 
 /// A place in a queue.
-struct Place {
+struct QueuePlace {
     /// The header of the response that created or found the place.
     header: ResponseHeader,
     id: PlaceKey,
@@ -210,7 +210,7 @@ impl Queues {
     }
 
     /// Creates the place of an entry, or finds the existing one.
-    async fn place(&self, caller: &Caller, entry: &Entry) -> Result<Place, Status> {
+    async fn place(&self, caller: &Caller, entry: &Entry) -> Result<QueuePlace, Status> {
         let key = place_key(entry);
         let put = PutRequest {
             key: key.clone(),
@@ -239,7 +239,7 @@ impl Queues {
             None => (Origin::Made, header.revision),
         };
         let rank = Revision(rank);
-        Ok(Place {
+        Ok(QueuePlace {
             header,
             id: PlaceKey { key, rank },
             origin,
@@ -248,7 +248,12 @@ impl Queues {
     }
 
     /// Waits until there is no older place.
-    async fn turn(&self, caller: &Caller, name: &[u8], place: &Place) -> Result<ResponseHeader, QueueError> {
+    async fn turn(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        place: &QueuePlace,
+    ) -> Result<ResponseHeader, QueueError> {
         if place.first == place.id.rank {
             return Ok(place.header);
         }
@@ -371,7 +376,7 @@ async fn wait(
     queues: &Queues,
     caller: &Caller,
     entry: &Entry,
-    place: &Place,
+    place: &QueuePlace,
 ) -> Result<ResponseHeader, QueueError> {
     if let Origin::Found { value } = &place.origin
         && *value != entry.value
