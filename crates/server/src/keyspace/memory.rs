@@ -23,13 +23,15 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn of(limits: &Limits) -> Memory {
         let configured = limits.memory_bytes;
-        let bytes = Arc::new(AtomicU64::new(available(configured).unwrap_or(u64::MAX)));
+        let bytes = Arc::new(AtomicU64::new(
+            configured.or_else(memory_limit).unwrap_or(u64::MAX),
+        ));
         Memory { configured, bytes }
     }
 
     /// Asks the system again. Returns true if the limit has changed.
     pub(crate) fn refresh(&self) -> bool {
-        let Some(bytes) = available(self.configured) else {
+        let Some(bytes) = self.configured.or_else(memory_limit) else {
             return false;
         };
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
@@ -131,16 +133,6 @@ impl Memory {
     fn part(&self, of: u64) -> usize {
         usize::try_from(self.bytes() / of).unwrap_or(usize::MAX)
     }
-}
-
-/// The configured memory, or else the system's. `None` if that does not say.
-fn available(configured: Option<u64>) -> Option<u64> {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "it is a number of bytes, which a float has exactly enough"
-    )]
-    configured.or_else(|| memory_limit().map(|bytes| bytes as u64))
 }
 
 /// The memory of a member with an empty keyspace: its code, its threads and a part of the log.

@@ -3,7 +3,7 @@
 //! As in etcd, every member counts every command, whichever member received it. Reads are counted only on the
 //! member that answers them.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -13,7 +13,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_kv::{Change, OpResponse, Response, StoreSize, TxnResponse};
 
-use super::register::{add, counter, disk_histogram, gauge, memory_histogram};
+use super::register::{Labels, add, counter, disk_histogram, gauge, memory_histogram};
+use crate::translate::int64;
+use crate::usage::unix_time;
 
 /// Metrics of the keyspace on this member.
 pub(crate) struct Applied {
@@ -27,7 +29,7 @@ pub(crate) struct Applied {
     leases_renewed: Counter,
     lease_ttl: Histogram,
     commands: Family<CommandLabels, Histogram, fn() -> Histogram>,
-    queries: Family<QueryLabels, Histogram, fn() -> Histogram>,
+    queries: Family<Labels<1, bool>, Histogram, fn() -> Histogram>,
     batches: Histogram,
     slow: Counter,
     hashes: Histogram,
@@ -126,7 +128,7 @@ impl Applied {
         let labels = CommandLabels {
             version: "v3",
             op,
-            success: success(response.is_some()),
+            success: response.is_some(),
         };
         last.0.take_if(|(known, _)| *known != labels);
         let (_, durations) = last
@@ -146,7 +148,7 @@ impl Applied {
             Response::Txn(txn) => self.count_txn(txn),
             Response::LeaseGrant { ttl_secs, .. } => {
                 self.leases_granted.inc();
-                self.lease_ttl.observe(seconds(*ttl_secs));
+                self.lease_ttl.observe(*ttl_secs as f64);
             }
             Response::LeaseRevoke => {
                 self.leases_revoked.inc();
@@ -164,8 +166,7 @@ impl Applied {
         let bytes = changes
             .iter()
             .filter_map(|change| Some(change.key().len() + change.value()?.len()));
-        let bytes: usize = bytes.sum();
-        self.put_bytes.inc_by(i64::try_from(bytes).unwrap_or(i64::MAX));
+        self.put_bytes.inc_by(int64(bytes.sum::<usize>()));
     }
 
     /// Counts an answered range, or one page of it.
@@ -198,8 +199,7 @@ impl Applied {
     }
 
     fn time_range(&self, took: Duration, is_success: bool) {
-        let success = success(is_success);
-        let labels = QueryLabels { success };
+        let labels = [("success", is_success)];
         self.queries.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
@@ -231,9 +231,7 @@ impl Applied {
     /// Records the total time of a removal of compacted history, which is now complete.
     pub(crate) fn time_removal(&self, took: Duration) {
         self.removal.whole.observe(millis(took));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        self.removal.last.set(now);
+        self.removal.last.set(int64(unix_time()));
     }
 }
 
@@ -283,27 +281,13 @@ fn one(counter: &Counter) -> usize {
     1
 }
 
-fn success(is_success: bool) -> &'static str {
-    if is_success { "true" } else { "false" }
-}
-
 fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
-}
-
-#[expect(clippy::cast_precision_loss, reason = "it goes into a bucket")]
-fn seconds(seconds: i64) -> f64 {
-    seconds as f64
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CommandLabels {
     version: &'static str,
     op: &'static str,
-    success: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct QueryLabels {
-    success: &'static str,
+    success: bool,
 }

@@ -1,21 +1,14 @@
 //! etcd's feature gates, each with whether this member does what the gate stands for.
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::register::family;
+use super::register::{Labels, family};
 use crate::config::ServerConfig;
 
 /// The metric `etcd_server_feature_enabled`.
-pub(super) struct FeatureGauges(Family<FeatureLabels, Gauge>);
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct FeatureLabels {
-    name: &'static str,
-    stage: &'static str,
-}
+pub(super) struct FeatureGauges(Family<Labels<2>, Gauge>);
 
 impl FeatureGauges {
     pub(super) fn new(r: &mut Registry) -> FeatureGauges {
@@ -39,7 +32,7 @@ impl FeatureGauges {
             ("StopGRPCServiceOnDefrag", ALPHA, false),
             ("TxnModeWriteWithSharedBuffer", BETA, false),
         ] {
-            let labels = FeatureLabels { name, stage };
+            let labels = [("name", name), ("stage", stage)];
             self.0.get_or_create(&labels).set(i64::from(is_enabled));
         }
     }

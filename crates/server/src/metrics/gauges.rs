@@ -10,7 +10,7 @@ use quorate_kv::WatchStats;
 use self::Source::{Keyspace, Member, Raft, Watches};
 use super::features::FeatureGauges;
 use super::peers::Hex;
-use super::register::{family, gauge};
+use super::register::{Labels, family, gauge};
 use crate::ETCD_VERSION;
 use crate::background::features::minor;
 use crate::keyspace::machine::KeyspaceStats;
@@ -20,8 +20,8 @@ use crate::translate::{alarm_name, int64};
 /// Gauges that are set when the metrics page is requested.
 pub(super) struct Gauges {
     plain: Vec<(Gauge, Source)>,
-    id: Family<IdLabels, Gauge>,
-    cluster_version: Family<ClusterVersionLabels, Gauge>,
+    id: Family<Labels<1, Hex>, Gauge>,
+    cluster_version: Family<Labels<1>, Gauge>,
     alarms: Family<AlarmLabels, Gauge>,
     features: FeatureGauges,
 }
@@ -42,10 +42,8 @@ impl Gauges {
     /// Registers the gauges in the order of the page.
     pub(super) fn new(r: &mut Registry) -> Gauges {
         let register = |r: &mut Registry, rows: &[Row]| {
-            Vec::from_iter(
-                rows.iter()
-                    .map(|&(name, help, source)| (gauge(r, name, help), source)),
-            )
+            let register = |&(name, help, source): &Row| (gauge(r, name, help), source);
+            Vec::from_iter(rows.iter().map(register))
         };
         versions(r);
         let mut plain = register(r, MEMBER);
@@ -80,10 +78,9 @@ impl Gauges {
             });
         }
         let server_id = Hex(node.identity().member_id);
-        self.id.get_or_create(&IdLabels { server_id }).set(1);
+        self.id.get_or_create(&[("server_id", server_id)]).set(1);
         if status.leader.is_some() {
-            let cluster_version = minor(node.cluster_version());
-            let labels = ClusterVersionLabels { cluster_version };
+            let labels = [("cluster_version", minor(node.cluster_version()))];
             // The old version must be removed: it changes when the last member of an older release is
             // upgraded.
             self.cluster_version.clear();
@@ -108,26 +105,10 @@ fn versions(r: &mut Registry) {
     let mut constant = |name, help, label: (&'static str, &'static str)| {
         family::<_, Gauge>(r, name, help).get_or_create(&[label]).set(1);
     };
-    let (etcd, own) = (
-        ("server_version", ETCD_VERSION),
-        ("version", env!("CARGO_PKG_VERSION")),
-    );
-    constant(
-        "etcd_server_version",
-        "The version of etcd whose API this is",
-        etcd,
-    );
-    constant("quorate_build_info", "The version of Quorate", own);
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ClusterVersionLabels {
-    cluster_version: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct IdLabels {
-    server_id: Hex,
+    let help = "The version of etcd whose API this is";
+    constant("etcd_server_version", help, ("server_version", ETCD_VERSION));
+    let help = "The version of Quorate";
+    constant("quorate_build_info", help, ("version", env!("CARGO_PKG_VERSION")));
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

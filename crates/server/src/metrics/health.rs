@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use quorate::NodeId;
 use quorate::health::{MemberHealth, State, Verdict};
 
-use super::register::{BareCounter, add, family};
+use super::register::{BareCounter, Labels, add, family};
 use crate::node::Node;
 
 /// Metrics of the health checks.
@@ -24,8 +24,8 @@ pub(crate) struct HealthCounts {
     pub(crate) successes: BareCounter,
     /// Requests for `/health` that found a problem.
     pub(crate) failures: BareCounter,
-    last: Family<CheckLabels, Gauge>,
-    checks: Family<OutcomeLabels, Counter>,
+    last: Family<Labels<2>, Gauge>,
+    checks: Family<Labels<3>, Counter>,
     shown: Shown,
 }
 
@@ -78,15 +78,9 @@ impl HealthCounts {
             Ok(()) => ("success", 1),
             Err(_) => ("error", 0),
         };
-        self.last
-            .get_or_create(&CheckLabels { r#type: page, name })
-            .set(value);
-        let labels = OutcomeLabels {
-            r#type: page,
-            name,
-            status,
-        };
-        self.checks.get_or_create(&labels).inc();
+        let (page, name, status) = (("type", page), ("name", name), ("status", status));
+        self.last.get_or_create(&[page, name]).set(value);
+        self.checks.get_or_create(&[page, name, status]).inc();
     }
 }
 
@@ -105,13 +99,9 @@ impl Collector for Shown {
         };
         let name = |id: Option<NodeId>| id.and_then(|id| names.get(&id)).map_or("", String::as_str);
         let help = "The verdict of this member: 1 for its present state.";
-        let mut states = encoder.encode_descriptor("quorate_health", help, None, MetricType::Gauge)?;
-        for state in [State::Well, State::Unknown, State::Degraded, State::Failing] {
-            let value = i64::from(state == verdict.state);
-            states
-                .encode_family(&[("state", state.name())])?
-                .encode_gauge(&value)?;
-        }
+        let states = [State::Well, State::Unknown, State::Degraded, State::Failing];
+        let states = states.map(|state| ([("state", state.name())], i64::from(state == verdict.state)));
+        encode_gauges(&mut encoder, "quorate_health", help, states)?;
         if let Some(lag) = verdict.backup_lag {
             let help = "The age of the oldest write that is not in the continuous backup.";
             let mut gauge =
@@ -119,39 +109,39 @@ impl Collector for Shown {
             gauge.encode_gauge(&lag.as_secs_f64())?;
         }
         let help = "1 for each known trouble of any member; 0 for a member without one.";
-        let mut troubles =
-            encoder.encode_descriptor("quorate_health_trouble", help, None, MetricType::Gauge)?;
         let findings = verdict.findings.iter();
         let known: BTreeSet<_> = findings
             .map(|finding| (name(finding.member), finding.cause.name()))
             .collect();
         let is_sound = |member: &&str| known.iter().all(|(troubled, _)| troubled != member);
         let sound: BTreeSet<_> = names.values().map(String::as_str).filter(is_sound).collect();
-        for member in sound {
-            troubles
-                .encode_family(&[("member", member), ("cause", "none")])?
-                .encode_gauge(&0_i64)?;
-        }
-        for (member, cause) in known {
-            troubles
-                .encode_family(&[("member", member), ("cause", cause)])?
-                .encode_gauge(&1_i64)?;
-        }
+        let series = |member, cause, value: i64| ([("member", member), ("cause", cause)], value);
+        let sound = sound.into_iter().map(|member| series(member, "none", 0));
+        let known = known.into_iter().map(|(member, cause)| series(member, cause, 1));
+        encode_gauges(&mut encoder, "quorate_health_trouble", help, sound.chain(known))?;
         for (metric, help, figure) in FIGURES {
-            let mut family = encoder.encode_descriptor(metric, help, None, MetricType::Gauge)?;
             // Nothing forbids two members the same name, and a series must not be on a page twice.
             let members = verdict.members.iter().filter(|(_, member)| member.has_report);
             let values: BTreeMap<_, _> = members
-                .filter_map(|(id, member)| Some((name(Some(*id)), figure(member)?)))
+                .filter_map(|(id, member)| Some(([("member", name(Some(*id)))], figure(member)?)))
                 .collect();
-            for (member, value) in values {
-                family
-                    .encode_family(&[("member", member)])?
-                    .encode_gauge(&value)?;
-            }
+            encode_gauges(&mut encoder, metric, help, values)?;
         }
         Ok(())
     }
+}
+
+fn encode_gauges(
+    encoder: &mut DescriptorEncoder,
+    name: &str,
+    help: &str,
+    series: impl IntoIterator<Item = (impl EncodeLabelSet, impl EncodeGaugeValue)>,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (labels, value) in series {
+        family.encode_family(&labels)?.encode_gauge(&value)?;
+    }
+    Ok(())
 }
 
 const FIGURES: [(&str, &str, Figure); 3] = [
@@ -171,16 +161,3 @@ const FIGURES: [(&str, &str, Figure); 3] = [
         |member| Some(member.clock_offset_millis? as f64 / 1000.0),
     ),
 ];
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct CheckLabels {
-    r#type: &'static str,
-    name: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct OutcomeLabels {
-    r#type: &'static str,
-    name: &'static str,
-    status: &'static str,
-}

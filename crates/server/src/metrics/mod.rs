@@ -27,7 +27,6 @@ pub(crate) use text::Format;
 pub(crate) use watch_loop::WatchLoop;
 
 use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text as encoder;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -37,7 +36,7 @@ use prometheus_client::registry::Registry;
 
 use self::gauges::Gauges;
 use self::process::Process;
-use self::register::{BareCounter, gauge};
+use self::register::{BareCounter, Labels, gauge};
 use crate::keyspace::machine::KeyspaceStats;
 use crate::node::Node;
 use crate::usage::Latencies;
@@ -79,7 +78,7 @@ pub(crate) struct Metrics {
     /// The duration of writing a snapshot of the keyspace, in seconds.
     pub(crate) snapshot_save: Histogram,
     promoted: BareCounter,
-    not_promoted: Family<ReasonLabels, BareCounter>,
+    not_promoted: Family<Labels<1, String>, BareCounter>,
 }
 
 impl Metrics {
@@ -146,9 +145,7 @@ impl Metrics {
         match outcome {
             Ok(_) => self.promoted.inc(),
             Err(status) => {
-                let labels = ReasonLabels {
-                    Reason: status.message().to_owned(),
-                };
+                let labels = [("Reason", status.message().to_owned())];
                 self.not_promoted.get_or_create(&labels).inc();
             }
         }
@@ -164,10 +161,4 @@ impl Metrics {
         drop(registry);
         format.page(page)
     }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-#[expect(non_snake_case, reason = "the label is etcd's")]
-struct ReasonLabels {
-    Reason: String,
 }

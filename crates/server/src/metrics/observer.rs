@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate::{Delivery, Event, NodeId, Observer, SnapshotDirection};
 
 use super::Metrics;
-use super::peers::{From, Pair, To};
+use super::peers::{from_label, pair_labels, to_label};
 use crate::config::Identity;
 use crate::corruption::Announcements;
 
@@ -82,12 +82,12 @@ impl Observer for ReplicaObserver {
 
     fn sent(&self, to: NodeId, bytes: usize) {
         let sent = &self.metrics.peers.sent;
-        sent.get_or_create(&To::node(to)).inc_by(bytes as u64);
+        sent.get_or_create(&to_label(to)).inc_by(bytes as u64);
     }
 
     fn received(&self, from: NodeId, bytes: usize) {
         let received = &self.metrics.peers.received;
-        received.get_or_create(&From::node(from)).inc_by(bytes as u64);
+        received.get_or_create(&from_label(from)).inc_by(bytes as u64);
     }
 
     fn connected(&self, to: NodeId) {
@@ -97,22 +97,22 @@ impl Observer for ReplicaObserver {
     fn disconnected(&self, to: NodeId) {
         let peers = &self.metrics.peers;
         peers.connected.lock().remove(&to);
-        peers.disconnected.get_or_create(&Pair::of(self.id, to)).inc();
+        peers.disconnected.get_or_create(&pair_labels(self.id, to)).inc();
     }
 
     fn round_trip(&self, to: NodeId, duration: Duration) {
         let times = &self.metrics.peers.round_trip;
-        times.get_or_create(&To::node(to)).observe(duration.as_secs_f64());
+        times.get_or_create(&to_label(to)).observe(duration.as_secs_f64());
     }
 
     fn not_sent(&self, to: NodeId, messages: usize) {
         let failures = &self.metrics.peers.not_sent;
-        failures.get_or_create(&To::node(to)).inc_by(messages as u64);
+        failures.get_or_create(&to_label(to)).inc_by(messages as u64);
     }
 
     fn not_received(&self, from: NodeId, messages: usize) {
         let failures = &self.metrics.peers.not_received;
-        failures.get_or_create(&From::node(from)).inc_by(messages as u64);
+        failures.get_or_create(&from_label(from)).inc_by(messages as u64);
     }
 
     fn turned_away(&self) {
@@ -122,8 +122,8 @@ impl Observer for ReplicaObserver {
     fn snapshot_began(&self, way: SnapshotDirection) {
         let peers = &self.metrics.peers;
         match way {
-            SnapshotDirection::To(peer) => peers.snapshots_sent.begin(&To::node(peer)),
-            SnapshotDirection::From(peer) => peers.snapshots_received.begin(&From::node(peer)),
+            SnapshotDirection::To(peer) => peers.snapshots_sent.begin(&to_label(peer)),
+            SnapshotDirection::From(peer) => peers.snapshots_received.begin(&from_label(peer)),
         }
     }
 
@@ -131,8 +131,8 @@ impl Observer for ReplicaObserver {
     fn snapshot_ended(&self, way: SnapshotDirection, outcome: Delivery, took: Duration) {
         let peers = &self.metrics.peers;
         match way {
-            SnapshotDirection::To(peer) => peers.snapshots_sent.end(&To::node(peer), outcome, took),
-            SnapshotDirection::From(peer) => peers.snapshots_received.end(&From::node(peer), outcome, took),
+            SnapshotDirection::To(peer) => peers.snapshots_sent.end(&to_label(peer), outcome, took),
+            SnapshotDirection::From(peer) => peers.snapshots_received.end(&from_label(peer), outcome, took),
         }
         match (way, outcome) {
             (_, Delivery::Delivered) => {}

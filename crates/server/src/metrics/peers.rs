@@ -6,12 +6,11 @@
 //!   after it has left the cluster.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
+use prometheus_client::encoding::{EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
@@ -19,17 +18,17 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate::{Delivery, NodeId, Status};
 
-use super::register::{BareCounter, add, counter, family, round_trip_histogram, transfer_histogram};
+use super::register::{BareCounter, Labels, add, counter, family, round_trip_histogram, transfer_histogram};
 
 /// Metrics of the connections between this member and its peers.
 pub(crate) struct PeerCounts {
-    pub(super) sent: Family<To, Counter>,
-    pub(super) received: Family<From, Counter>,
-    pub(super) not_sent: Family<To, Counter>,
-    pub(super) not_received: Family<From, Counter>,
-    pub(super) round_trip: Family<To, Histogram, fn() -> Histogram>,
-    pub(super) snapshots_sent: Transfers<To>,
-    pub(super) snapshots_received: Transfers<From>,
+    pub(super) sent: Family<Peer, Counter>,
+    pub(super) received: Family<Peer, Counter>,
+    pub(super) not_sent: Family<Peer, Counter>,
+    pub(super) not_received: Family<Peer, Counter>,
+    pub(super) round_trip: Family<Peer, Histogram, fn() -> Histogram>,
+    pub(super) snapshots_sent: Transfers,
+    pub(super) snapshots_received: Transfers,
     pub(super) connected: Mutex<BTreeSet<NodeId>>,
     known: Family<Pair, Gauge>,
     active: Family<Pair, Gauge>,
@@ -101,7 +100,7 @@ impl PeerCounts {
         self.active.clear();
         let members = status.configuration.members();
         for peer in members.into_iter().filter(|peer| *peer != status.id) {
-            let pair = Pair::of(status.id, peer);
+            let pair = pair_labels(status.id, peer);
             self.known.get_or_create(&pair).set(1);
             let is_active = connected.contains(&peer);
             self.active.get_or_create(&pair).set(is_active.into());
@@ -111,7 +110,7 @@ impl PeerCounts {
     }
 
     fn begin_at_zero(&self, peer: NodeId) {
-        let (to, from) = (To::node(peer), From::node(peer));
+        let (to, from) = (to_label(peer), from_label(peer));
         from_zero(&self.sent, &to);
         from_zero(&self.received, &from);
         from_zero(&self.not_sent, &to);
@@ -123,15 +122,15 @@ impl PeerCounts {
 }
 
 /// Metrics of snapshots in one direction, by peer.
-pub(super) struct Transfers<L> {
-    inflight: Family<L, Gauge>,
-    success: Family<L, BareCounter>,
-    failures: Family<L, BareCounter>,
-    duration: Family<L, Histogram, fn() -> Histogram>,
+pub(super) struct Transfers {
+    inflight: Family<Peer, Gauge>,
+    success: Family<Peer, BareCounter>,
+    failures: Family<Peer, BareCounter>,
+    duration: Family<Peer, Histogram, fn() -> Histogram>,
 }
 
-impl<L: EncodeLabelSet + Debug + Clone + Eq + Hash + Send + Sync + 'static> Transfers<L> {
-    fn new(r: &mut Registry, way: &str, what: &str) -> Transfers<L> {
+impl Transfers {
+    fn new(r: &mut Registry, way: &str, what: &str) -> Transfers {
         let name = |what| format!("etcd_network_snapshot_{way}_{what}");
         Transfers {
             inflight: family(
@@ -154,11 +153,11 @@ impl<L: EncodeLabelSet + Debug + Clone + Eq + Hash + Send + Sync + 'static> Tran
         }
     }
 
-    pub(super) fn begin(&self, peer: &L) {
+    pub(super) fn begin(&self, peer: &Peer) {
         self.inflight.get_or_create(peer).inc();
     }
 
-    pub(super) fn end(&self, peer: &L, outcome: Delivery, duration: Duration) {
+    pub(super) fn end(&self, peer: &Peer, outcome: Delivery, duration: Duration) {
         self.inflight.get_or_create(peer).dec();
         match outcome {
             Delivery::Delivered => {
@@ -169,7 +168,7 @@ impl<L: EncodeLabelSet + Debug + Clone + Eq + Hash + Send + Sync + 'static> Tran
         }
     }
 
-    fn begin_at_zero(&self, peer: &L) {
+    fn begin_at_zero(&self, peer: &Peer) {
         from_zero(&self.inflight, peer);
         from_zero(&self.success, peer);
         from_zero(&self.failures, peer);
@@ -193,42 +192,18 @@ impl EncodeLabelValue for Hex {
     }
 }
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-#[expect(non_snake_case, reason = "the label is etcd's")]
-pub(super) struct To {
-    To: Hex,
+// The capital letters in these labels are etcd's.
+type Peer = Labels<1, Hex>;
+type Pair = Labels<2, Hex>;
+
+pub(super) fn to_label(peer: NodeId) -> Peer {
+    [("To", Hex(peer.0))]
 }
 
-impl To {
-    pub(super) fn node(node: NodeId) -> To {
-        To { To: Hex(node.0) }
-    }
+pub(super) fn from_label(peer: NodeId) -> Peer {
+    [("From", Hex(peer.0))]
 }
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-#[expect(non_snake_case, reason = "the label is etcd's")]
-pub(super) struct From {
-    From: Hex,
-}
-
-impl From {
-    pub(super) fn node(node: NodeId) -> From {
-        From { From: Hex(node.0) }
-    }
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-#[expect(non_snake_case, reason = "the labels are etcd's")]
-pub(super) struct Pair {
-    Local: Hex,
-    Remote: Hex,
-}
-
-impl Pair {
-    pub(super) fn of(local: NodeId, remote: NodeId) -> Pair {
-        Pair {
-            Local: Hex(local.0),
-            Remote: Hex(remote.0),
-        }
-    }
+pub(super) fn pair_labels(local: NodeId, remote: NodeId) -> Pair {
+    [("Local", Hex(local.0)), ("Remote", Hex(remote.0))]
 }

@@ -59,7 +59,7 @@ impl Collector for Process {
             (
                 "quorate_memory_limit_bytes",
                 "The memory that there is: that of the machine, or what the process is limited to.",
-                memory_limit(),
+                memory_limit().map(|bytes| bytes as f64),
             ),
         ];
         for (name, help, figure) in figures {
@@ -97,56 +97,39 @@ impl Stat {
     }
 
     fn started(&self) -> Option<f64> {
-        let since_boot = self.seconds(22)?;
-        let stat = fs::read_to_string("/proc/stat").ok()?;
-        let boot: f64 = number(stat.lines().find_map(|line| line.strip_prefix("btime"))?)?;
-        Some(boot + since_boot)
+        Some(read_value::<f64>("/proc/stat", "btime")? + self.seconds(22)?)
     }
 }
 
 /// The value of a line in `/proc/self/status`, converted from kB to bytes.
 fn status_bytes(name: &str) -> Option<f64> {
-    kilobytes(&fs::read_to_string("/proc/self/status").ok()?, name)
-}
-
-fn kilobytes(text: &str, name: &str) -> Option<f64> {
-    let kilobytes: f64 = number(text.lines().find_map(|line| line.strip_prefix(name))?)?;
-    Some(kilobytes * 1024.0)
+    Some(read_value::<f64>("/proc/self/status", name)? * 1024.0)
 }
 
 /// A soft limit of this process. An unlimited one is shown as the highest number, as by Go's client library.
 fn limit(name: &str) -> Option<f64> {
-    match soft_limit(name)?.as_str() {
+    match read_value::<String>("/proc/self/limits", name)?.as_str() {
         "unlimited" => Some(UNLIMITED),
         soft => soft.parse().ok(),
     }
 }
 
-fn soft_limit(name: &str) -> Option<String> {
-    let limits = fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next().map(str::to_owned)
-}
-
 /// The number of files, including connections, that this process may have open. `None` if it is unknown or
 /// unlimited.
 pub(crate) fn max_fds() -> Option<u64> {
-    soft_limit("Max open files")?.parse().ok()
+    read_value("/proc/self/limits", "Max open files")
 }
 
 /// The resident memory of this process in bytes, if the system says.
 pub(crate) fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let kilobytes: u64 = number(status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?)?;
-    Some(kilobytes << 10)
+    Some(read_value::<u64>("/proc/self/status", "VmRSS:")? << 10)
 }
 
 /// The bytes of socket buffers that count against the process's control group. Version 1 counts none.
 pub(crate) fn socket_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let group = groups.trim_end().strip_prefix("0::")?;
-    let counts = fs::read_to_string(format!("/sys/fs/cgroup{group}/memory.stat")).ok()?;
-    number(counts.lines().find_map(|line| line.strip_prefix("sock "))?)
+    read_value(format!("/sys/fs/cgroup{group}/memory.stat"), "sock ")
 }
 
 fn open_fds() -> Option<f64> {
@@ -155,14 +138,14 @@ fn open_fds() -> Option<f64> {
 }
 
 /// The memory of the machine in bytes, or the limit of the process's control groups if that is lower.
-pub(crate) fn memory_limit() -> Option<f64> {
-    let machine = kilobytes(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
+pub(crate) fn memory_limit() -> Option<u64> {
+    let machine = read_value::<u64>("/proc/meminfo", "MemTotal:")? << 10;
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     // An unlimited group has the text `max`, which is no number and is left out.
     let limits = limit_files(&groups)
         .into_iter()
-        .filter_map(|file| number::<f64>(&fs::read_to_string(file).ok()?));
-    Some(limits.fold(machine, f64::min))
+        .filter_map(|file| read_value(file, ""));
+    Some(limits.fold(machine, u64::min))
 }
 
 /// The files that may contain memory limits of these control groups and their parents. Which of them exist
@@ -180,22 +163,19 @@ fn limit_files(groups: &str) -> Vec<PathBuf> {
             _ => continue,
         };
         let group = Path::new(fields.next().unwrap_or_default());
-        let ancestors = group
-            .ancestors()
-            .map(|group| group.strip_prefix("/").unwrap_or(group));
-        let limits = |group| {
-            names
-                .iter()
-                .map(move |name| Path::new(root).join(group).join(name))
-        };
-        files.extend(ancestors.flat_map(limits));
+        for group in group.ancestors() {
+            let folder = Path::new(root).join(group.strip_prefix("/").unwrap_or(group));
+            files.extend(names.iter().map(|name| folder.join(name)));
+        }
     }
     files
 }
 
-/// The first word of a text as a number; `None` if it is not one.
-fn number<N: std::str::FromStr>(text: &str) -> Option<N> {
-    text.split_whitespace().next()?.parse().ok()
+/// The word that follows `name` at the beginning of a line of a file; `None` if there is none that can be parsed.
+fn read_value<T: std::str::FromStr>(file: impl AsRef<Path>, name: &str) -> Option<T> {
+    let text = fs::read_to_string(file).ok()?;
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_whitespace().next()?.parse().ok()
 }
 
 /// `USER_HZ`, which has been constant for programs since Linux 2.4.
@@ -238,12 +218,10 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn the_process_is_seen() {
         let memory = memory_limit().unwrap();
-        assert!(status_bytes("VmRSS:").unwrap() < memory, "{memory}");
+        assert!(status_bytes("VmRSS:").unwrap() < memory as f64, "{memory}");
         assert!(open_fds().unwrap() >= 3.0);
         let started = Stat::read().unwrap().started().unwrap();
-        let now = std::time::SystemTime::now()
-            .duration_since(std::time::UNIX_EPOCH)
-            .unwrap();
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap();
         assert!(started > 1e9 && started <= now.as_secs_f64() + 1.0, "{started}");
     }
 }

@@ -8,6 +8,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::{Metric, Registry};
 
+/// The names and values of the labels of a series, in the order of the page.
+pub(super) type Labels<const N: usize, V = &'static str> = [(&'static str, V); N];
+
 /// Registers `metric` and returns it.
 pub(crate) fn add<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {
     registry.register(name, help, metric.clone());

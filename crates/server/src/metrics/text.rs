@@ -93,11 +93,7 @@ fn begin_family(page: &mut String, about: &str, help: &str) {
 
 fn sample(page: &mut String, line: &str) {
     match bound(line) {
-        Some((before, bound, after)) => {
-            page.push_str(before);
-            page.push_str(&go_number(bound));
-            page.push_str(after);
-        }
+        Some((before, bound, after)) => page.extend([before, &go_number(bound), after]),
         None => page.push_str(line),
     }
     page.push('\n');
