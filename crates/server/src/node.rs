@@ -126,9 +126,7 @@ impl Node {
         caller: Caller,
         command: Command,
     ) -> Result<(ResponseHeader, Response, Option<DeferredReads>), Status> {
-        command
-            .check(&self.limits)
-            .map_err(|error| translate::refused(&error))?;
+        command.check(&self.limits).map_err(translate::refused)?;
         if !self.shared.memory.fits_any_deletion(self.shared.bytes()) && !deleted_ranges(&command).is_empty()
         {
             // Boxed, so that the future of every put does not grow by this rare case.
@@ -164,7 +162,7 @@ impl Node {
             .map_err(|error| translate::propose_failed(&error))?;
         // Also if the keyspace refuses the command: the metric is about the cluster and not about requests.
         pending.succeeded();
-        let response = result.map_err(|error| translate::refused(&error))?;
+        let response = result.map_err(translate::refused)?;
         Ok((self.header(revision), response, deferred))
     }
 
@@ -173,8 +171,7 @@ impl Node {
     async fn read_ahead(&self, caller: Caller, command: Box<Command>) -> Result<(), Status> {
         let read = self.read_local(Query::ReadAhead(caller, command));
         let answer = tokio::time::timeout(self.config.request_timeout(), read).await;
-        answer!(answer.map_err(|_elapsed| EtcdError::Timeout)??, ReadAhead)
-            .map_err(|error| translate::refused(&error))
+        answer!(answer.map_err(|_elapsed| EtcdError::Timeout)??, ReadAhead).map_err(translate::refused)
     }
 
     /// Reads the state linearizably: the answer reflects every write acknowledged before this call.

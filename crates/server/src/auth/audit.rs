@@ -37,11 +37,6 @@ impl Who {
         Who::called(user, extensions)
     }
 
-    /// A caller that claims to be this user, as in a login.
-    fn claimed(user: &str, extensions: &Extensions) -> Who {
-        Who::called(escaped(user.as_bytes()), extensions)
-    }
-
     fn called(user: String, extensions: &Extensions) -> Who {
         let none = || "-".to_owned();
         let certificate = extensions.get::<ClientName>();
@@ -126,7 +121,7 @@ pub(crate) fn is_audited(demand: RequiredRight) -> bool {
 /// Logs an attempt to log in as `user`. The extensions are those of the request.
 pub(crate) fn audit_login(user: &str, extensions: &Extensions, outcome: Result<(), &Status>) {
     let code = outcome.map_or_else(Status::code, |()| Code::Ok);
-    let who = Who::claimed(user, extensions);
+    let who = Who::called(escaped(user.as_bytes()), extensions);
     let call = "/etcdserverpb.Auth/Authenticate";
     // An attempt that is turned away unchecked costs the client almost nothing, so at `info` it could fill
     // the log.
@@ -139,11 +134,7 @@ pub(crate) fn audit_login(user: &str, extensions: &Extensions, outcome: Result<(
 }
 
 fn log(who: &Who, call: &str, keys: &str, ended: Ended, demand: RequiredRight) {
-    let Who {
-        user,
-        certificate,
-        address,
-    } = who;
+    let (user, certificate, address) = (&who.user, &who.certificate, &who.address);
     let (Ended::Refused(result) | Ended::Served(result)) = ended;
     if is_of_note(demand) || is_for_want_of_right(ended) {
         tracing::info!(target: "quorate::audit", user, certificate, client = address, call, keys, ?result, "audit");

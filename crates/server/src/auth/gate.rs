@@ -63,6 +63,14 @@ pub(crate) fn session<T>(request: &Request<T>) -> Session {
     })
 }
 
+/// The user as whom a caller acts, if there is one.
+pub(crate) fn user_of(caller: &Caller) -> Option<&UserName> {
+    match caller {
+        Caller::User(credentials) => Some(&credentials.user),
+        Caller::Anonymous | Caller::Member => None,
+    }
+}
+
 impl Session {
     /// The session of a call that has passed the check.
     pub(crate) fn new(caller: Caller, evidence: PresentedCredentials, record: Arc<Record>) -> Session {
@@ -234,7 +242,7 @@ impl Node {
             OwnRight::Root if self.is_catching_up() => self.read(query).await?,
             OwnRight::Root | OwnRight::Login => self.read_local(query).await?,
         };
-        answer!(answer, May).map_err(|error| translate::refused(&error))?;
+        answer!(answer, May).map_err(translate::refused)?;
         Ok(caller)
     }
 
@@ -258,7 +266,7 @@ impl Node {
             PresentedCredentials::Token(token) => self.identify_by_token(token).await,
             PresentedCredentials::Name(name) => {
                 let revision = self.shared().auth_status().revision;
-                let user = UserName::parse(name.as_str()).map_err(|error| translate::refused(&error))?;
+                let user = UserName::parse(name.as_str()).map_err(translate::refused)?;
                 Ok(Caller::User(Credentials { user, revision }))
             }
         }

@@ -12,7 +12,7 @@ mod rights;
 
 pub(crate) use attempts::LoginLimiter;
 pub(crate) use audit::{About, Ended, Record, Who, audit_login, is_audited};
-pub(crate) use gate::{Session, session};
+pub(crate) use gate::{Session, session, user_of};
 pub(crate) use quorate_auth::{
     AuthConfig, AuthTokenError, Passwords, ProvenPasswords, Token, Tokens, own_time,
 };

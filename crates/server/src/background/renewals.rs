@@ -197,7 +197,7 @@ async fn propose(node: &Node, caller: &Caller, ids: &[LeaseId]) -> Result<BTreeM
     let ids = ids.to_vec();
     let (_, response) = node.propose(caller.clone(), Command::LeaseRenew { ids }).await?;
     let Response::LeaseRenew(renewals) = response else {
-        return Err(Status::internal("quorate: the answer belongs to another command"));
+        return Err(crate::services::unexpected());
     };
     let living = renewals.into_iter();
     Ok(living

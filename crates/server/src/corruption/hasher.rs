@@ -159,7 +159,7 @@ pub(crate) async fn finish_hash(
 ) -> Result<Option<(Revision, HashKv)>, Status> {
     loop {
         let (revision, rest, step) = answer!(node.read_local(Query::HashSome(hashing)).await?, HashSome);
-        match step.map_err(|error| translate::refused(&error))? {
+        match step.map_err(translate::refused)? {
             HashStep::Left => hashing = rest,
             HashStep::Done(hash) => return Ok(Some((revision, hash))),
             HashStep::Replaced => return Ok(None),

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use quorate_etcd_api::etcdserverpb::LeaseLeasesRequest;
 use quorate_etcd_api::etcdserverpb::lease_server::Lease as _;
-use quorate_kv::Caller;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -18,13 +16,14 @@ use super::keys::Keys;
 use super::local::Local;
 use super::reports::{self, REPORTS};
 use super::{Dashboard, access, compat, status};
-use crate::auth::{Ended, Record, Session, Who};
+use crate::auth::{Ended, Record, Session, Who, user_of};
 use crate::budget::account;
 use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
 use crate::node::Node;
 use crate::pages::verdict::unless_stuck;
 use crate::routing::rpc::RequiredRight;
 use crate::services::Lease;
+use crate::usage;
 
 /// Answers a call. All but `hello` need a login while authentication is on.
 pub(super) async fn answer(
@@ -116,10 +115,9 @@ async fn serve(
     let keys = || Keys::new(&local, fields);
     let recorder = &dashboard.recorder;
     match name {
-        "caller" => Ok(match local.session.caller() {
-            Caller::User(credentials) => json!({"name": credentials.user.as_str()}),
-            Caller::Anonymous | Caller::Member => Value::Null,
-        }),
+        "caller" => {
+            Ok(user_of(&local.session.caller()).map_or(Value::Null, |user| json!({"name": user.as_str()})))
+        }
         "times" => {
             let revisions = fields.0["revisions"]
                 .as_array()
@@ -177,11 +175,7 @@ impl Fields {
 
     /// Bytes that are sent in base64.
     pub(super) fn bytes(&self, name: &str) -> Result<Bytes, Status> {
-        let text = self.0.get(name).map_or(Some(""), Value::as_str);
-        let bytes = text
-            .and_then(|text| BASE64_STANDARD.decode(text).ok())
-            .map(Bytes::from);
-        bytes.ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be in base64")))
+        usage::bytes(&self.0, name).map(Bytes::from)
     }
 }
 

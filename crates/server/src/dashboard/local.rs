@@ -54,7 +54,7 @@ impl Store for Local {
 
     async fn is_lease_alive(&self, id: i64) -> Result<bool, Status> {
         let answer = answer!(self.node.read(Query::Lease(LeaseId(id))).await?, Lease);
-        let (_, lease) = answer.map_err(|error| translate::refused(&error))?;
+        let (_, lease) = answer.map_err(translate::refused)?;
         Ok(lease.is_some())
     }
 }

@@ -98,7 +98,7 @@ async fn answer_peer(dashboard: &Dashboard, request: &[u8]) -> Result<Value, Sta
     let caller = match user {
         None => Caller::Anonymous,
         Some((user, revision)) => Caller::User(Credentials {
-            user: UserName::parse(&user).map_err(|error| translate::refused(&error))?,
+            user: UserName::parse(&user).map_err(translate::refused)?,
             revision: AuthRevision(revision),
         }),
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use http::Response;
-use http_body::Body as _;
+use http_body_util::BodyExt;
 use quorate_etcd_json::{Route, Streams, Transcoder};
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -34,6 +34,12 @@ pub(super) enum Ended {
     Unreadable(Status),
     /// The method failed.
     Failed(Status),
+}
+
+impl From<Status> for Ended {
+    fn from(status: Status) -> Ended {
+        Ended::Failed(status)
+    }
 }
 
 impl Answers {
@@ -80,10 +86,7 @@ impl Answers {
         // The last piece may have had several messages.
         let mut piece = Bytes::new();
         loop {
-            let json = self
-                .translate(std::mem::take(&mut piece))
-                .await
-                .map_err(Ended::Failed)?;
+            let json = self.translate(std::mem::take(&mut piece)).await?;
             if !json.is_empty() {
                 return Ok(Some(json));
             }
@@ -91,18 +94,11 @@ impl Answers {
                 // An unreadable message explains more than the end of the call that it causes.
                 biased;
                 status = refusal(&mut self.refused) => return Err(Ended::Unreadable(status)),
-                frame = std::future::poll_fn(|context| std::pin::Pin::new(&mut self.body).poll_frame(context)) => frame,
+                frame = self.body.frame() => frame,
             };
-            match frame
-                .transpose()
-                .map_err(Ended::Failed)?
-                .map(http_body::Frame::into_data)
-            {
+            match frame.transpose()?.map(http_body::Frame::into_data) {
                 Some(Ok(data)) => piece = data,
-                Some(Err(frame)) => frame
-                    .trailers_ref()
-                    .map_or(Ok(()), failure)
-                    .map_err(Ended::Failed)?,
+                Some(Err(frame)) => frame.trailers_ref().map_or(Ok(()), failure)?,
                 // The method may have ended only because the client's messages did. Their error is the reason then.
                 None => {
                     let refusal = self.refused.as_mut().and_then(|refused| refused.try_recv().ok());

@@ -11,7 +11,7 @@ use hyper::body::{Body as _, Incoming};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::budget::{Account, Charge, Share};
+use crate::budget::{Account, Charge};
 
 /// The limits on a request body.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub(crate) enum BodyError {
     TooLong,
     /// Too little arrived within this time.
     Stalled(Duration),
-    /// The member has no memory for it.
+    /// The member has no memory for it or is stopping, or its message is malformed.
     Refused(Status),
     /// The connection broke: the body is malformed or was cut off.
     Broken(axum::Error),
@@ -118,10 +118,8 @@ impl Pieces {
                 return Err(BodyError::TooLong);
             }
             if read.len() > announced {
-                let more = charge
-                    .account()
-                    .reserve_or_refuse(Share::Requests, COPIES * read.len() - charge.bytes());
-                charge.absorb(more.map_err(BodyError::Refused)?);
+                let more = COPIES * read.len() - charge.bytes();
+                charge.grow_or_refuse(more).map_err(BodyError::Refused)?;
             }
             charge.set_owed(announced.saturating_sub(read.len()));
         }

@@ -1,12 +1,12 @@
 //! One request through the gateway: reads the body, calls the method, and writes the response.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body::Frame;
 use hyper::body::Incoming;
@@ -39,8 +39,7 @@ impl Call {
         let (messages, refused) = match self.route.streams {
             Streams::Neither | Streams::Responses => match self.read_one(body, &account).await {
                 Ok(message) => (futures::stream::iter([message]).boxed(), None),
-                Err(Refusal::Failed(status)) => return error::unary(&status),
-                Err(Refusal::Unread(error)) => return self.unread(error),
+                Err(error) => return self.unread(error),
             },
             Streams::Both => {
                 let (refuse, refused) = oneshot::channel();
@@ -80,10 +79,8 @@ impl Call {
     }
 
     /// Reads the whole body as one message.
-    async fn read_one(&self, body: Incoming, account: &Arc<Account>) -> Result<Bytes, Refusal> {
-        let (json, charge) = read_whole(body, self.limits, account)
-            .await
-            .map_err(Refusal::Unread)?;
+    async fn read_one(&self, body: Incoming, account: &Arc<Account>) -> Result<Bytes, BodyError> {
+        let (json, charge) = read_whole(body, self.limits, account).await?;
         let route = Arc::clone(&self.route);
         let is_quick = json.len() <= QUICK_BYTES;
         let read = move || {
@@ -91,10 +88,10 @@ impl Call {
             route.request.read(&json)
         };
         let message = match is_quick {
-            true => read(),
-            false => self.surface.node().read_files(read).await?,
+            true => Ok(read()),
+            false => self.surface.node().read_files(read).await,
         };
-        Ok(message.map_err(Status::from)?)
+        message.and_then(|read| Ok(read?)).map_err(BodyError::Refused)
     }
 
     /// Reads messages as they arrive, until the client ends the body or a message is unreadable.
@@ -103,7 +100,7 @@ impl Call {
         body: Incoming,
         account: &Arc<Account>,
         refuse: oneshot::Sender<Status>,
-    ) -> Pin<Box<dyn Stream<Item = Bytes> + Send>> {
+    ) -> BoxStream<'static, Bytes> {
         let reading = Reading {
             pieces: Pieces::of(body, self.limits.timeout),
             documents: JsonObjects::new(self.limits.max_bytes),
@@ -111,11 +108,10 @@ impl Call {
             unfinished: account.charge(Share::Streams, 0),
             route: Arc::clone(&self.route),
         };
-        let state = Some((reading, refuse));
-        Box::pin(futures::stream::unfold(state, async |state| {
-            let (mut reading, refuse) = state?;
+        let state = (reading, refuse);
+        Box::pin(futures::stream::unfold(state, async |(mut reading, refuse)| {
             match reading.next().await {
-                Ok(message) => Some((message?, Some((reading, refuse)))),
+                Ok(message) => Some((message?, (reading, refuse))),
                 Err(status) => {
                     // Fails only if the response has already ended.
                     let _ = refuse.send(status);
@@ -144,20 +140,6 @@ pub(super) fn refuse(
     })
 }
 
-/// The reason why a call returned no message.
-enum Refusal {
-    /// The body could not be read.
-    Unread(BodyError),
-    /// The message is malformed, or the method failed.
-    Failed(Status),
-}
-
-impl From<Status> for Refusal {
-    fn from(status: Status) -> Refusal {
-        Refusal::Failed(status)
-    }
-}
-
 /// The caller of a method, as the service sees it.
 struct Caller {
     metadata: HeaderMap,
@@ -184,7 +166,7 @@ impl Caller {
     }
 
     /// The gRPC request with these messages.
-    fn request(self, route: &Route, messages: Pin<Box<dyn Stream<Item = Bytes> + Send>>) -> Request<Body> {
+    fn request(self, route: &Route, messages: BoxStream<'static, Bytes>) -> Request<Body> {
         let framed = messages.map(|message| {
             let prefix = prefix(Encoding::Plain, message.len())?;
             Ok::<_, Status>(Frame::data(Bytes::from([&prefix[..], &message].concat())))
@@ -230,17 +212,12 @@ impl Reading {
                 true => self.pieces.next_message().await,
                 false => self.pieces.next().await,
             };
-            match piece {
-                Some(piece) => {
-                    let piece = piece?;
-                    self.unfinished.grow_or_refuse(piece.len())?;
-                    self.documents.push(&piece);
-                }
-                None => {
-                    self.documents.end()?;
-                    return Ok(None);
-                }
-            }
+            let Some(piece) = piece.transpose()? else {
+                self.documents.end()?;
+                return Ok(None);
+            };
+            self.unfinished.grow_or_refuse(piece.len())?;
+            self.documents.push(&piece);
         }
     }
 }

@@ -15,8 +15,7 @@ impl Node {
     /// Refuses a command that may delete more than this member has memory for.
     pub(crate) async fn check_deletions(&self, caller: &Caller, command: &Command) -> Result<(), Status> {
         let query = Query::DeletionCost(caller.clone(), Box::new(command.clone()));
-        let cost =
-            answer!(self.read(query).await?, DeletionCost).map_err(|error| translate::refused(&error))?;
+        let cost = answer!(self.read(query).await?, DeletionCost).map_err(translate::refused)?;
         if cost.revision_bytes <= self.shared().memory.deletion_bytes() {
             return Ok(());
         }

@@ -79,14 +79,9 @@ impl<M: Message + 'static> From<M> for Reply {
 }
 
 impl<M: Operation> From<Partial<M>> for Reply {
-    fn from(
-        Partial {
-            message,
-            unread,
-            charge,
-        }: Partial<M>,
-    ) -> Reply {
-        let content = match unread {
+    fn from(partial: Partial<M>) -> Reply {
+        let (message, charge) = (partial.message, partial.charge);
+        let content = match partial.unread {
             None => Content::Whole(Box::new(message)),
             Some(unread) => Content::Long(Box::new(Draft::Keys(message.into_outline(), *unread))),
         };
@@ -95,6 +90,14 @@ impl<M: Operation> From<Partial<M>> for Reply {
 }
 
 impl<M: Operation> Partial<M> {
+    pub(crate) fn new(message: M, unread: Option<Box<Unread>>, charge: Option<Charge>) -> Self {
+        Self {
+            message,
+            unread,
+            charge,
+        }
+    }
+
     /// Reads the missing keys. Only for responses that are known to have few of them.
     pub(crate) async fn whole(self, node: &Arc<Node>, account: &Arc<Account>) -> Result<M, Status> {
         let Some(unread) = self.unread else {

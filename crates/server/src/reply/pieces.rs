@@ -258,7 +258,7 @@ impl LongMessage {
     }
 
     fn failure(&self, error: Error) -> Status {
-        translate::refused(&match self.origin {
+        translate::refused(match self.origin {
             Origin::Read => error,
             Origin::Write => Error::ResponseLost(Box::new(error)),
         })

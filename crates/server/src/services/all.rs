@@ -42,17 +42,21 @@ impl Services {
     pub(crate) fn new(node: &Arc<Node>, health: HealthService) -> Services {
         let lease = Arc::new(Lease::new(node));
         let queues = Queues::new(node, &lease);
+        let kv = Kv::new(node);
+        let node = || Arc::clone(node);
         Services {
-            node: Arc::clone(node),
-            kv: Kv::new(node),
-            watch: Watch::new(node),
+            node: node(),
+            kv,
+            watch: Watch { node: node() },
             keep_alive: with_gzip!(LeaseServer::from_arc(Arc::clone(&lease))),
             lease,
-            cluster: Cluster::new(node),
-            maintenance: Maintenance::new(node),
-            auth: Auth::new(node),
-            lock: Lock::new(queues.clone()),
-            election: Election::new(node, queues),
+            cluster: Cluster { node: node() },
+            maintenance: Maintenance { node: node() },
+            auth: Auth { node: node() },
+            lock: Lock {
+                queues: queues.clone(),
+            },
+            election: Election { node: node(), queues },
             health: with_gzip!(HealthServer::new(health)),
             reflection: Reflection::new(),
         }

@@ -19,20 +19,15 @@ use crate::auth::{ProvenPasswords, Token, Tokens, audit_login, own_time, session
 use crate::budget::account;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::services::RpcResult;
 use crate::translate;
 
 /// The gRPC service.
 pub(crate) struct Auth {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
 }
 
 impl Auth {
-    /// Creates the service of `node`.
-    pub(crate) fn new(node: &Arc<Node>) -> Auth {
-        let node = Arc::clone(node);
-        Auth { node }
-    }
-
     async fn change<T>(&self, request: &Request<T>, command: AuthCommand) -> Result<ResponseHeader, Status> {
         let session = session(request);
         session.note(&command);
@@ -44,7 +39,7 @@ impl Auth {
     async fn users<T>(&self, request: &Request<T>) -> Result<Vec<UserName>, Status> {
         let read = |caller| async {
             let answer = self.node.read(Query::Users(caller)).await?;
-            answer!(answer, Users).map_err(|error| translate::refused(&error))
+            answer!(answer, Users).map_err(translate::refused)
         };
         session(request).act(&self.node, read).await
     }
@@ -52,19 +47,9 @@ impl Auth {
     async fn roles_of<T>(&self, request: &Request<T>, user: UserName) -> Result<Vec<RoleName>, Status> {
         let read = |caller| async {
             let answer = self.node.read(Query::User(caller, user.clone())).await?;
-            answer!(answer, User).map_err(|error| translate::refused(&error))
+            answer!(answer, User).map_err(translate::refused)
         };
         session(request).act(&self.node, read).await
-    }
-
-    /// Refuses callers without the role root, so that this error precedes that of an invalid name.
-    async fn must_be_root<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        self.users(request).await.map(drop)
-    }
-
-    /// Refuses the request if the user does not exist, so that this error precedes that of an invalid role.
-    async fn must_be_there<T>(&self, request: &Request<T>, user: UserName) -> Result<(), Status> {
-        self.roles_of(request, user).await.map(drop)
     }
 
     /// Checks a password and issues a token. After many failed attempts the caller has to wait first.
@@ -154,26 +139,17 @@ impl Auth {
 
 #[tonic::async_trait]
 impl AuthRpc for Auth {
-    async fn auth_enable(
-        &self,
-        request: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> RpcResult<AuthEnableResponse> {
         let header = Some(self.change(&request, AuthCommand::Enable).await?);
         Ok(Response::new(AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        request: Request<AuthDisableRequest>,
-    ) -> Result<Response<AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, request: Request<AuthDisableRequest>) -> RpcResult<AuthDisableResponse> {
         let header = Some(self.change(&request, AuthCommand::Disable).await?);
         Ok(Response::new(AuthDisableResponse { header }))
     }
 
-    async fn auth_status(
-        &self,
-        _: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
+    async fn auth_status(&self, _: Request<AuthStatusRequest>) -> RpcResult<AuthStatusResponse> {
         self.node.confirm_current().await?;
         let status = self.node.shared().auth_status();
         Ok(Response::new(AuthStatusResponse {
@@ -183,10 +159,7 @@ impl AuthRpc for Auth {
         }))
     }
 
-    async fn authenticate(
-        &self,
-        request: Request<AuthenticateRequest>,
-    ) -> Result<Response<AuthenticateResponse>, Status> {
+    async fn authenticate(&self, request: Request<AuthenticateRequest>) -> RpcResult<AuthenticateResponse> {
         let (_, extensions, request) = request.into_parts();
         let name = request.name.clone();
         let outcome = self.authenticate_from(&extensions, request).await;
@@ -198,33 +171,23 @@ impl AuthRpc for Auth {
         }))
     }
 
-    async fn user_add(
-        &self,
-        mut request: Request<AuthUserAddRequest>,
-    ) -> Result<Response<AuthUserAddResponse>, Status> {
+    async fn user_add(&self, mut request: Request<AuthUserAddRequest>) -> RpcResult<AuthUserAddResponse> {
         // The message is taken out, because the rest of the request still identifies the caller below.
-        let AuthUserAddRequest {
-            name,
-            password,
-            options,
-            ..
-        } = std::mem::take(request.get_mut());
-        let user = UserName::parse(name).map_err(|error| translate::refused(&error))?;
-        let password = match options {
+        let message = std::mem::take(request.get_mut());
+        let user = UserName::parse(message.name).map_err(translate::refused)?;
+        let password = match message.options {
             Some(options) if options.no_password => None,
-            Some(_) | None => self.node.passwords().hash(password).await?,
+            Some(_) | None => self.node.passwords().hash(message.password).await?,
         };
         let command = AuthCommand::UserAdd { user, password };
         let header = Some(self.change(&request, command).await?);
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
-    async fn user_get(
-        &self,
-        request: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
         let Ok(user) = UserName::parse(request.get_ref().name.clone()) else {
-            self.must_be_root(&request).await?;
+            // The error for a caller without the role root precedes that of an invalid name.
+            self.users(&request).await?;
             return Err(EtcdError::UserNotFound.into());
         };
         let roles = self.roles_of(&request, user).await?;
@@ -234,10 +197,7 @@ impl AuthRpc for Auth {
         }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<AuthUserListRequest>) -> RpcResult<AuthUserListResponse> {
         let users = self.users(&request).await?;
         Ok(Response::new(AuthUserListResponse {
             header: Some(self.node.header_now()),
@@ -248,7 +208,7 @@ impl AuthRpc for Auth {
     async fn user_delete(
         &self,
         request: Request<AuthUserDeleteRequest>,
-    ) -> Result<Response<AuthUserDeleteResponse>, Status> {
+    ) -> RpcResult<AuthUserDeleteResponse> {
         let user = existing_user(request.get_ref().name.clone())?;
         let header = Some(self.change(&request, AuthCommand::UserDelete { user }).await?);
         Ok(Response::new(AuthUserDeleteResponse { header }))
@@ -257,7 +217,7 @@ impl AuthRpc for Auth {
     async fn user_change_password(
         &self,
         mut request: Request<AuthUserChangePasswordRequest>,
-    ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
+    ) -> RpcResult<AuthUserChangePasswordResponse> {
         let AuthUserChangePasswordRequest { name, password, .. } = std::mem::take(request.get_mut());
         let user = existing_user(name)?;
         // An empty password removes the password of the user: no password matches an empty hash.
@@ -271,11 +231,12 @@ impl AuthRpc for Auth {
     async fn user_grant_role(
         &self,
         request: Request<AuthUserGrantRoleRequest>,
-    ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserGrantRoleResponse> {
         let AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let user = existing_user(user)?;
         let Ok(role) = RoleName::parse(role) else {
-            self.must_be_there(&request, user).await?;
+            // The error for a user that does not exist precedes that of an invalid role.
+            self.roles_of(&request, user).await?;
             return Err(EtcdError::RoleNotFound.into());
         };
         let command = AuthCommand::UserGrantRole { user, role };
@@ -286,11 +247,12 @@ impl AuthRpc for Auth {
     async fn user_revoke_role(
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserRevokeRoleResponse> {
         let AuthUserRevokeRoleRequest { name, role } = request.get_ref().clone();
         let user = existing_user(name)?;
         let Ok(role) = RoleName::parse(role) else {
-            self.must_be_there(&request, user).await?;
+            // The error for a user that does not exist precedes that of an invalid role.
+            self.roles_of(&request, user).await?;
             return Err(EtcdError::RoleNotGranted.into());
         };
         let command = AuthCommand::UserRevokeRole { user, role };
@@ -298,27 +260,21 @@ impl AuthRpc for Auth {
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(
-        &self,
-        request: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        let role =
-            RoleName::parse(request.get_ref().name.clone()).map_err(|error| translate::refused(&error))?;
+    async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> RpcResult<AuthRoleAddResponse> {
+        let role = RoleName::parse(request.get_ref().name.clone()).map_err(translate::refused)?;
         let header = Some(self.change(&request, AuthCommand::RoleAdd { role }).await?);
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(
-        &self,
-        request: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
         let Ok(role) = RoleName::parse(request.get_ref().role.clone()) else {
-            self.must_be_root(&request).await?;
+            // The error for a caller without the role root precedes that of an invalid name.
+            self.users(&request).await?;
             return Err(EtcdError::RoleNotFound.into());
         };
         let read = |caller| async {
             let answer = self.node.read(Query::Role(caller, role.clone())).await?;
-            answer!(answer, Role).map_err(|error| translate::refused(&error))
+            answer!(answer, Role).map_err(translate::refused)
         };
         let permissions = session(&request).act(&self.node, read).await?;
         Ok(Response::new(AuthRoleGetResponse {
@@ -327,13 +283,10 @@ impl AuthRpc for Auth {
         }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<AuthRoleListRequest>) -> RpcResult<AuthRoleListResponse> {
         let read = |caller| async {
             let answer = self.node.read(Query::Roles(caller)).await?;
-            answer!(answer, Roles).map_err(|error| translate::refused(&error))
+            answer!(answer, Roles).map_err(translate::refused)
         };
         let roles = session(&request).act(&self.node, read).await?;
         Ok(Response::new(AuthRoleListResponse {
@@ -345,7 +298,7 @@ impl AuthRpc for Auth {
     async fn role_delete(
         &self,
         request: Request<AuthRoleDeleteRequest>,
-    ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
+    ) -> RpcResult<AuthRoleDeleteResponse> {
         let role = existing_role(request.get_ref().role.clone())?;
         let header = Some(self.change(&request, AuthCommand::RoleDelete { role }).await?);
         Ok(Response::new(AuthRoleDeleteResponse { header }))
@@ -354,7 +307,7 @@ impl AuthRpc for Auth {
     async fn role_grant_permission(
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleGrantPermissionResponse> {
         let AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
         let permission = translate::permission(perm.ok_or(EtcdError::PermissionNotGiven)?)?;
         let role = existing_role(name)?;
@@ -366,7 +319,7 @@ impl AuthRpc for Auth {
     async fn role_revoke_permission(
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleRevokePermissionResponse> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref().clone();
         let role = existing_role(role)?;
         // No right to invalid keys can ever have been granted.

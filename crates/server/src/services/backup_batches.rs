@@ -60,7 +60,7 @@ impl Batches {
             );
             // etcdctl repeats a backup for ever if the code is Unavailable.
             let batch =
-                batch.map_err(|error| Status::data_loss(crate::translate::refused(&error).message()))?;
+                batch.map_err(|error| Status::data_loss(crate::translate::refused(error).message()))?;
             let replaced = "quorate: this member was brought up to date meanwhile; take the backup again";
             Ok((part, batch.ok_or_else(|| Status::aborted(replaced))?))
         })

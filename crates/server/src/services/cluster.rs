@@ -30,6 +30,7 @@ use crate::auth::{About, session};
 use crate::config::LearnerPromotion;
 use crate::identity::peer_urls;
 use crate::node::Node;
+use crate::services::RpcResult;
 use crate::services::member_metadata::{NewMemberMetadata, name_unstarted};
 use crate::services::quorum_check::QuorumCheck;
 use crate::translate;
@@ -37,16 +38,10 @@ use crate::url::{Scheme, Url};
 
 /// The gRPC service.
 pub(crate) struct Cluster {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
 }
 
 impl Cluster {
-    /// Creates the service of `node`.
-    pub(crate) fn new(node: &Arc<Node>) -> Cluster {
-        let node = Arc::clone(node);
-        Cluster { node }
-    }
-
     /// The members as known to this member.
     async fn listed(&self) -> Result<Vec<Member>, Status> {
         let published = self.node.published_members().await?.into_iter();
@@ -171,17 +166,10 @@ impl Cluster {
     async fn clear_promotion_mark(&self, node: NodeId) -> Result<(), Status> {
         let clear = |members: &Configuration| -> Result<Target, Refused> {
             let target = Target::of(members);
-            let info = target
-                .info()
-                .get(&node)
-                .filter(|_| target.voters().contains(&node));
-            match info
-                .filter(|info| promotion_mark::is_set(info))
-                .map(promotion_mark::cleared)
-            {
-                Some(info) => Ok(target.with_voter(node, info)?),
-                None => Err(EtcdError::MemberNotLearner.into()),
-            }
+            let info = target.info().get(&node);
+            let marked = info.filter(|info| target.voters().contains(&node) && promotion_mark::is_set(info));
+            let cleared = promotion_mark::cleared(marked.ok_or(EtcdError::MemberNotLearner)?);
+            Ok(target.with_voter(node, cleared)?)
         };
         match tokio::time::timeout(PROMOTION / 2, self.node.replica().change_members(clear)).await {
             Ok(Err(Refused::Etcd(error))) => Err(error.into()),
@@ -208,10 +196,7 @@ impl Cluster {
 
 #[tonic::async_trait]
 impl ClusterRpc for Cluster {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         // A witness keeps no state, so it returns what it knows.
         if request.into_inner().linearizable && !self.node.is_witness() {
             self.node.confirm_current().await?;
@@ -226,10 +211,7 @@ impl ClusterRpc for Cluster {
         Ok(Response::from_parts(metadata, list, Extensions::default()))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
         let session = session(&request);
         let extras = NewMemberMetadata::of(request.metadata())?;
         let request = request.into_inner();
@@ -292,10 +274,7 @@ impl ClusterRpc for Cluster {
         }))
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> RpcResult<MemberRemoveResponse> {
         let node = NodeId(request.get_ref().id);
         session(&request).note(&about(node));
         // A learner has no vote, so its removal endangers no majority.
@@ -309,10 +288,7 @@ impl ClusterRpc for Cluster {
         }))
     }
 
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    async fn member_update(&self, request: Request<MemberUpdateRequest>) -> RpcResult<MemberUpdateResponse> {
         let session = session(&request);
         let request = request.into_inner();
         let node = NodeId(request.id);
@@ -354,7 +330,7 @@ impl ClusterRpc for Cluster {
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    ) -> RpcResult<MemberPromoteResponse> {
         let node = NodeId(request.get_ref().id);
         session(&request).note(&about(node));
         let promoted = self.promote(node).await;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use quorate_etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
-use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_etcd_api::mvccpb::event::EventType;
+use quorate_etcd_api::mvccpb::{Event, KeyValue};
 use quorate_etcd_api::v3electionpb::election_server::Election as ElectionRpc;
 use quorate_etcd_api::v3electionpb::*;
 use quorate_kv::{LeaseId, Revision};
@@ -16,21 +16,13 @@ use tonic::{Request, Response, Status};
 
 use crate::node::Node;
 use crate::services::key_watcher::KeyWatcher;
-use crate::services::queue::{Caller, Entry, Held, PlaceKey, QueueError};
-use crate::services::{Queues, StreamTermination};
+use crate::services::queue::{Caller, Entry, PlaceKey};
+use crate::services::{Queues, RpcResult, StreamTermination};
 
 /// The gRPC service.
 pub(crate) struct Election {
-    node: Arc<Node>,
-    queues: Queues,
-}
-
-impl Election {
-    /// Creates the service on top of `queues`.
-    pub(crate) fn new(node: &Arc<Node>, queues: Queues) -> Election {
-        let node = Arc::clone(node);
-        Election { node, queues }
-    }
+    pub(super) node: Arc<Node>,
+    pub(super) queues: Queues,
 }
 
 #[tonic::async_trait]
@@ -39,10 +31,7 @@ impl ElectionRpc for Election {
 
     /// Returns when the candidate leads. If its lease ended while it waited, it gets an error; etcd would
     /// report success.
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let (caller, request) = Caller::of(request);
         let lease = self.queues.session(&caller, request.lease).await?;
         let entry = Entry {
@@ -50,11 +39,7 @@ impl ElectionRpc for Election {
             lease,
             value: request.value,
         };
-        let turn = self.queues.enter(caller, entry).await;
-        let turn = turn.map_err(|no_turn| match no_turn {
-            QueueError::Lost => not_leader(),
-            QueueError::Failed(status) => status,
-        })?;
+        let turn = self.queues.enter(caller, entry).await?.ok_or_else(not_leader)?;
         Ok(Response::new(CampaignResponse {
             header: Some(turn.header),
             leader: Some(LeaderKey {
@@ -66,23 +51,20 @@ impl ElectionRpc for Election {
         }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let (caller, request) = Caller::of(request);
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let lease = LeaseId::from_wire(leader.lease);
-        let set = self
+        let place = place_of(leader);
+        let header = self
             .queues
-            .set_value(&caller, place_of(leader), lease, request.value);
-        match set.await? {
-            (header, Held::Yes) => Ok(Response::new(ProclaimResponse { header: Some(header) })),
-            (_, Held::No) => Err(not_leader()),
-        }
+            .set_value(&caller, place, lease, request.value)
+            .await?;
+        let header = Some(header.ok_or_else(not_leader)?);
+        Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let (caller, LeaderRequest { name }) = Caller::of(request);
         match self.queues.first(&caller, &name).await? {
             (header, Some(kv)) => Ok(Response::new(leader_response(header, kv))),
@@ -90,27 +72,23 @@ impl ElectionRpc for Election {
         }
     }
 
-    async fn observe(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let ending = StreamTermination::of(&self.node, request.metadata());
         let (caller, LeaderRequest { name }) = Caller::of(request);
         let observing = Observing {
             queues: self.queues.clone(),
             caller,
             name,
-            known: Known::Nobody,
+            leader: None,
         };
         Ok(Response::new(Box::pin(ending.end(observing.stream()))))
     }
 
     /// Succeeds even if the leadership had already ended, since that is the desired result.
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let (caller, request) = Caller::of(request);
         let leader = request.leader.ok_or_else(no_leader_key)?;
-        let (header, _) = self.queues.leave(&caller, place_of(leader)).await?;
-        let header = Some(header);
+        let header = Some(self.queues.leave(&caller, place_of(leader)).await?);
         Ok(Response::new(ResignResponse { header }))
     }
 }
@@ -120,26 +98,15 @@ struct Observing {
     queues: Queues,
     caller: Caller,
     name: Bytes,
-    known: Known,
+    /// `None` until the leader has been looked up.
+    leader: Option<Leadership>,
 }
 
-/// The leader as known to an observer.
-enum Known {
-    /// The leader is unknown and must be looked up.
-    Nobody,
-    /// This candidate leads until its key is deleted.
-    Leader {
-        following: KeyWatcher,
-        happened: VecDeque<Happened>,
-    },
-}
-
-/// An event that the observer has not been sent yet.
-enum Happened {
-    /// The leader proclaimed a value.
-    Proclaimed(LeaderResponse),
-    /// The leadership ended.
-    Deposed,
+/// A candidate that leads until its key is deleted.
+struct Leadership {
+    following: KeyWatcher,
+    /// The events that the observer has not been sent yet, each with the header of its response.
+    unsent: VecDeque<(Option<ResponseHeader>, Event)>,
 }
 
 impl Observing {
@@ -150,16 +117,13 @@ impl Observing {
     }
 
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
-        loop {
-            let told = match &mut self.known {
-                Known::Nobody => Some(self.find().await?),
-                Known::Leader { following, happened } => next_proclaimed(following, happened).await,
-            };
-            match told {
-                Some(response) => return Ok(response),
-                None => self.known = Known::Nobody,
-            }
+        if let Some(leader) = &mut self.leader
+            && let Some(response) = next_proclaimed(leader).await
+        {
+            return Ok(response);
         }
+        self.leader = None;
+        self.find().await
     }
 
     /// Waits for a leader, and follows its key from then on.
@@ -175,33 +139,25 @@ impl Observing {
                 break first;
             }
         };
-        self.known = Known::Leader {
+        self.leader = Some(Leadership {
             following: self.queues.follow_key(&kv.key, Revision(header.revision).next()),
-            happened: VecDeque::new(),
-        };
+            unsent: VecDeque::new(),
+        });
         Ok(leader_response(header, kv))
     }
 }
 
 /// The next value proclaimed by the leader. Returns `None` once the leader's key was deleted, or may have
 /// been.
-async fn next_proclaimed(
-    following: &mut KeyWatcher,
-    happened: &mut VecDeque<Happened>,
-) -> Option<LeaderResponse> {
+async fn next_proclaimed(Leadership { following, unsent }: &mut Leadership) -> Option<LeaderResponse> {
     loop {
-        match happened.pop_front() {
-            Some(Happened::Proclaimed(response)) => return Some(response),
-            Some(Happened::Deposed) => return None,
-            None => {}
+        if let Some((header, event)) = unsent.pop_front() {
+            return (event.r#type() == EventType::Put).then_some(LeaderResponse { header, kv: event.kv });
         }
         // If the history with the deletion was compacted, the watcher is canceled, and the leader must be
         // looked up.
         let WatchResponse { header, events, .. } = following.next().await?;
-        happened.extend(events.into_iter().map(|event| match event.r#type() {
-            EventType::Put => Happened::Proclaimed(LeaderResponse { header, kv: event.kv }),
-            EventType::Delete => Happened::Deposed,
-        }));
+        unsent.extend(events.into_iter().map(|event| (header, event)));
     }
 }
 

@@ -26,14 +26,8 @@ impl KeyWatcher {
         let mut hub = node.shared().watches.lock();
         let stream = hub.open_stream(Arc::new(move || waker.notify_one()));
         let spec = WatchSpec {
-            id: None,
-            keys,
             start: WatchStart::At(from),
-            skip_puts: false,
-            skip_deletes: false,
-            prev_kv: false,
-            fragment: false,
-            progress_notify: false,
+            ..WatchSpec::new(keys)
         };
         hub.create(stream, spec);
         drop(hub);

@@ -15,9 +15,9 @@ use crate::budget::{Charge, Share, account};
 use crate::keyspace::machine::{Answer, Query};
 use crate::node::{Node, answer};
 use crate::pages::verdict;
-use crate::reply::{Origin, Partial, Unread};
+use crate::reply::{Operation, Origin, Partial, Unread};
 use crate::routing::call::SMALL_REQUEST;
-use crate::services::{RangePart, StreamTermination, range_stream, unexpected};
+use crate::services::{RangePart, RpcResult, StreamTermination, range_stream, unexpected};
 use crate::translate;
 
 /// The gRPC service.
@@ -38,11 +38,8 @@ impl Kv {
         command: &Command,
     ) -> Result<(pb::ResponseHeader, Applied, Option<DeferredReads>), Status> {
         session.note(command);
-        session
-            .act(&self.node, |caller| {
-                self.node.propose_deferring(caller, command.clone())
-            })
-            .await
+        let propose = |caller| self.node.propose_deferring(caller, command.clone());
+        session.act(&self.node, propose).await
     }
 
     async fn read(&self, query: Query, is_serializable: IsSerializable) -> Result<Answer, Status> {
@@ -58,13 +55,12 @@ impl Kv {
         txn: ReadTxn,
         is_serializable: IsSerializable,
     ) -> Result<(pb::TxnResponse, Option<Box<Unread>>), Status> {
-        txn.check(self.node.limits())
-            .map_err(|error| translate::refused(&error))?;
+        txn.check(self.node.limits()).map_err(translate::refused)?;
         session.note(&txn);
         let txn = &Arc::new(txn);
         let read = |caller| async move {
             let answer = self.read(Query::Txn(caller, Arc::clone(txn)), is_serializable);
-            answer!(answer.await?, Txn).map_err(|error| translate::refused(&error))
+            answer!(answer.await?, Txn).map_err(translate::refused)
         };
         let (response, unread) = session.act(&self.node, read).await?;
         let header = self.node.header(response.revision);
@@ -86,15 +82,11 @@ impl Kv {
         // A future that is created outside the block would be stored twice.
         let read = |caller| async move {
             let answer = self.read(Query::Range(caller, Arc::clone(range)), is_serializable);
-            answer!(answer.await?, Range).map_err(|error| translate::refused(&error))
+            answer!(answer.await?, Range).map_err(translate::refused)
         };
         let (response, unread) = session.act(&self.node, read).await?;
         let message = translate::range_response(self.node.header(response.revision), response);
-        Ok(Response::new(Partial {
-            message,
-            unread,
-            charge,
-        }))
+        Ok(Response::new(Partial::new(message, unread, charge)))
     }
 
     pub(crate) async fn range_stream(
@@ -114,7 +106,7 @@ impl Kv {
         let (header, Applied::Put(response), deferred) = self.propose(&session, &command).await? else {
             return Err(unexpected());
         };
-        Ok(written(translate::put_response(header, response), deferred, None))
+        written(translate::put_response(header, response), deferred, None)
     }
 
     pub(crate) async fn delete_range(
@@ -127,11 +119,7 @@ impl Kv {
         else {
             return Err(unexpected());
         };
-        Ok(written(
-            translate::delete_range_response(header, response),
-            deferred,
-            None,
-        ))
+        written(translate::delete_range_response(header, response), deferred, None)
     }
 
     pub(crate) async fn txn(&self, request: Request<pb::TxnRequest>) -> Answered<pb::TxnResponse> {
@@ -149,11 +137,7 @@ impl Kv {
             Ok(txn) => {
                 // Boxed, so that the future of a writing transaction stays small.
                 let (message, unread) = Box::pin(self.read_txn(&session, txn, is_serializable)).await?;
-                return Ok(Response::new(Partial {
-                    message,
-                    unread,
-                    charge,
-                }));
+                return Ok(Response::new(Partial::new(message, unread, charge)));
             }
             Err(txn) => txn,
         };
@@ -161,17 +145,13 @@ impl Kv {
         else {
             return Err(unexpected());
         };
-        Ok(written(
-            translate::txn_response(header, response),
-            deferred,
-            charge,
-        ))
+        written(translate::txn_response(header, response), deferred, charge)
     }
 
     pub(crate) async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    ) -> RpcResult<pb::CompactionResponse> {
         let session = session(&request);
         let request = request.into_inner();
         let revision = Revision(request.revision);
@@ -186,10 +166,10 @@ impl Kv {
 }
 
 /// The outcome of a request whose response may have keys.
-pub(crate) type Answered<M> = Result<Response<Partial<M>>, Status>;
+pub(crate) type Answered<M> = RpcResult<Partial<M>>;
 
 /// The response to a write.
-fn written<M>(message: M, deferred: Option<DeferredReads>, charge: Option<Charge>) -> Response<Partial<M>> {
+fn written<M: Operation>(message: M, deferred: Option<DeferredReads>, charge: Option<Charge>) -> Answered<M> {
     let unread = deferred.map(|deferred| {
         Box::new(Unread {
             listings: deferred.into_listings(),
@@ -197,11 +177,7 @@ fn written<M>(message: M, deferred: Option<DeferredReads>, charge: Option<Charge
             origin: Origin::Write,
         })
     });
-    Response::new(Partial {
-        message,
-        unread,
-        charge,
-    })
+    Ok(Response::new(Partial::new(message, unread, charge)))
 }
 
 /// True if the response to a range may take more memory than its call is counted for.

@@ -15,7 +15,7 @@ use crate::background::leases::LeaseIds;
 use crate::background::renewals::Renewals;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
-use crate::services::{StreamTermination, unexpected};
+use crate::services::{RpcResult, StreamTermination, unexpected};
 use crate::translate;
 
 /// The gRPC service.
@@ -72,10 +72,7 @@ impl Lease {
 impl LeaseRpc for Lease {
     type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> RpcResult<LeaseGrantResponse> {
         self.room()?;
         let session = session(&request);
         let request = request.into_inner();
@@ -94,10 +91,7 @@ impl LeaseRpc for Lease {
         }
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> RpcResult<LeaseRevokeResponse> {
         let session = session(&request);
         let id = LeaseId(request.into_inner().id);
         let cause = RevokeCause::Requested;
@@ -112,7 +106,7 @@ impl LeaseRpc for Lease {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let ending = StreamTermination::of(&self.node, request.metadata());
         let session = session(&request);
         let (node, renewals) = (Arc::clone(&self.node), self.renewals.clone());
@@ -137,7 +131,7 @@ impl LeaseRpc for Lease {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> RpcResult<LeaseTimeToLiveResponse> {
         let session = session(&request);
         let request = request.into_inner();
         let id = LeaseId(request.id);
@@ -147,7 +141,7 @@ impl LeaseRpc for Lease {
                 true => Query::LeaseWithKeys(caller, id),
                 false => Query::Lease(id),
             });
-            async { answer!(answer.await?, Lease).map_err(|error| translate::refused(&error)) }
+            async { answer!(answer.await?, Lease).map_err(translate::refused) }
         };
         let (revision, lease) = session.act(&self.node, read).await?;
         let mut response = LeaseTimeToLiveResponse {
@@ -165,13 +159,10 @@ impl LeaseRpc for Lease {
         Ok(Response::new(response))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> RpcResult<LeaseLeasesResponse> {
         let read = |caller| async {
             let answer = self.node.read_local(Query::Leases(caller)).await?;
-            answer!(answer, Leases).map_err(|error| translate::refused(&error))
+            answer!(answer, Leases).map_err(translate::refused)
         };
         let (revision, leases) = session(&request).act(&self.node, read).await?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id });

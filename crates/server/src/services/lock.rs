@@ -5,24 +5,17 @@ use quorate_etcd_api::v3lockpb::lock_server::Lock as LockRpc;
 use quorate_etcd_api::v3lockpb::*;
 use tonic::{Request, Response, Status};
 
-use crate::services::Queues;
-use crate::services::queue::{Caller, Entry, QueueError};
+use crate::services::queue::{Caller, Entry};
+use crate::services::{Queues, RpcResult};
 
 /// The gRPC service.
 pub(crate) struct Lock {
-    queues: Queues,
-}
-
-impl Lock {
-    /// Creates the service on top of `queues`.
-    pub(crate) fn new(queues: Queues) -> Lock {
-        Lock { queues }
-    }
+    pub(super) queues: Queues,
 }
 
 #[tonic::async_trait]
 impl LockRpc for Lock {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+    async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
         let (caller, request) = Caller::of(request);
         let entry = Entry {
             lease: self.queues.session(&caller, request.lease).await?,
@@ -30,17 +23,14 @@ impl LockRpc for Lock {
             value: Bytes::new(),
         };
         let turn = self.queues.enter(caller, entry).await;
-        let turn = turn.map_err(|no_turn| match no_turn {
-            QueueError::Lost => Status::unknown("mutex: session is expired"),
-            QueueError::Failed(status) => status,
-        })?;
+        let turn = turn?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         Ok(Response::new(LockResponse {
             header: Some(turn.header),
             key: turn.place.key,
         }))
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let (caller, UnlockRequest { key }) = Caller::of(request);
         let header = Some(self.queues.delete(&caller, key).await?);
         Ok(Response::new(UnlockResponse { header }))

@@ -20,21 +20,15 @@ use crate::corruption::finish_hash;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::pages::verdict::with_troubles;
-use crate::services::{StreamTermination, snapshot, unexpected};
+use crate::services::{RpcResult, StreamTermination, snapshot, unexpected};
 use crate::translate;
 
 /// The gRPC service.
 pub(crate) struct Maintenance {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
 }
 
 impl Maintenance {
-    /// Creates the service of `node`.
-    pub(crate) fn new(node: &Arc<Node>) -> Maintenance {
-        let node = Arc::clone(node);
-        Maintenance { node }
-    }
-
     async fn change_alarm(
         &self,
         caller: Caller,
@@ -94,7 +88,7 @@ impl Maintenance {
         let begun = Instant::now();
         loop {
             let hashing = answer!(self.node.read_local(Query::BeginHash(at)).await?, BeginHash);
-            let hashing = hashing.map_err(|error| translate::refused(&error))?;
+            let hashing = hashing.map_err(translate::refused)?;
             // If a snapshot has replaced the keyspace meanwhile, the hash starts again with the new one.
             if let Some((revision, hash)) = finish_hash(&self.node, hashing).await? {
                 self.node.metrics().applied.time_hash(begun.elapsed());
@@ -132,7 +126,7 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 impl MaintenanceRpc for Maintenance {
     type SnapshotStream = BoxStream<SnapshotResponse>;
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         let figures = self.node.keyspace_stats().await?;
         let raft = self.node.raft_now().await?;
         let mut errors = Vec::new();
@@ -160,7 +154,7 @@ impl MaintenanceRpc for Maintenance {
         }))
     }
 
-    async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
         let session = session(&request);
         let request = request.into_inner();
         session.note(&About(format!("{:?} {:?}", request.action(), request.alarm())));
@@ -176,29 +170,23 @@ impl MaintenanceRpc for Maintenance {
         session.act(&self.node, change).await.map(Response::new)
     }
 
-    async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+    async fn hash(&self, _: Request<HashRequest>) -> RpcResult<HashResponse> {
         let HashKvResponse { header, hash, .. } = self.hash_at(None).await?;
         Ok(Response::new(HashResponse { header, hash }))
     }
 
-    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         let revision = request.into_inner().revision;
         let at = (revision > 0).then_some(Revision(revision));
         self.hash_at(at).await.map(Response::new)
     }
 
     /// Succeeds at once, because space is reclaimed while serving.
-    async fn defragment(
-        &self,
-        _: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
         if !self.node.is_leader() {
             return Err(EtcdError::NotLeader.into());
         }
@@ -212,10 +200,7 @@ impl MaintenanceRpc for Maintenance {
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }
 
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let ending = StreamTermination::of(&self.node, request.metadata());
         let pieces = snapshot::begin(&self.node).await?;
         Ok(Response::new(Box::pin(ending.end(pieces))))
@@ -223,10 +208,7 @@ impl MaintenanceRpc for Maintenance {
 
     /// Refuses every version, because there is no older data format. No downgrade is ever in progress; as in
     /// current versions of etcd, cancelling one succeeds anyway.
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
         let request = request.into_inner();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {

@@ -42,8 +42,11 @@ use tonic::metadata::MetadataMap;
 use crate::bool_channel::raised;
 use crate::node::Node;
 
+/// The outcome of a method.
+type RpcResult<T> = Result<tonic::Response<T>, Status>;
+
 /// The error for a command that returned the answer of another command, which would be a bug.
-fn unexpected() -> Status {
+pub(crate) fn unexpected() -> Status {
     Status::internal("quorate: the answer belongs to another command")
 }
 

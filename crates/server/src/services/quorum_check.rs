@@ -148,17 +148,9 @@ async fn present(node: &Node, status: &RaftStatus, voters: &BTreeSet<NodeId>) ->
 /// one delays nothing.
 async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> {
     let context = MemberContext::of(&status.configuration.info(voter));
-    let questions = context
-        .addresses
-        .into_iter()
-        .map(|address| is_at(node, voter, address));
-    let mut questions: FuturesUnordered<_> = questions.collect();
-    while let Some(is_answered) = questions.next().await {
-        if is_answered {
-            return Some(voter);
-        }
-    }
-    None
+    let question = |address| is_at(node, voter, address);
+    let answers: FuturesUnordered<_> = context.addresses.into_iter().map(question).collect();
+    answers.any(std::future::ready).await.then_some(voter)
 }
 
 /// A question to one address of a voter: is this voter there, and in the same cluster? True if the right member
@@ -177,6 +169,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 mod tests {
     use super::*;
 
+    const FEW: Result<(), EtcdError> = Err(EtcdError::MemberNotEnoughStarted);
+    const UNHEALTHY: Result<(), EtcdError> = Err(EtcdError::Unhealthy);
+
     fn nodes(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
         ids.into_iter().map(NodeId).collect()
     }
@@ -192,59 +187,51 @@ mod tests {
         Configuration::new(nodes(1..=voters), []).unwrap()
     }
 
-    /// The columns are: voters, started, present, the member that leaves, the expected error.
-    type Removal<'a> = (u64, &'a [u64], &'a [u64], u64, Option<EtcdError>);
+    /// The columns are: voters, started, present, the member that leaves, the expected outcome.
+    type Removal<'a> = (u64, &'a [u64], &'a [u64], u64, Result<(), EtcdError>);
 
     #[test]
     fn a_voter_leaves_only_a_majority_behind() {
-        let few = Some(EtcdError::MemberNotEnoughStarted);
-        let unhealthy = Some(EtcdError::Unhealthy);
         let removals: &[Removal<'_>] = &[
-            (1, &[1], &[1], 1, few),
-            (2, &[1, 2], &[1, 2], 1, None),
-            (2, &[1, 2], &[1], 1, unhealthy),
-            (2, &[1, 2], &[1], 2, unhealthy),
-            (2, &[1], &[1], 1, few),
-            (3, &[1, 2, 3], &[1, 2, 3], 1, None),
-            (3, &[1, 2, 3], &[1, 2], 1, unhealthy),
-            (3, &[1, 2, 3], &[1, 2], 2, unhealthy),
-            (3, &[1, 2, 3], &[1, 2], 3, None),
-            (3, &[1, 2], &[1, 2], 2, few),
-            (3, &[1, 2], &[1, 2], 3, None),
-            (4, &[1, 2, 3, 4], &[1, 2, 3], 1, None),
-            (4, &[1, 2, 3, 4], &[1, 2], 1, unhealthy),
-            (4, &[1, 2, 3, 4], &[1, 2], 4, unhealthy),
-            (5, &[1, 2, 3, 4, 5], &[1, 2, 3, 4], 1, None),
-            (5, &[1, 2, 3, 4, 5], &[1, 2, 3], 1, unhealthy),
-            (5, &[1, 2, 3, 4, 5], &[1, 2, 3], 5, None),
+            (1, &[1], &[1], 1, FEW),
+            (2, &[1, 2], &[1, 2], 1, Ok(())),
+            (2, &[1, 2], &[1], 1, UNHEALTHY),
+            (2, &[1, 2], &[1], 2, UNHEALTHY),
+            (2, &[1], &[1], 1, FEW),
+            (3, &[1, 2, 3], &[1, 2, 3], 1, Ok(())),
+            (3, &[1, 2, 3], &[1, 2], 1, UNHEALTHY),
+            (3, &[1, 2, 3], &[1, 2], 2, UNHEALTHY),
+            (3, &[1, 2, 3], &[1, 2], 3, Ok(())),
+            (3, &[1, 2], &[1, 2], 2, FEW),
+            (3, &[1, 2], &[1, 2], 3, Ok(())),
+            (4, &[1, 2, 3, 4], &[1, 2, 3], 1, Ok(())),
+            (4, &[1, 2, 3, 4], &[1, 2], 1, UNHEALTHY),
+            (4, &[1, 2, 3, 4], &[1, 2], 4, UNHEALTHY),
+            (5, &[1, 2, 3, 4, 5], &[1, 2, 3, 4], 1, Ok(())),
+            (5, &[1, 2, 3, 4, 5], &[1, 2, 3], 1, UNHEALTHY),
+            (5, &[1, 2, 3, 4, 5], &[1, 2, 3], 5, Ok(())),
             // This member does not vote.
-            (3, &[1, 2, 3], &[1], 9, None),
+            (3, &[1, 2, 3], &[1], 9, Ok(())),
         ];
-        for &(voters, started, present, leaving, refusal) in removals {
+        for &(voters, started, present, leaving, expected) in removals {
             let checked = census(started, present).check_removal(&members(voters), NodeId(leaving));
-            assert_eq!(
-                checked.err(),
-                refusal,
-                "{voters} {started:?} {present:?} -{leaving}"
-            );
+            assert_eq!(checked, expected, "{voters} {started:?} {present:?} -{leaving}");
         }
     }
 
     #[test]
     fn a_member_comes_where_a_majority_takes_part_with_one_voter_more() {
-        let few = Err(EtcdError::MemberNotEnoughStarted);
-        let unhealthy = Err(EtcdError::Unhealthy);
         for (voters, started, present, as_voter, as_learner) in [
             (1, 1..=1, 1..=1, Ok(()), Ok(())),
             (2, 1..=2, 1..=2, Ok(()), Ok(())),
-            (2, 1..=1, 1..=1, few, unhealthy),
+            (2, 1..=1, 1..=1, FEW, UNHEALTHY),
             (3, 1..=3, 1..=3, Ok(()), Ok(())),
-            (3, 1..=3, 1..=2, unhealthy, unhealthy),
-            (3, 1..=2, 1..=2, few, unhealthy),
+            (3, 1..=3, 1..=2, UNHEALTHY, UNHEALTHY),
+            (3, 1..=2, 1..=2, FEW, UNHEALTHY),
             (4, 1..=3, 1..=3, Ok(()), Ok(())),
-            (4, 1..=4, 1..=2, unhealthy, unhealthy),
+            (4, 1..=4, 1..=2, UNHEALTHY, UNHEALTHY),
             (5, 1..=5, 1..=4, Ok(()), Ok(())),
-            (5, 1..=5, 1..=3, unhealthy, unhealthy),
+            (5, 1..=5, 1..=3, UNHEALTHY, UNHEALTHY),
         ] {
             let census = QuorumCheck {
                 started: nodes(started),
@@ -261,17 +248,11 @@ mod tests {
         let target = Target::of(&settled).with_voter(NodeId(2), quorate::MemberInfo::default());
         let members = settled.with_learning_voters(&target.unwrap());
         let alone = census(&[1], &[1]);
-        assert_eq!(
-            alone.check_voter(&members),
-            Err(EtcdError::MemberNotEnoughStarted)
-        );
+        assert_eq!(alone.check_voter(&members), FEW);
         let started = census(&[1, 2], &[1]);
-        assert_eq!(started.check_voter(&members), Err(EtcdError::Unhealthy));
+        assert_eq!(started.check_voter(&members), UNHEALTHY);
         assert_eq!(alone.check_learner(&members), Ok(()));
         assert_eq!(alone.check_removal(&members, NodeId(2)), Ok(()));
-        assert_eq!(
-            alone.check_removal(&members, NodeId(1)),
-            Err(EtcdError::MemberNotEnoughStarted)
-        );
+        assert_eq!(alone.check_removal(&members, NodeId(1)), FEW);
     }
 }

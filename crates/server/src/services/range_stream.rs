@@ -153,7 +153,7 @@ impl Reading {
                 self.range.keys.clone().into(),
                 request.clone().into(),
             ));
-            async { answer!(answer.await?, Page).map_err(|error| translate::refused(&error)) }
+            async { answer!(answer.await?, Page).map_err(translate::refused) }
         };
         self.act(read).await
     }
@@ -174,18 +174,12 @@ impl Reading {
     async fn read_range(&self, range: &Range) -> Result<pb::RangeResponse, Status> {
         let read = |caller| {
             let answer = self.ask(Query::Range(caller, range.clone().into()));
-            async { answer!(answer.await?, Range).map_err(|error| translate::refused(&error)) }
+            async { answer!(answer.await?, Range).map_err(translate::refused) }
         };
         let (response, unread) = self.act(read).await?;
         let message = translate::range_response(self.node.header(response.revision), response);
-        let charge = None;
-        Partial {
-            message,
-            unread,
-            charge,
-        }
-        .whole(&self.node, &self.account)
-        .await
+        let partial = Partial::new(message, unread, None);
+        partial.whole(&self.node, &self.account).await
     }
 
     /// The first read is linearizable. After it, this member has the required revision, so later reads are

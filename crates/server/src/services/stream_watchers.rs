@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_kv::{Caller, KeyRange, UserName, WatchId, WatchOutput};
 
+use crate::auth::user_of;
+
 /// The watchers of one stream.
 #[derive(Default)]
 pub(super) struct StreamWatchers {
@@ -29,10 +31,7 @@ struct Watcher {
 impl StreamWatchers {
     /// Records a watcher that is about to be requested from the hub.
     pub(super) fn create(&mut self, caller: &Caller, keys: KeyRange) {
-        let user = match caller {
-            Caller::User(credentials) => Some(credentials.user.clone()),
-            Caller::Anonymous | Caller::Member => None,
-        };
+        let user = user_of(caller).cloned();
         self.bytes += watcher_bytes(&keys);
         self.created.push_back(Watcher { user, keys });
     }

@@ -18,11 +18,11 @@ use prost::Message;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use quorate_kv::{AuthStatus, Caller, Event, KeyRange, StreamId, WatchId, WatchOutput};
+use quorate_kv::{AuthStatus, Caller, Event, KeyRange, StreamId, UserName, WatchId, WatchOutput};
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::auth::{Session, session};
+use crate::auth::{Session, session, user_of};
 use crate::budget::{Charge, Share, account};
 use crate::connection::security::ClientName;
 use crate::keyspace::machine::Query;
@@ -35,16 +35,10 @@ use crate::usage::{Client, WatchPosition};
 
 /// The gRPC service.
 pub(crate) struct Watch {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
 }
 
 impl Watch {
-    /// Creates the service of `node`.
-    pub(crate) fn new(node: &Arc<Node>) -> Watch {
-        let node = Arc::clone(node);
-        Watch { node }
-    }
-
     /// Opens a stream, whose requests are not decoded yet.
     pub(crate) fn watch(
         &self,
@@ -111,10 +105,7 @@ impl Watching {
         let caller = session.caller();
         let client = Client {
             address: account(request.extensions()).address(),
-            user: match &caller {
-                Caller::User(credentials) => Some(credentials.user.as_str()),
-                Caller::Anonymous | Caller::Member => None,
-            },
+            user: user_of(&caller).map(UserName::as_str),
             certificate: request.extensions().get().map(ClientName::as_str),
         };
         Watching {
@@ -170,7 +161,7 @@ impl Watching {
             true => outputs.read(),
             false => self.node.read_files(move || outputs.read()).await?,
         };
-        for output in outputs.map_err(|error| translate::refused(&error))? {
+        for output in outputs.map_err(translate::refused)? {
             self.fetched.push_back(match self.watched.observe(&output) {
                 None => Fetched::Output(output),
                 Some(cancel_reason) => Fetched::Translated(Box::new(WatchResponse {
@@ -254,8 +245,7 @@ impl Watching {
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         let spec = translate::watch(request);
         if let Err(status) = self.reserve(&spec.keys) {
-            self.refuse(&status).await?;
-            return Ok(());
+            return self.refuse(&status).await;
         }
         let check = |caller| self.check_watch(caller, &spec.keys);
         match self.session.act_now(&self.node, check).await {
@@ -279,7 +269,7 @@ impl Watching {
     async fn check_watch(&self, caller: Caller, keys: &KeyRange) -> Result<Caller, Status> {
         let query = Query::MayWatch(caller.clone(), keys.clone());
         let may = answer!(self.node.read_local(query).await?, May);
-        may.map(|()| caller).map_err(|error| translate::refused(&error))
+        may.map(|()| caller).map_err(translate::refused)
     }
 
     /// Responds that a watcher was not created, after all output that is already waiting.
@@ -316,7 +306,7 @@ impl Watching {
             let query = Query::Unwatchable(user.clone(), keys);
             let unwatchable = answer!(self.node.read_local(query).await?, Unwatchable);
             for (keys, error) in unwatchable {
-                let reason = translate::go_error(&translate::refused(&error));
+                let reason = translate::go_error(&translate::refused(error));
                 for id in self.watched.deny(user.as_ref(), &keys, &reason) {
                     self.node.shared().watches.lock().cancel(self.stream, id);
                     // These events happened while the client still had the right, but it must not receive
@@ -325,8 +315,7 @@ impl Watching {
                 }
             }
         }
-        self.fetch().await?;
-        Ok(())
+        self.fetch().await
     }
 }
 

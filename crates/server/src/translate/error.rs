@@ -8,7 +8,7 @@ use tonic::Status;
 use crate::routing::rpc::code_label;
 
 /// The status for a request that the keyspace refused.
-pub(crate) fn refused(error: &Error) -> Status {
+pub(crate) fn refused(error: Error) -> Status {
     match error {
         Error::EmptyKey => EtcdError::EmptyKey.into(),
         Error::KeyNotFound => EtcdError::KeyNotFound.into(),

@@ -25,21 +25,21 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Status> {
         ignore_value: request.ignore_value,
         ignore_lease: request.ignore_lease,
     };
-    Put::parse(parts).map_err(|error| refused(&error))
+    Put::parse(parts).map_err(refused)
 }
 
 /// Parses a deletion.
 pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Status> {
     let keys = KeyRange::parse(request.key, request.range_end);
     Ok(DeleteRange {
-        keys: keys.map_err(|error| refused(&error))?,
+        keys: keys.map_err(refused)?,
         prev_kv: request.prev_kv,
     })
 }
 
 /// Parses a range.
 pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
-    parse_range(request).map_err(|error| refused(&error))
+    parse_range(request).map_err(refused)
 }
 
 /// Parses a transaction whose lists have at most `allowed` elements. Each nested transaction may have as many
@@ -141,7 +141,7 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
     let operand = operand(request.target, request.target_union)?;
     let keys = KeyRange::parse(request.key, request.range_end);
     Ok(Compare {
-        keys: keys.map_err(|error| refused(&error))?,
+        keys: keys.map_err(refused)?,
         relation,
         operand,
     })

@@ -24,6 +24,7 @@ mod watchers;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use parking_lot::Mutex;
 use quorate_kv::Caller;
 use serde_json::{Value, json};
@@ -104,10 +105,8 @@ pub(crate) async fn report(
         }
         "du" => unless_stuck(node, sizes::report(node, caller, request)).await?,
         "events" => {
-            let (since, is_root) = (
-                number(request, "since", 0)?,
-                unless_stuck(node, node.check_root(caller)).await.is_ok(),
-            );
+            let since = number(request, "since", 0)?;
+            let is_root = unless_stuck(node, node.check_root(caller)).await.is_ok();
             usage.files.until_loaded().await;
             let history = usage.history.lock();
             let shown = |event: &&Event| event.time >= since && (is_root || !event.names_clients());
@@ -165,6 +164,13 @@ pub(crate) fn number(request: &Value, name: &str, default: u64) -> Result<u64, S
     let number = request.get(name).map_or(Some(default), Value::as_u64);
     number
         .ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be a whole number, 0 or more")))
+}
+
+/// Bytes in a request, which has them in base64. A missing field is empty.
+pub(crate) fn bytes(request: &Value, name: &str) -> Result<Vec<u8>, Status> {
+    let text = request.get(name).map_or(Some(""), Value::as_str);
+    let bytes = text.and_then(|text| BASE64_STANDARD.decode(text).ok());
+    bytes.ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be in base64")))
 }
 
 /// The seconds since 1970 on this member's clock.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Caller, KeyRange, Reader, Sizes};
 use serde_json::{Value, json};
@@ -18,14 +17,12 @@ use crate::translate;
 
 /// The largest parts of a prefix, for a caller who may read all its keys.
 pub(super) async fn report(node: &Arc<Node>, caller: &Caller, request: &Value) -> Result<Value, Status> {
-    let prefix = request.get("prefix").map_or(Some(""), Value::as_str);
-    let prefix = prefix.and_then(|text| BASE64_STANDARD.decode(text).ok());
-    let prefix = prefix.ok_or_else(|| Status::invalid_argument("quorate: prefix must be in base64"))?;
+    let prefix = super::bytes(request, "prefix")?;
     let limit =
         usize::try_from(number(request, "limit", 30)?).map_or(MAX_PARTS, |limit| limit.min(MAX_PARTS));
     let query = Query::MayWatch(caller.clone(), KeyRange::prefix(prefix.clone()));
     let answer = unless_stuck(node, node.read_local(query)).await?;
-    answer!(answer, May).map_err(|error| translate::refused(&error))?;
+    answer!(answer, May).map_err(translate::refused)?;
     let mut report = walk(node, move |reader| {
         let mut sizes = reader.prefix_sizes(&prefix, limit);
         // A level with a single part says nothing.

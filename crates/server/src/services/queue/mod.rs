@@ -98,20 +98,6 @@ pub(crate) struct Turn {
     pub(crate) place: PlaceKey,
 }
 
-/// The reason why a place did not become the first.
-pub(crate) enum QueueError {
-    /// The place was lost while waiting: its lease has ended, or its key was deleted.
-    Lost,
-    /// A request failed.
-    Failed(Status),
-}
-
-impl From<Status> for QueueError {
-    fn from(status: Status) -> QueueError {
-        QueueError::Failed(status)
-    }
-}
-
 impl Queues {
     /// Creates the queues of `node`.
     pub(crate) fn new(node: &Arc<Node>, lease: &Arc<Lease>) -> Queues {
@@ -136,15 +122,15 @@ impl Queues {
     }
 
     /// Enters a queue and waits until the place is the first. If the lease already has a place, it is kept
-    /// and gets the entry's value.
+    /// and gets the entry's value. Returns `None` if the place was lost while it waited: its lease has ended, or its
+    /// key was deleted.
     ///
     /// If this future is dropped, the place is released.
-    pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Turn, QueueError> {
+    pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Option<Turn>, Status> {
         let (answer, answered) = oneshot::channel();
         // A separate task, so that the place is also released if the caller leaves while it is being created.
         tokio::spawn(enter_for(self.clone(), caller, entry, answer));
-        let stopped = |_| Err(QueueError::Failed(EtcdError::Stopped.into()));
-        answered.await.unwrap_or_else(stopped)
+        answered.await.unwrap_or_else(|_| Err(EtcdError::Stopped.into()))
     }
 
     /// Reads the first place of a queue, with the header of the response.
@@ -156,14 +142,14 @@ impl Queues {
         self.one(caller, first_of(name)).await
     }
 
-    /// Sets the value of a place if it still exists. Without `lease`, the place keeps its lease.
+    /// Sets the value of a place; `None` if it no longer exists. Without `lease`, the place keeps its lease.
     pub(crate) async fn set_value(
         &self,
         caller: &Caller,
         place: PlaceKey,
         lease: Option<LeaseId>,
         value: Bytes,
-    ) -> Result<(ResponseHeader, Held), Status> {
+    ) -> Result<Option<ResponseHeader>, Status> {
         let put = PutRequest {
             key: place.key.clone(),
             value,
@@ -171,21 +157,18 @@ impl Queues {
             ignore_lease: lease.is_none(),
             ..Default::default()
         };
-        self.if_held(caller, place, OpRequest::RequestPut(put)).await
+        let txn = self.if_held(caller, place, OpRequest::RequestPut(put)).await?;
+        Ok(txn.succeeded.then_some(txn.header.ok_or_else(unexpected)?))
     }
 
     /// Deletes a place if it still exists.
-    pub(crate) async fn leave(
-        &self,
-        caller: &Caller,
-        place: PlaceKey,
-    ) -> Result<(ResponseHeader, Held), Status> {
+    pub(crate) async fn leave(&self, caller: &Caller, place: PlaceKey) -> Result<ResponseHeader, Status> {
         let delete = DeleteRangeRequest {
             key: place.key.clone(),
             ..Default::default()
         };
-        self.if_held(caller, place, OpRequest::RequestDeleteRange(delete))
-            .await
+        let txn = self.if_held(caller, place, OpRequest::RequestDeleteRange(delete));
+        txn.await?.header.ok_or_else(unexpected)
     }
 
     /// Deletes a key, whatever its rank is.
@@ -247,15 +230,15 @@ impl Queues {
         })
     }
 
-    /// Waits until there is no older place.
+    /// Waits until there is no older place. Returns `None` if this one is lost by then.
     async fn turn(
         &self,
         caller: &Caller,
         name: &[u8],
         place: &QueuePlace,
-    ) -> Result<ResponseHeader, QueueError> {
+    ) -> Result<Option<ResponseHeader>, Status> {
         if place.first == place.id.rank {
-            return Ok(place.header);
+            return Ok(Some(place.header));
         }
         // Only the place just before this one is watched. If all clients watched the first, each release
         // would wake all of them.
@@ -269,8 +252,8 @@ impl Queues {
             ..Default::default()
         };
         match self.one(caller, own).await? {
-            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(header),
-            _ => Err(QueueError::Lost),
+            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(Some(header)),
+            _ => Ok(None),
         }
     }
 
@@ -309,15 +292,13 @@ impl Queues {
         caller: &Caller,
         place: PlaceKey,
         then: OpRequest,
-    ) -> Result<(ResponseHeader, Held), Status> {
+    ) -> Result<TxnResponse, Status> {
         let txn = TxnRequest {
             compare: vec![was_created_at(&place.key, place.rank)],
             success: vec![op(then)],
             failure: Vec::new(),
         };
-        let txn = self.whole(caller, self.kv.txn(caller.request(txn)).await).await?;
-        let held = if txn.succeeded { Held::Yes } else { Held::No };
-        Ok((txn.header.ok_or_else(unexpected)?, held))
+        self.whole(caller, self.kv.txn(caller.request(txn)).await).await
     }
 }
 
@@ -330,16 +311,7 @@ pub(crate) struct PlaceKey {
     pub(crate) rank: Revision,
 }
 
-/// The outcome of an operation that requires a place to exist still.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Held {
-    /// The place existed, and the operation was done.
-    Yes,
-    /// The place no longer existed, and nothing was done.
-    No,
-}
-
-type Answer = oneshot::Sender<Result<Turn, QueueError>>;
+type Answer = oneshot::Sender<Result<Option<Turn>, Status>>;
 
 /// Enters a queue for a caller that may disconnect at any time, which closes `answer`.
 async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Answer) {
@@ -347,25 +319,25 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
         Ok(place) => place,
         Err(status) => {
             // Fails only if the client has gone, and then nobody needs the answer.
-            let _ = answer.send(Err(status.into()));
+            let _ = answer.send(Err(status));
             return;
         }
     };
     let ending = StreamTermination::of(&queues.node, &caller.metadata);
     let turn = tokio::select! {
         turn = wait(&queues, &caller, &entry, &place) => turn,
-        status = ending.0 => Err(status.into()),
-        () = answer.closed() => Err(Status::from(EtcdError::Canceled).into()),
+        status = ending.0 => Err(status),
+        () = answer.closed() => Err(EtcdError::Canceled.into()),
     };
-    // After `Lost` there is no place left to release.
-    if matches!(turn, Err(QueueError::Failed(_))) {
+    // A lost place is no error, and there is nothing left of it to release.
+    if turn.is_err() {
         give_up(&queues, &caller, place.id.clone()).await;
     }
     let (place, is_new) = (place.id, place.origin == Origin::Made);
-    let unheard = answer.send(turn.map(|header| Turn { header, place }));
+    let unheard = answer.send(turn.map(|header| header.map(|header| Turn { header, place })));
     // The caller left just as its turn came and does not know of it. Nobody would release the place before
     // its lease ends.
-    if let Err(Ok(turn)) = unheard
+    if let Err(Ok(Some(turn))) = unheard
         && is_new
     {
         give_up(&queues, &caller, turn.place).await;
@@ -377,14 +349,14 @@ async fn wait(
     caller: &Caller,
     entry: &Entry,
     place: &QueuePlace,
-) -> Result<ResponseHeader, QueueError> {
+) -> Result<Option<ResponseHeader>, Status> {
     if let Origin::Found { value } = &place.origin
         && *value != entry.value
     {
         let value = entry.value.clone();
         let set = queues.set_value(caller, place.id.clone(), Some(entry.lease), value);
-        if let (_, Held::No) = set.await? {
-            return Err(QueueError::Lost);
+        if set.await?.is_none() {
+            return Ok(None);
         }
     }
     queues.turn(caller, &entry.name, place).await
