@@ -11,8 +11,6 @@
 //! So the flags for the cluster, the token and the advertised peer URLs matter only at the first start, as
 //! with etcd. After that a member starts even if its address, name or token in the flags has changed.
 
-use std::collections::BTreeMap;
-
 use quorate::managed::Place;
 use quorate::{Introduced, MemberContext, MemberKind, PeerCredentials, Recognition, Start};
 
@@ -25,8 +23,6 @@ use crate::url::{Scheme, Url};
 pub(crate) struct StartIdentity {
     pub(crate) identity: Identity,
     pub(crate) start: Start,
-    /// The ids of witnesses, needed until the log itself says which members are witnesses.
-    pub(crate) witnesses: Vec<u64>,
 }
 
 /// Determines the ids of the member. `told` has those computed from the flags. Blocks while peers do not
@@ -46,7 +42,6 @@ pub(crate) fn start_identity(
                 true => Start::Join,
                 false => Start::Bootstrap,
             },
-            witnesses: told.witnesses.clone(),
             identity: Identity {
                 cluster_id: owner.cluster.0,
                 member_id: owner.node.0,
@@ -62,7 +57,6 @@ pub(crate) fn start_identity(
                 Ok(joining(introduced, config))
             }
             None => Ok(StartIdentity {
-                witnesses: told.witnesses.clone(),
                 identity: told,
                 start: Start::Bootstrap,
             }),
@@ -118,28 +112,18 @@ fn own_address(config: &ServerConfig) -> String {
 
 /// The start of a member that joins the cluster which introduced it.
 fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
-    let Introduced {
-        cluster,
-        node,
-        members,
-        ..
-    } = introduced;
-    placed(
-        &Place {
-            cluster,
-            node,
-            members,
-        },
-        Start::Join,
-        config,
-    )
+    let place = Place {
+        cluster: introduced.cluster,
+        node: introduced.node,
+        members: introduced.members,
+    };
+    placed(&place, Start::Join, config)
 }
 
 /// The start of a member with an empty directory in a place that a cluster has for it.
 pub(crate) fn placed(place: &Place, start: Start, config: &ServerConfig) -> StartIdentity {
     let nodes = || place.members.members().into_iter();
     let witnesses = nodes().filter(|node| place.members.kind(*node) == MemberKind::Witness);
-    let witnesses: Vec<u64> = witnesses.map(|node| node.0).collect();
     let members = nodes().filter_map(|node| {
         let context = MemberContext::of(&place.members.info(node));
         let peer_urls = peer_urls(&context, config.peer_scheme());
@@ -153,11 +137,10 @@ pub(crate) fn placed(place: &Place, start: Start, config: &ServerConfig) -> Star
         identity: Identity {
             cluster_id: place.cluster.0,
             member_id: place.node.0,
-            members: members.collect::<BTreeMap<_, _>>(),
-            witnesses: witnesses.clone(),
+            members: members.collect(),
+            witnesses: witnesses.map(|node| node.0).collect(),
         },
         start,
-        witnesses,
     }
 }
 

@@ -66,12 +66,8 @@ impl ManagedServer {
     pub fn config(&self) -> ServerConfig {
         let (mut config, wanted) = (self.config.clone(), self.managed.wanted());
         let listed = wanted.named(&config.name);
-        let url = listed.and_then(|own| {
-            format!("{}{}", config.peer_scheme().prefix(), own.address)
-                .parse()
-                .ok()
-        });
-        if let Some(url) = url {
+        let url = listed.map(|own| format!("{}{}", config.peer_scheme().prefix(), own.address));
+        if let Some(url) = url.and_then(|url| url.parse().ok()) {
             config.initial_advertise_peer_urls = vec![url];
         }
         config.initial_cluster = InitialCluster::default();
@@ -236,7 +232,6 @@ fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIde
     Ok(Some(StartIdentity {
         identity,
         start: Start::Join,
-        witnesses: Vec::new(),
     }))
 }
 
@@ -257,14 +252,10 @@ async fn answer_probes(binding: Binding, managed: Managed) {
             .waiting()
             .unwrap_or_else(|| "this member is starting".into());
         let answer = service_fn(move |request| {
+            let query = request.uri().query().unwrap_or_default();
             std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
                 "/livez" => plain(StatusCode::OK, "ok\n".to_owned()),
-                "/health"
-                    if request
-                        .uri()
-                        .query()
-                        .is_some_and(|query| query.contains("serializable=true")) =>
-                {
+                "/health" if query.contains("serializable=true") => {
                     axum::Json(serde_json::json!({ "health": "true", "reason": "" })).into_response()
                 }
                 _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),

@@ -20,10 +20,9 @@ use crate::auth::{LoginLimiter, Passwords, Tokens};
 use crate::background::space::Space;
 use crate::bool_channel::raised;
 use crate::config::{Identity, ServerConfig};
-use crate::connection::security;
 use crate::corruption::Announcements;
 use crate::keyspace::deletions::deleted_ranges;
-use crate::keyspace::machine::{Answer, KeyspaceStats, KvMachine, Outcome, Query, Shared};
+use crate::keyspace::machine::{Answer, KeyspaceStats, KvMachine, Query, Shared};
 use crate::metrics::Metrics;
 use crate::threads::{Turn, Turns, Work};
 use crate::translate;
@@ -37,21 +36,23 @@ pub(crate) struct Node {
     pub(crate) has_joined: bool,
     config: ServerConfig,
     identity: Identity,
-    peer_tls: PeerCredentials,
-    limits: quorate_kv::Limits,
-    space: Space,
+    /// The TLS settings for connections to peers.
+    pub(crate) peer_tls: PeerCredentials,
+    /// The limits on transactions.
+    pub(crate) limits: quorate_kv::Limits,
+    pub(crate) space: Space,
     turns: Turns,
-    marks: Marks,
+    /// The mark for the next proposal. Counting starts at a random number, so that no two members or runs of a
+    /// member use the same marks.
+    next_mark: AtomicU64,
     replica: Replica<KvMachine>,
     raft: watch::Receiver<Arc<RaftStatus>>,
     shared: Arc<Shared>,
     metrics: Arc<Metrics>,
-    usage: Usage,
-    tokens: Tokens,
-    passwords: Passwords,
-    attempts: LoginLimiter,
-    /// True if a client without a token counts as the user named in its certificate.
-    names_are_users: bool,
+    pub(crate) usage: Usage,
+    pub(crate) tokens: Tokens,
+    pub(crate) passwords: Passwords,
+    pub(crate) attempts: LoginLimiter,
     /// True once this member is ready: see [`crate::background::readiness`].
     ready: watch::Receiver<bool>,
     /// True once there has been no leader for so long that streams which require one must end.
@@ -85,14 +86,14 @@ impl Node {
             },
             space: Space::of(&parts.config.limits),
             turns: Turns::new(parts.shared.memory.readers()),
-            marks: Marks::new(),
+            // The standard library seeds its hashers randomly, and that cannot fail.
+            next_mark: AtomicU64::new(RandomState::new().hash_one(0)),
             raft: parts.replica.watch_status(),
             passwords: Passwords::new(
                 parts.config.auth.bcrypt_cost,
                 parts.config.auth.min_password_bytes,
             ),
             attempts: LoginLimiter::new(parts.config.auth.max_failed_logins),
-            names_are_users: security::names_are_users(&parts.config),
             is_managed: parts.is_managed,
             has_joined: parts.has_joined,
             tokens: parts.tokens,
@@ -138,7 +139,8 @@ impl Node {
         let may_grow = command.may_grow();
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.
-        let bytes = Proposal { caller, command }.encode_with_nonce(self.marks.next());
+        let mark = self.next_mark.fetch_add(1, Ordering::Relaxed);
+        let bytes = Proposal { caller, command }.encode_with_nonce(mark);
         // The mark is not part of the request, so it does not count against the client's limit.
         if bytes.len() - Proposal::NONCE_BYTES > self.config.limits.max_request_bytes {
             return Err(EtcdError::RequestTooLarge.into());
@@ -151,19 +153,12 @@ impl Node {
             Box::pin(self.read_ahead(caller, command)).await?;
         }
         let pending = Pending::begin(&self.metrics);
-        let Outcome {
-            revision,
-            result,
-            deferred,
-        } = self
-            .replica
-            .propose(bytes)
-            .await
-            .map_err(|error| translate::propose_failed(&error))?;
+        let outcome = self.replica.propose(bytes).await;
+        let outcome = outcome.map_err(|error| translate::propose_failed(&error))?;
         // Also if the keyspace refuses the command: the metric is about the cluster and not about requests.
         pending.succeeded();
-        let response = result.map_err(translate::refused)?;
-        Ok((self.header(revision), response, deferred))
+        let response = outcome.result.map_err(translate::refused)?;
+        Ok((self.header(outcome.revision), response, outcome.deferred))
     }
 
     /// Brings the values that a command needs into memory. If one is lost, the command is refused here: once it is
@@ -293,26 +288,6 @@ impl Node {
         }
     }
 
-    /// Issues and verifies tokens.
-    pub(crate) fn tokens(&self) -> &Tokens {
-        &self.tokens
-    }
-
-    /// True if a client without a token counts as the user named in its certificate.
-    pub(crate) fn names_are_users(&self) -> bool {
-        self.names_are_users
-    }
-
-    /// The failed logins on this member.
-    pub(crate) fn attempts(&self) -> &LoginLimiter {
-        &self.attempts
-    }
-
-    /// Hashes and checks passwords.
-    pub(crate) fn passwords(&self) -> &Passwords {
-        &self.passwords
-    }
-
     /// The consensus core's state as of the last tick, or the last change of leader.
     pub(crate) fn raft(&self) -> Arc<RaftStatus> {
         Arc::clone(&self.raft.borrow())
@@ -391,21 +366,6 @@ impl Node {
         }
     }
 
-    /// The TLS settings for connections to peers.
-    pub(crate) fn peer_tls(&self) -> &PeerCredentials {
-        &self.peer_tls
-    }
-
-    /// The limits on transactions.
-    pub(crate) fn limits(&self) -> &quorate_kv::Limits {
-        &self.limits
-    }
-
-    /// The limits on the size of the keyspace.
-    pub(crate) fn space(&self) -> &Space {
-        &self.space
-    }
-
     /// The size in bytes to which the keyspace can grow on this member.
     pub(crate) fn quota_bytes(&self) -> u64 {
         self.space.capacity(&self.shared)
@@ -431,11 +391,6 @@ impl Node {
         &self.metrics
     }
 
-    /// The use of this member, and its past.
-    pub(crate) fn usage(&self) -> &Usage {
-        &self.usage
-    }
-
     /// A channel that is true while there has been no leader for a long time.
     pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
         self.leaderless.clone()
@@ -444,21 +399,6 @@ impl Node {
     /// A channel that turns true when the server is to stop.
     pub(crate) fn stop(&self) -> watch::Receiver<bool> {
         self.stop.clone()
-    }
-}
-
-/// Generates marks for proposals. Counting starts at a random number, so that no two members or runs of a
-/// member use the same marks.
-struct Marks(AtomicU64);
-
-impl Marks {
-    fn new() -> Marks {
-        // The standard library seeds its hashers randomly, and that cannot fail.
-        Marks(AtomicU64::new(RandomState::new().hash_one(0)))
-    }
-
-    fn next(&self) -> u64 {
-        self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
 

@@ -21,6 +21,7 @@ use quorate_kv::Member;
 use crate::config::ServerConfig;
 use crate::node::Node;
 use crate::server::StartError;
+use crate::threads::blocking;
 use crate::url::Url;
 
 /// The repair instructions for one member. `Display` prints them.
@@ -67,8 +68,7 @@ impl StartError {
             };
         }
         let config = config.clone();
-        let finding = tokio::task::spawn_blocking(move || RepairSteps::of(&config)).await;
-        let way_back = finding.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let way_back = blocking(move || RepairSteps::of(&config)).await;
         StartError::Damaged {
             problem: damage.problem,
             way_back: Box::new(way_back),
@@ -122,12 +122,7 @@ impl RepairSteps {
 
     /// The command that replaces the member by a new one at the same address.
     fn replace(&self, endpoints: &str) -> String {
-        let RepairSteps {
-            name,
-            data_dir,
-            client_url,
-            ..
-        } = self;
+        let (name, data_dir, client_url) = (&self.name, &self.data_dir, &self.client_url);
         // A check of the configuration has made sure that there is at least one URL.
         let peer_url = self.peer_urls.first().map_or("", String::as_str);
         format!(
@@ -140,12 +135,7 @@ impl RepairSteps {
     /// The command that makes the member the only one of a new cluster with the data in `backup`. Clients may have
     /// seen later revisions than that has, so the revision jumps, and their watches start over.
     fn restore(&self, backup: &str) -> String {
-        let RepairSteps {
-            name,
-            data_dir,
-            peer_urls,
-            ..
-        } = self;
+        let (name, data_dir, peer_urls) = (&self.name, &self.data_dir, &self.peer_urls);
         let cluster: Vec<String> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();
         format!(
             "{}quorate snapshot restore {backup} --name {name} --data-dir {data_dir} --initial-advertise-peer-urls {} \
@@ -206,12 +196,7 @@ impl DataSource {
 
 impl fmt::Display for RepairSteps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RepairSteps {
-            name,
-            data_dir,
-            backup,
-            ..
-        } = self;
+        let (name, data_dir, backup) = (&self.name, &self.data_dir, &self.backup);
         let otherwise = match self.aside.is_none() {
             true => "start those that are down first",
             false => {

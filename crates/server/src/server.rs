@@ -42,6 +42,7 @@ use crate::pages::http::Pages;
 use crate::remedy::RepairSteps;
 use crate::routing::request_router::RequestRouter;
 use crate::routing::rpc::Methods;
+use crate::threads::blocking;
 use crate::url::{Scheme, Url};
 use crate::usage::{self, Usage};
 
@@ -171,14 +172,11 @@ impl Server {
         config: ServerConfig,
         mode: DashboardMode,
     ) -> Result<Server, StartError> {
-        Self::start_with(
-            config,
-            StartOptions {
-                dashboard: mode,
-                ..StartOptions::default()
-            },
-        )
-        .await
+        let options = StartOptions {
+            dashboard: mode,
+            ..StartOptions::default()
+        };
+        Self::start_with(config, options).await
     }
 
     /// Like [`Server::start`], with further settings.
@@ -249,14 +247,14 @@ impl Server {
             peer_tls,
             replica,
             shared,
-            metrics: Arc::clone(&metrics),
+            metrics,
             tokens,
             ready: is_ready.clone(),
             leaderless: is_leaderless,
             stop: stopping,
         }));
         let health = HealthReporter::new();
-        let own_pages = Pages::new(&node, &metrics);
+        let own_pages = Pages::new(&node);
         let recorder = Recorder::new();
         let service = HealthService::from_health_reporter(health.clone());
         let dashboard = Dashboard::new(&node, options.dashboard, &recorder);
@@ -271,7 +269,7 @@ impl Server {
             tasks: JoinSet::new(),
         };
         let (surface, own_pages) = (Arc::new(surface), Arc::new(own_pages));
-        server.open(clients, &surface, pages, &own_pages, security.clients);
+        server.open((clients, surface), (pages, own_pages), security.clients);
         server.start_background_tasks(ready, leaderless, Priority(options.leader_priority));
         server.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
@@ -348,65 +346,40 @@ impl Server {
         self.node.replica().shutdown().await;
     }
 
-    fn client_connections(&self) -> Arc<ClientConnections> {
-        let limits = &self.node.config().limits;
-        let refused = self.node.metrics().connections_refused.clone();
-        let connections =
-            ClientConnections::new(limits.max_connections_per_address, limits.handshakes(), refused);
-        Arc::new(connections)
-    }
-
-    /// The settings for connections to one listener.
-    fn door(&self, binding: &Binding, terms: &Terms, ready: watch::Receiver<bool>) -> ListenerSettings {
-        let config = self.node.config();
-        ListenerSettings {
-            tls: terms.entry.clone().filter(|_| binding.serves(Scheme::Https)),
-            is_plain_served: binding.serves(Scheme::Http),
-            connections: Arc::clone(&terms.connections),
-            budget: Arc::clone(&self.node.shared().budget),
-            max_concurrent_streams: config.limits.max_concurrent_streams,
-            keep_alive: config.keep_alive,
-            timeout: config.client_patience,
-            ready,
-        }
-    }
-
     /// Starts to accept connections, both on the client ports and on those that serve pages only.
     fn open(
         &mut self,
-        clients: Vec<Binding>,
-        surface: &Arc<RequestRouter>,
-        pages: Vec<Binding>,
-        own_pages: &Arc<Pages>,
-        entry: Option<Arc<ClientTlsAcceptor>>,
+        clients: (Vec<Binding>, Arc<dyn RequestHandler>),
+        pages: (Vec<Binding>, Arc<dyn RequestHandler>),
+        tls: Option<Arc<ClientTlsAcceptor>>,
     ) {
-        let connections = self.client_connections();
-        let terms = Terms { entry, connections };
-        self.serve(clients, &terms, &self.ready.clone(), surface);
+        let node = Arc::clone(&self.node);
+        let (config, limits) = (node.config(), &node.config().limits);
+        let refused = node.metrics().connections_refused.clone();
+        let per_address = limits.max_connections_per_address;
+        let connections = Arc::new(ClientConnections::new(per_address, limits.handshakes(), refused));
         // Pages are served from the start, over either version of HTTP: probes must work before the member is
         // ready.
-        self.serve(pages, &terms, &watch::channel(true).1, own_pages);
-        if let Some(entry) = terms.entry {
-            self.spawn(health::follow_certificates(
-                Arc::clone(&self.node),
-                Arc::clone(&entry),
-            ));
-            self.spawn(async move { entry.keep_fresh().await });
+        let always = watch::channel(true).1;
+        for ((bindings, handler), ready) in [(clients, &self.ready), (pages, &always)] {
+            for binding in bindings {
+                let settings = ListenerSettings {
+                    tls: tls.clone().filter(|_| binding.serves(Scheme::Https)),
+                    is_plain_served: binding.serves(Scheme::Http),
+                    connections: Arc::clone(&connections),
+                    budget: Arc::clone(&node.shared().budget),
+                    max_concurrent_streams: limits.max_concurrent_streams,
+                    keep_alive: config.keep_alive,
+                    timeout: config.client_patience,
+                    ready: ready.clone(),
+                };
+                let serving = listener::serve(binding.listener, settings, Arc::clone(&handler), node.stop());
+                self.tasks.spawn(serving);
+            }
         }
-    }
-
-    fn serve<A: RequestHandler>(
-        &mut self,
-        bindings: Vec<Binding>,
-        terms: &Terms,
-        ready: &watch::Receiver<bool>,
-        surface: &Arc<A>,
-    ) {
-        for binding in bindings {
-            let door = self.door(&binding, terms, ready.clone());
-            let (surface, stop) = (Arc::clone(surface), self.node.stop());
-            self.tasks
-                .spawn(listener::serve(binding.listener, door, surface, stop));
+        if let Some(tls) = tls {
+            self.spawn(health::follow_certificates(node, Arc::clone(&tls)));
+            self.spawn(async move { tls.keep_fresh().await });
         }
     }
 
@@ -464,12 +437,6 @@ impl Server {
     }
 }
 
-/// The settings shared by all listeners of a member.
-struct Terms {
-    entry: Option<Arc<ClientTlsAcceptor>>,
-    connections: Arc<ClientConnections>,
-}
-
 fn shared(config: &ServerConfig) -> Shared {
     let watches = WatchConfig {
         stream_bytes: config.limits.watch_buffer_bytes,
@@ -497,8 +464,7 @@ async fn enter(
     peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
     let (config, peer_tls) = (config.clone(), peer_tls.clone());
-    let entering = tokio::task::spawn_blocking(move || start_identity(&config, told, &peer_tls)).await;
-    entering.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    blocking(move || start_identity(&config, told, &peer_tls)).await
 }
 
 async fn start_replica(
@@ -509,9 +475,7 @@ async fn start_replica(
 ) -> Result<Replica<KvMachine>, StartError> {
     shared.memory.fit(&mut replica_config);
     let machine = KvMachine::new(Arc::clone(shared), Meter::new(metrics, config.warn_after.apply));
-    let start = move || Replica::start(replica_config, machine);
-    let started = tokio::task::spawn_blocking(start).await;
-    Ok(started.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?)
+    Ok(blocking(move || Replica::start(replica_config, machine)).await?)
 }
 
 /// The parts that register metrics, and those metrics.
@@ -537,7 +501,6 @@ fn replica_config(
 ) -> quorate::Config {
     let mut replica = group_config(config, &entrance.identity);
     replica.start = entrance.start;
-    replica.witnesses = entrance.witnesses.iter().copied().map(NodeId).collect();
     replica.listeners = listeners.into_iter().map(Arc::new).collect();
     replica.tick = (config.heartbeat_interval / HEARTBEAT_TICKS).max(Duration::from_millis(1));
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
@@ -554,12 +517,8 @@ fn replica_config(
     replica.max_peer_connections_per_address = config.limits.max_peer_connections_per_address;
     replica.max_pending_peer_connections = config.limits.max_pending_peer_connections;
     replica.request_timeout = config.request_timeout();
-    replica.observer = Some(Arc::new(ReplicaObserver::new(
-        &config.name,
-        &entrance.identity,
-        metrics,
-        announced,
-    )));
+    let observer = ReplicaObserver::new(&config.name, &entrance.identity, metrics, announced);
+    replica.observer = Some(Arc::new(observer));
     replica
 }
 

@@ -103,6 +103,12 @@ impl Turn {
     }
 }
 
+/// Does work that may block, and takes no turn for it. If it panics, so does the caller.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}
+
 /// The threads that work for one list, backup or catch-up. Four unpack more than the one core of a connection can send.
 pub(crate) static THREADS_PER_RESPONSE: LazyLock<usize> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);

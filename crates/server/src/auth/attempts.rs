@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::ProvenPasswords;
+use crate::budget::LOG_REFUSALS_EVERY;
 
 /// The pending logins and recent failures of all clients.
 pub(crate) struct LoginLimiter {
@@ -84,7 +85,7 @@ impl LoginLimiter {
             failures: Mutex::default(),
             hasher: RandomState::new(),
             told: LogThrottle::once_a_second(),
-            told_of_refusals: LogThrottle::once_in(Duration::from_secs(60)),
+            told_of_refusals: LogThrottle::once_in(LOG_REFUSALS_EVERY),
         }
     }
 

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 
 use super::audit::{AuditedKeys, Record};
 use super::rights::OwnRight;
-use crate::connection::security::ClientName;
+use crate::connection::security::{ClientName, names_are_users};
 use crate::dashboard::FromCtl;
 use crate::gateway::GATEWAY_MARK;
 use crate::keyspace::machine::Query;
@@ -188,7 +188,7 @@ impl Node {
         match extensions.get::<ClientName>() {
             // As in etcd, a name does not count through the gateway, where it was once the server's own
             // (CVE-2018-16886).
-            Some(name) if self.names_are_users() && !is_of_gateway() => {
+            Some(name) if names_are_users(self.config()) && !is_of_gateway() => {
                 PresentedCredentials::Name(name.clone())
             }
             _ => PresentedCredentials::Nothing,
@@ -287,7 +287,7 @@ impl Node {
     }
 
     async fn identify_by_token(&self, token: &Token) -> Result<Caller, Status> {
-        match self.tokens() {
+        match &self.tokens {
             Tokens::Simple => self.identify_simple(token).await,
             Tokens::Jwt(jwt) => {
                 let credentials = jwt.check(token, |issuer| self.time_at(issuer));

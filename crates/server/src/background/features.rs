@@ -100,7 +100,7 @@ pub(crate) async fn keep_published(node: Arc<Node>, own: Member) {
         }
         while let Err(status) = publish(&node, &own).await {
             tracing::debug!(%status, "this member is not published again yet");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PUBLISH_AGAIN_AFTER).await;
         }
     }
 }
@@ -109,4 +109,4 @@ fn is_announced(node: &Node, own: &Member) -> bool {
     node.announced().features.borrow().get(&own.id) == Some(&Features::OWN)
 }
 
-const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const PUBLISH_AGAIN_AFTER: Duration = Duration::from_millis(500);

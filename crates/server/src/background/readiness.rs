@@ -81,7 +81,7 @@ async fn publish(node: &Node, own: &Member) {
             }
             Err(status) => tracing::debug!(%status, "this member is not published yet"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(features::PUBLISH_AGAIN_AFTER).await;
     }
     // A witness proposes nothing and has no state that could be outdated, and its name was set when it was added.
     let _ = node.watch_raft().wait_for(|status| status.leader.is_some()).await;
@@ -239,7 +239,6 @@ impl Missing<'_> {
 
 /// The election timeouts within which healthy members elect a leader, even if all of them have just started.
 const ELECTIONS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(500);
 const FIRST_REPORT: Duration = Duration::from_secs(10);
 const REPORT: Duration = Duration::from_secs(60);
 

@@ -21,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time;
 use tonic::{Code, Status};
 
+use crate::budget::LOG_REFUSALS_EVERY;
 use crate::node::Node;
 
 /// Renews leases.
@@ -66,7 +67,7 @@ impl Renewals {
             queue,
             room: Arc::new(Semaphore::new(MAX_WAITING)),
             read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD)),
-            told: Arc::new(LogThrottle::once_in(Duration::from_secs(60))),
+            told: Arc::new(LogThrottle::once_in(LOG_REFUSALS_EVERY)),
         }
     }
 

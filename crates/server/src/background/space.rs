@@ -145,7 +145,7 @@ pub(crate) async fn adopt_alarm(node: &Node) {
         .alarms()
         .await
         .is_ok_and(|alarms| !alarms.contains(&own_alarm(node)));
-    node.space().owns_alarm.fetch_or(!is_absent, Ordering::Relaxed);
+    node.space.owns_alarm.fetch_or(!is_absent, Ordering::Relaxed);
 }
 
 fn own_alarm(node: &Node) -> Alarm {
@@ -159,7 +159,7 @@ fn own_alarm(node: &Node) -> Alarm {
 pub(crate) async fn watch(node: Arc<Node>) {
     tracing::info!(
         "the index of keys and the leases may take up to {} of memory; values and history are on disk",
-        size(node.space().index.bytes())
+        size(node.space.index.bytes())
     );
     let mut watch = Watch {
         own: own_alarm(&node),
@@ -169,7 +169,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     loop {
         tokio::select! {
             () = next_beat(LOOK_EVERY) => {}
-            () = node.space().refused.notified() => {}
+            () = node.space.refused.notified() => {}
         }
         if node.is_witness() {
             // A witness keeps no keyspace and proposes nothing.
@@ -194,7 +194,7 @@ struct Watch {
 impl Watch {
     async fn look(&mut self) -> Result<(), Status> {
         let memory = self.node.shared().memory.index_bytes();
-        self.node.space().index.bytes.store(memory, Ordering::Relaxed);
+        self.node.space.index.bytes.store(memory, Ordering::Relaxed);
         self.remove_last_deletions().await;
         // Asked first: the alarms must be at least as new.
         let is_current = self.node.is_current();
@@ -207,7 +207,7 @@ impl Watch {
             .is_voter(self.node.replica().node());
         let shortage = self.shortage(is_raised).await;
         self.is_new = !is_voter || self.is_new && (shortage.is_some() || !is_current);
-        let owns_alarm = &self.node.space().owns_alarm;
+        let owns_alarm = &self.node.space.owns_alarm;
         match shortage.filter(|_| is_voter && !(self.is_new && self.others_are_majority())) {
             Some(shortage) if !is_raised => {
                 self.propose(Command::ReportShortage {
@@ -246,7 +246,7 @@ impl Watch {
 
     /// Compacts one revision further if the deletions at the compacted one take memory that the index needs.
     async fn remove_last_deletions(&self) {
-        let (space, used) = (self.node.space(), self.node.shared());
+        let (space, used) = (&self.node.space, self.node.shared());
         let kept = *used.last_deletions.lock();
         let all = used.index_bytes().saturating_add(kept.index_bytes as u64);
         let is_in_the_way = kept.index_bytes as u64 > space.index.margin() && all > space.index.bytes();
@@ -268,7 +268,7 @@ impl Watch {
 
     /// The resource that has run short; `None` if there is enough space.
     async fn shortage(&self, is_raised: bool) -> Option<Shortage> {
-        let (space, used) = (self.node.space(), self.node.shared());
+        let (space, used) = (&self.node.space, self.node.shared());
         if space.data.is_used_up(used.bytes(), is_raised) {
             return Some(Shortage::Quota(space.data.bytes()));
         }

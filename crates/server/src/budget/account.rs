@@ -288,10 +288,8 @@ impl Charge {
     /// Corrects the charge to the memory that exists, even beyond the limit.
     pub(crate) fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
-        let (pool, held) = (
-            self.account.budget.pool(self.share),
-            &self.account.held[self.share as usize],
-        );
+        let pool = self.account.budget.pool(self.share);
+        let held = &self.account.held[self.share as usize];
         if bytes > before {
             pool.force(bytes - before);
             held.fetch_add(bytes - before, Relaxed);

@@ -106,7 +106,7 @@ impl Budget {
             memory: AtomicUsize::new(0),
             reviews: AtomicU64::new(0),
             closed: Default::default(),
-            logged: LogThrottle::once_in(Duration::from_secs(60)),
+            logged: LogThrottle::once_in(LOG_REFUSALS_EVERY),
         };
         budget.resize(resources);
         Arc::new(budget)
@@ -174,6 +174,8 @@ impl Budget {
     }
 }
 
+/// The time between two log lines about clients that are turned away for the same reason.
+pub(crate) const LOG_REFUSALS_EVERY: Duration = Duration::from_secs(60);
 /// The memory of an open connection: the buffers of HTTP/2 and TLS, and its task.
 const CONNECTION_BYTES: usize = 48 << 10;
 /// The buffer in which a connection collects its writes. It exists only while the client has not taken them.

@@ -140,7 +140,7 @@ impl Budget {
     }
 }
 
-const REVIEW_EVERY: Duration = Duration::from_millis(100);
+const REVIEW_EVERY: Duration = Duration::from_millis(1000 / REVIEWS_A_SECOND);
 pub(super) const REVIEWS_A_SECOND: u64 = 10;
 /// Enough for a probe, and for a client to learn why its call is refused.
 pub(super) const SURPLUS_REVIEWS: u64 = 5 * REVIEWS_A_SECOND;

@@ -44,17 +44,18 @@ impl ServerConfig {
         self.check_witnesses()
     }
 
+    /// The peer URLs in all settings, this member's first.
+    pub(crate) fn all_peer_urls(&self) -> impl Iterator<Item = &Url> {
+        let cluster = self.initial_cluster.iter().flat_map(|(_, urls)| urls);
+        let listening = self.listen_peer_urls.iter();
+        listening.chain(&self.initial_advertise_peer_urls).chain(cluster)
+    }
+
     fn check_urls(&self) -> Result<(), ConfigError> {
         if self.listen_peer_urls.is_empty() {
             return Err(ConfigError::ListenUrls("--listen-peer-urls", "a URL"));
         }
-        let cluster = self.initial_cluster.iter().flat_map(|(_, urls)| urls);
-        let own = self
-            .listen_peer_urls
-            .iter()
-            .chain(&self.initial_advertise_peer_urls);
-        let mut peers = own.chain(cluster);
-        if let Some(url) = peers.find(|url| url.socket().is_some()) {
+        if let Some(url) = self.all_peer_urls().find(|url| url.socket().is_some()) {
             return Err(UrlError::NotForPeers(url.clone()).into());
         }
         if self.listen_client_urls.is_empty() {

@@ -21,7 +21,7 @@ pub struct Identity {
     pub member_id: u64,
     /// The members by id, as known before the log is read.
     pub members: BTreeMap<u64, MemberConfig>,
-    /// The ids of the witnesses among them.
+    /// The ids of the witnesses among them, needed until the log itself says which members are witnesses.
     pub witnesses: Vec<u64>,
 }
 

@@ -4,7 +4,7 @@
 //! page. gRPC calls are POST requests (of gRPC's clients, many send none before the server has answered), and
 //! pages are requested with GET. So the method tells the two apart.
 
-use super::authority::{block_of, method_is_post};
+use super::authority::{FRAME_HEADER, HEADERS, block_of, method_is_post, payload_length};
 
 /// The search for the first request in the bytes that a client sends.
 #[derive(Debug)]
@@ -26,8 +26,7 @@ impl FirstRequest {
             let Some(head) = sent.get(at..at + FRAME_HEADER) else {
                 return false;
             };
-            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-            let length = usize::try_from(length).expect("24 bits fit");
+            let length = payload_length(head);
             let end = at + FRAME_HEADER + length;
             // An empty HEADERS frame breaks the protocol, and `block_of` needs at least one byte.
             if head[3] != HEADERS || length == 0 {
@@ -44,9 +43,6 @@ impl FirstRequest {
         false
     }
 }
-
-const FRAME_HEADER: usize = 9;
-const HEADERS: u8 = 1;
 
 #[cfg(test)]
 mod tests {

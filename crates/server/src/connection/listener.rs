@@ -158,7 +158,12 @@ impl Common {
                 return tracing::debug!(%peer, %error, "a client connection ended without a request");
             }
         };
-        let calls = Calls::of(&stream, account, Arc::clone(&self.handler));
+        let calls = Calls {
+            handler: Arc::clone(&self.handler),
+            account: Arc::clone(account),
+            client: ClientName::of(&stream),
+            secured: matches!(stream, Stream::Tls(_)).then_some(ByTls),
+        };
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
         let metered = Metered::new(account, (!is_http2).then_some(self.settings.timeout));
         let stream = FilteredStream::new(metered, stream);
@@ -315,21 +320,6 @@ struct Calls {
     account: Arc<Account>,
     client: Option<ClientName>,
     secured: Option<ByTls>,
-}
-
-impl Calls {
-    /// The handler for the requests of one connection.
-    fn of(stream: &Stream, account: &Arc<Account>, handler: Arc<dyn RequestHandler>) -> Calls {
-        Calls {
-            handler,
-            account: Arc::clone(account),
-            client: ClientName::of(stream),
-            secured: match stream {
-                Stream::Plain(_) => None,
-                Stream::Tls(_) => Some(ByTls),
-            },
-        }
-    }
 }
 
 impl Service<Request<Incoming>> for Calls {

@@ -14,9 +14,7 @@ use std::time::{Duration, Instant};
 use quorate::managed::Managed;
 use quorate::{AllowedPeers, PeerCredentials, PeerTls, TlsPolicy, TlsProtocol};
 use quorate_connections::LogThrottle;
-use quorate_tls::{
-    Acceptor, CertificateWatch, Clients, HandshakeError, KeyPairFiles, PeerCertificate, Stream, TlsError,
-};
+use quorate_tls::{Acceptor, CertificateWatch, Clients, HandshakeError, KeyPairFiles, Stream, TlsError};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
@@ -91,42 +89,30 @@ pub enum SecurityError {
 
 /// Checks that the TLS settings fit the URLs and each other.
 pub(crate) fn check(config: &ServerConfig) -> Result<(), SecurityError> {
-    let cluster = config.initial_cluster.iter().flat_map(|(_, urls)| urls);
-    let listening = config.listen_peer_urls.iter();
-    let mut peers = listening
-        .chain(&config.initial_advertise_peer_urls)
-        .chain(cluster);
     // `ServerConfig::check` has already refused an empty list.
     let own = &config.listen_peer_urls[0];
-    if let Some(other) = peers.find(|url| url.scheme() != own.scheme()) {
+    if let Some(other) = config.all_peer_urls().find(|url| url.scheme() != own.scheme()) {
         return Err(SecurityError::Mixed(own.clone(), other.clone()));
     }
-    let secured = |urls: &[Url]| urls.iter().find(|url| url.scheme() == Scheme::Https).cloned();
-    match (secured(&config.listen_peer_urls), &config.peer_tls) {
+    let peer_files = "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
+    let flags = ["--listen-peer-urls", peer_files, "--peer-auto-tls"];
+    check_urls(&config.listen_peer_urls, config.peer_tls.as_ref(), flags)?;
+    let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls].concat();
+    let flags = ["--listen-client-urls", "--cert-file and --key-file", "--auto-tls"];
+    check_urls(&client_urls, config.client_tls.as_ref(), flags)
+}
+
+/// Checks that there are TLS settings if, and only if, a URL needs them. The errors name `flags`.
+fn check_urls<T>(listening: &[Url], tls: Option<&T>, flags: [&'static str; 3]) -> Result<(), SecurityError> {
+    let [urls, files, automatic] = flags;
+    let secured = listening.iter().find(|url| url.scheme() == Scheme::Https);
+    match (secured.cloned(), tls) {
         (Some(url), None) => Err(SecurityError::NoCertificate {
             url,
-            files: "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-            automatic: "--peer-auto-tls",
+            files,
+            automatic,
         }),
-        (None, Some(_)) => Err(SecurityError::Unused {
-            urls: "--listen-peer-urls",
-        }),
-        (Some(_), Some(_)) | (None, None) => Ok(()),
-    }?;
-    let client_urls = config
-        .listen_client_urls
-        .iter()
-        .chain(&config.listen_metrics_urls);
-    let client_urls: Vec<Url> = client_urls.cloned().collect();
-    match (secured(&client_urls), &config.client_tls) {
-        (Some(url), None) => Err(SecurityError::NoCertificate {
-            url,
-            files: "--cert-file and --key-file",
-            automatic: "--auto-tls",
-        }),
-        (None, Some(_)) => Err(SecurityError::Unused {
-            urls: "--listen-client-urls",
-        }),
+        (None, Some(_)) => Err(SecurityError::Unused { urls }),
         (Some(_), Some(_)) | (None, None) => Ok(()),
     }
 }
@@ -318,11 +304,7 @@ pub struct ClientName(Arc<str>);
 impl ClientName {
     /// The name of the client at the other end of `stream`.
     pub(crate) fn of(stream: &Stream) -> Option<ClientName> {
-        let name = stream
-            .peer_certificate()
-            .as_ref()
-            .and_then(PeerCertificate::common_name);
-        name.map(|name| ClientName(name.into()))
+        Some(ClientName(stream.peer_certificate()?.common_name()?.into()))
     }
 
     /// The common name.

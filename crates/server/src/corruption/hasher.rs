@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_kv::{
-    Announcement, CheckReason, Command, Features, HashKv, HashProgress, HashStep, Keyspace, Member, MemberId,
-    Revision, StateCheck, StateHash,
+    CheckReason, Command, Features, HashKv, HashProgress, HashStep, Keyspace, MemberId, Revision, StateCheck,
+    StateHash,
 };
 use tokio::sync::{Notify, watch};
 use tonic::Status;
@@ -58,39 +58,23 @@ pub(crate) struct ReceivedAnnouncement {
 impl ReceivedAnnouncement {
     /// The announcement in a command; `None` if it has none.
     pub(crate) fn in_command(command: &Command) -> Option<ReceivedAnnouncement> {
-        let (member, state_check) = match command {
-            Command::PublishMember(Member { id, .. }) => (*id, None),
-            Command::Announce(Announcement {
-                member, state_check, ..
-            }) => (member.id, *state_check),
-            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Compact { .. } => {
-                return None;
-            }
-            Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } | Command::LeaseRenew { .. } => {
-                return None;
-            }
-            Command::Alarm { .. } | Command::ReportShortage { .. } | Command::Auth(_) => return None,
+        let (member, state_check) = if let Command::PublishMember(member) = command {
+            (member.id, None)
+        } else if let Command::Announce(announcement) = command {
+            (announcement.member.id, announcement.state_check)
+        } else {
+            return None;
         };
         Some(ReceivedAnnouncement { member, state_check })
     }
 }
 
-/// Processes announcements, and begins a hash of the state when a comparison is requested.
-pub(crate) struct StateHasher {
-    announced: Arc<Announcements>,
-}
-
-impl StateHasher {
-    pub(crate) fn new(announced: &Arc<Announcements>) -> StateHasher {
-        StateHasher {
-            announced: Arc::clone(announced),
-        }
-    }
-
-    /// Processes an announcement after its command, at position `at` in the log, has been applied.
-    pub(crate) fn hear(&mut self, at: u64, heard: &ReceivedAnnouncement, keyspace: &Keyspace) {
+impl Announcements {
+    /// Processes an announcement after its command, at position `at` in the log, has been applied. Begins a hash
+    /// of the state if a comparison is requested.
+    pub(crate) fn hear(&self, at: u64, heard: &ReceivedAnnouncement, keyspace: &Keyspace) {
         self.look_at_members(keyspace);
-        let Some(state_check) = heard.state_check.filter(|_| self.announced.is_current()) else {
+        let Some(state_check) = heard.state_check.filter(|_| self.is_current()) else {
             return;
         };
         if let StateCheck::Compare(reason) = state_check {
@@ -99,15 +83,14 @@ impl StateHasher {
                 CheckReason::Start => keyspace.begin_state_hash(),
                 CheckReason::Periodic => keyspace.begin_state_hash().reading_values(),
             };
-            let mut waiting = self.announced.waiting.lock();
+            let mut waiting = self.waiting.lock();
             if waiting.len() == MOST {
                 waiting.pop_front();
             }
             waiting.push_back((at, hashing));
-            self.announced.requested.notify_one();
+            self.requested.notify_one();
         }
-        let comparisons = &self.announced.comparisons;
-        comparisons.send_modify(|comparisons| match state_check {
+        self.comparisons.send_modify(|comparisons| match state_check {
             StateCheck::Compare(occasion) => comparisons.begin(at, heard.member, occasion),
             StateCheck::Hashed(state) => comparisons.add(heard.member, state),
         });
@@ -115,9 +98,9 @@ impl StateHasher {
 
     /// Publishes the names and features again, because the keyspace or its members may have changed.
     pub(crate) fn look_at_members(&self, keyspace: &Keyspace) {
-        self.announced.names.add_published(keyspace);
+        self.names.add_published(keyspace);
         let features: BTreeMap<MemberId, Features> = keyspace.features().collect();
-        self.announced.features.send_if_modified(|known| {
+        self.features.send_if_modified(|known| {
             let is_new = *known != features;
             *known = features;
             is_new

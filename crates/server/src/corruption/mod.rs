@@ -14,9 +14,7 @@
 mod comparison;
 mod hasher;
 
-pub(crate) use hasher::{
-    Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, StateHasher, finish_hash, hash_states,
-};
+pub(crate) use hasher::{Announcements, HASHED_AT_ONCE, ReceivedAnnouncement, finish_hash, hash_states};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -199,14 +197,8 @@ impl ComparisonHandler {
     /// Handles all results known so far. Returns false if it must be called again without a new announcement.
     async fn judge(&mut self) -> bool {
         let members: BTreeSet<MemberId> = appliers(&self.node.raft().configuration).collect();
-        let recent: Vec<Comparison> = self
-            .node
-            .announced()
-            .comparisons
-            .borrow()
-            .recent()
-            .cloned()
-            .collect();
+        let comparisons = &self.node.announced().comparisons;
+        let recent: Vec<Comparison> = comparisons.borrow().recent().cloned().collect();
         let oldest = recent.first().map_or(0, |comparison| comparison.asked_at);
         // Comparisons that are no longer remembered cannot come up again.
         self.done.retain(|(asked_at, _)| *asked_at >= oldest);

@@ -16,14 +16,14 @@ use quorate::segments::{self, Segments};
 use quorate::tuning::CHUNK_BYTES;
 use quorate::{EntryId, Index};
 use quorate_kv::{
-    Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
-    LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
-    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
+    AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint, LeaseClock,
+    LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot, Storage,
+    TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
 };
 use tokio::sync::{Notify, watch};
 
 use crate::budget::Budget;
-use crate::corruption::{Announcements, ReceivedAnnouncement, StateHasher};
+use crate::corruption::{Announcements, ReceivedAnnouncement};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
 pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
@@ -141,7 +141,6 @@ pub(crate) struct KvMachine {
     restores: u64,
     /// The last command applied since the start; zero before the first.
     pub(super) applied: EntryId,
-    hasher: StateHasher,
     pub(super) meter: Meter,
 }
 
@@ -166,7 +165,6 @@ impl KvMachine {
         KvMachine {
             keyspace: Keyspace::new(),
             segments: None,
-            hasher: StateHasher::new(&shared.announced),
             shared,
             changes: Vec::new(),
             lease_events: Vec::new(),
@@ -180,10 +178,8 @@ impl KvMachine {
     pub(super) fn publish_size(&self) {
         // Left out, because no client can get rid of them while puts are refused.
         let kept = self.keyspace.last_deletions();
-        let (bytes, index_bytes) = (
-            self.keyspace.bytes() - kept.bytes,
-            self.keyspace.index_bytes() - kept.index_bytes,
-        );
+        let bytes = self.keyspace.bytes() - kept.bytes;
+        let index_bytes = self.keyspace.index_bytes() - kept.index_bytes;
         self.shared.bytes.store(bytes, Ordering::Relaxed);
         self.shared.index_bytes.store(index_bytes, Ordering::Relaxed);
         *self.shared.last_deletions.lock() = kept;
@@ -200,14 +196,7 @@ impl KvMachine {
         let work = Work::begin(&proposal.command, bytes);
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
         let (applied, deferred) = self.keyspace.apply_deferring(proposal);
-        let Applied {
-            revision,
-            result,
-            changes,
-            leases,
-            sessions,
-        } = applied;
-        if let Err(error @ Error::StorageFailed(_)) = &result {
+        if let Err(error @ Error::StorageFailed(_)) = &applied.result {
             return Err(ApplyError(format!(
                 "entry {id}: {error}; start this member again while the others run, or replace it"
             )));
@@ -215,20 +204,20 @@ impl KvMachine {
         self.applied = id;
         // After the command, because all members hash the state right behind it (ADR 0028).
         if let Some(heard) = heard {
-            self.hasher.hear(id.index.0, &heard, &self.keyspace);
+            self.shared.announced.hear(id.index.0, &heard, &self.keyspace);
         }
-        self.meter.applied(&work, &result, &changes);
-        self.changes.extend(changes);
-        self.lease_events.extend(leases);
-        self.session_events.extend(sessions);
+        self.meter.applied(&work, &applied.result, &applied.changes);
+        self.changes.extend(applied.changes);
+        self.lease_events.extend(applied.leases);
+        self.session_events.extend(applied.sessions);
         // A few bytes of log can delete very many keys, so the size of a batch does not bound its changes.
         if self.changes.len() > MOST_CHANGES {
             self.batch_applied();
             self.changes.shrink_to(MOST_CHANGES);
         }
         Ok(Outcome {
-            revision,
-            result,
+            revision: applied.revision,
+            result: applied.result,
             deferred,
         })
     }
@@ -428,7 +417,7 @@ impl Machine for KvMachine {
         self.session_events.clear();
         self.shared.sessions.lock().clear();
         self.publish_auth();
-        self.hasher.look_at_members(&self.keyspace);
+        self.shared.announced.look_at_members(&self.keyspace);
         let revision = self.keyspace.revision();
         self.shared.revision.store(revision.0, Ordering::Release);
         self.publish_size();

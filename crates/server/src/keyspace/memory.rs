@@ -23,9 +23,8 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn of(limits: &Limits) -> Memory {
         let configured = limits.memory_bytes;
-        let bytes = Arc::new(AtomicU64::new(
-            configured.or_else(memory_limit).unwrap_or(u64::MAX),
-        ));
+        let available = configured.or_else(memory_limit);
+        let bytes = Arc::new(AtomicU64::new(available.unwrap_or(u64::MAX)));
         Memory { configured, bytes }
     }
 

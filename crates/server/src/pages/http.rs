@@ -20,7 +20,7 @@ use tonic::codegen::Service;
 
 use crate::ETCD_VERSION;
 use crate::connection::listener::RequestHandler;
-use crate::metrics::{Format, Metrics};
+use crate::metrics::Format;
 use crate::node::Node;
 use crate::pages::probes;
 use crate::routing::request_router::{CountedResponse, ResponseFuture};
@@ -31,11 +31,7 @@ pub(crate) struct Pages(Router);
 
 impl Pages {
     /// Creates the pages of `node`.
-    pub(crate) fn new(node: &Arc<Node>, metrics: &Arc<Metrics>) -> Pages {
-        let state = PageState {
-            node: Arc::clone(node),
-            metrics: Arc::clone(metrics),
-        };
+    pub(crate) fn new(node: &Arc<Node>) -> Pages {
         // `route_layer` applies to the routes before it only, so `/metrics` is added after it.
         let for_get = probes::routes().route("/version", any(version));
         Pages(
@@ -43,7 +39,7 @@ impl Pages {
                 .route_layer(from_fn(only_get))
                 .route("/metrics", any(metrics_page))
                 .fallback(not_found)
-                .with_state(state),
+                .with_state(Arc::clone(node)),
         )
     }
 
@@ -62,13 +58,6 @@ impl RequestHandler for Pages {
     fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse {
         CountedResponse::uncounted(Pages::answer(&self, request))
     }
-}
-
-/// The state from which pages are rendered.
-#[derive(Clone)]
-pub(crate) struct PageState {
-    pub(crate) node: Arc<Node>,
-    pub(crate) metrics: Arc<Metrics>,
 }
 
 /// A response in plain text.
@@ -94,22 +83,22 @@ async fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-async fn version(State(state): State<PageState>) -> Response {
-    let cluster = if state.node.has_leader() {
-        state.node.cluster_version()
+async fn version(State(node): State<Arc<Node>>) -> Response {
+    let cluster = if node.has_leader() {
+        node.cluster_version()
     } else {
         "not_decided"
     };
     let body = json!({
         "etcdserver": ETCD_VERSION,
         "etcdcluster": cluster,
-        "storage": state.node.cluster_version(),
+        "storage": node.cluster_version(),
         "quorate": env!("CARGO_PKG_VERSION"),
     });
     axum::Json(body).into_response()
 }
 
-async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Response {
+async fn metrics_page(State(node): State<Arc<Node>>, headers: HeaderMap) -> Response {
     // Several headers with the same name count as one list (RFC 9110, section 5.3).
     let accept = headers
         .get_all(ACCEPT)
@@ -117,11 +106,10 @@ async fn metrics_page(State(state): State<PageState>, headers: HeaderMap) -> Res
         .filter_map(|value| value.to_str().ok());
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     // A busy member, for example one that installs a snapshot, still returns its other metrics.
-    let figures = tokio::time::timeout(FIGURES_TIMEOUT, state.node.keyspace_stats()).await;
-    state.metrics.health.show(&state.node);
-    let page = state
-        .metrics
-        .page(&state.node, figures.ok().and_then(Result::ok).as_ref(), format);
+    let figures = tokio::time::timeout(FIGURES_TIMEOUT, node.keyspace_stats()).await;
+    node.metrics().health.show(&node);
+    let figures = figures.ok().and_then(Result::ok);
+    let page = node.metrics().page(&node, figures.as_ref(), format);
     ([(CONTENT_TYPE, format.content_type())], page).into_response()
 }
 

@@ -8,6 +8,7 @@
 //!   goes on waiting once the verdict knows why.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Query as UrlQuery, State};
@@ -23,28 +24,24 @@ use tonic::Status;
 use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
 use crate::node::Node;
-use crate::pages::http::{PageState, error, plain};
+use crate::pages::http::{error, plain};
 use crate::pages::verdict::{self, unless_disk_hangs, unless_failing, unless_stuck};
 use crate::translate::alarm_name;
 
 /// The routes of the health checks.
-pub(crate) fn routes() -> Router<PageState> {
+pub(crate) fn routes() -> Router<Arc<Node>> {
     let mut router = Router::new().route("/health", any(health));
     for page in [LIVEZ, READYZ] {
-        let whole = any(
-            move |state: State<PageState>, asked: UrlQuery<Asked>| async move {
-                let excluded = |check: &&Check| asked.values("exclude").any(|name| name == check.name());
-                let checks = page.checks.iter().filter(|check| !excluded(check)).copied();
-                page.answer(&state, &asked, checks.collect()).await
-            },
-        );
+        let whole = any(move |node: State<Arc<Node>>, asked: UrlQuery<Asked>| async move {
+            let excluded = |check: &&Check| asked.values("exclude").any(|name| name == check.name());
+            let checks = page.checks.iter().filter(|check| !excluded(check)).copied();
+            page.answer(&node, &asked, checks.collect()).await
+        });
         router = router.route(&format!("/{}", page.name), whole);
         for &check in page.checks {
-            let one = any(
-                move |state: State<PageState>, asked: UrlQuery<Asked>| async move {
-                    page.answer(&state, &asked, vec![check]).await
-                },
-            );
+            let one = any(move |node: State<Arc<Node>>, asked: UrlQuery<Asked>| async move {
+                page.answer(&node, &asked, vec![check]).await
+            });
             router = router.route(&format!("/{}/{}", page.name, check.name()), one);
         }
     }
@@ -73,14 +70,12 @@ impl Asked {
     }
 }
 
-async fn health(State(state): State<PageState>, UrlQuery(asked): UrlQuery<Asked>) -> Response {
-    let (problem, counts) = (
-        unhealthy_because(&state.node, &asked).await,
-        &state.metrics.health,
-    );
+async fn health(State(node): State<Arc<Node>>, UrlQuery(asked): UrlQuery<Asked>) -> Response {
+    let problem = unhealthy_because(&node, &asked).await;
+    let counts = &node.metrics().health;
     let mut body = json!({"health": problem.is_none().to_string(), "reason": ""});
     if asked.first("verbose").is_some() {
-        body["verdict"] = verdict::json(&state.node);
+        body["verdict"] = verdict::json(&node);
     }
     let Some(Problem { reason, source }) = problem else {
         counts.successes.inc();
@@ -130,12 +125,10 @@ async fn unhealthy_because(node: &Node, asked: &Asked) -> Option<Problem> {
     match unless_failing(node, checks).await {
         Ok(outcome) => outcome.unwrap_or_else(failed),
         Err(troubles) => Some(Problem {
-            reason: if node.has_leader() {
-                "NO PROGRESS"
-            } else {
-                NO_LEADER
-            }
-            .to_owned(),
+            reason: match node.has_leader() {
+                true => "NO PROGRESS".to_owned(),
+                false => NO_LEADER.to_owned(),
+            },
             source: Some(troubles),
         }),
     }
@@ -214,11 +207,11 @@ const READYZ: Page = Page {
 impl Page {
     /// Runs the checks. The response lists every check if one failed or if `verbose` was requested, and else
     /// is just `ok`.
-    async fn answer(self, state: &PageState, asked: &Asked, checks: Vec<Check>) -> Response {
+    async fn answer(self, node: &Node, asked: &Asked, checks: Vec<Check>) -> Response {
         let (mut all, mut is_good) = (String::new(), true);
         for check in checks {
-            let (name, outcome) = (check.name(), check.run(&state.node).await);
-            state.metrics.health.count_check(self.name, name, &outcome);
+            let (name, outcome) = (check.name(), check.run(node).await);
+            node.metrics().health.count_check(self.name, name, &outcome);
             let _infallible = match outcome {
                 Ok(()) => writeln!(all, "[+]{name} ok"),
                 Err(problem) => {
@@ -228,7 +221,7 @@ impl Page {
             };
         }
         if self.names_troubles {
-            for trouble in verdict::troubles(&state.node, &state.node.replica().health()) {
+            for trouble in verdict::troubles(node, &node.replica().health()) {
                 let _infallible = writeln!(all, "[!]{trouble}");
             }
         }
@@ -275,10 +268,10 @@ impl Check {
                     false => Ok(()),
                 }
             }
-            Check::SerializableRead => unless_stuck(node, node.read_local(Query::Nothing))
-                .await
-                .map(drop)
-                .map_err(told),
+            Check::SerializableRead => {
+                let read = unless_stuck(node, node.read_local(Query::Nothing)).await;
+                read.map(drop).map_err(told)
+            }
             Check::Liveness => {
                 let read = unless_disk_hangs(node, node.read_local(Query::Nothing)).await;
                 read.transpose().map(drop).map_err(told)

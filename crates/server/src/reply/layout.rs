@@ -225,16 +225,12 @@ impl Layout {
                 Outline::ResponseTxn(_) => 4,
             };
             let inner = Self::of_operation(outline, number, listings, source)?;
-            layout.append(inner.as_field(field).as_field(TXN_RESPONSES));
+            layout.append(inner.into_field(field).into_field(TXN_RESPONSES));
         }
         Ok(layout)
     }
 
-    #[expect(
-        clippy::wrong_self_convention,
-        reason = "it reads as a sentence where it is used"
-    )]
-    fn as_field(self, field: u32) -> Layout {
+    fn into_field(self, field: u32) -> Layout {
         let mut head = Vec::new();
         encode_key(field, WireType::LengthDelimited, &mut head);
         encode_varint(self.bytes as u64, &mut head);
@@ -283,19 +279,13 @@ fn event_length(event: &Event, prev_kv: bool) -> usize {
 
 /// The encoded length of a key as a field of a response. No field of a key has a number above 15.
 fn field_length(field: u32, key: &KeyOutline) -> usize {
-    let number = |number: i64| {
-        if number == 0 {
-            0
-        } else {
-            1 + encoded_len_varint(number.cast_unsigned())
-        }
+    let number = |number: i64| match number {
+        0 => 0,
+        _ => 1 + encoded_len_varint(number.cast_unsigned()),
     };
-    let bytes = |length: usize| {
-        if length == 0 {
-            0
-        } else {
-            1 + encoded_len_varint(length as u64) + length
-        }
+    let bytes = |length: usize| match length {
+        0 => 0,
+        _ => 1 + encoded_len_varint(length as u64) + length,
     };
     let numbers = [
         key.create_revision.0,

@@ -58,7 +58,7 @@ impl Auth {
         extensions: &Extensions,
         request: AuthenticateRequest,
     ) -> Result<(ResponseHeader, Token), Status> {
-        let attempts = self.node.attempts();
+        let attempts = &self.node.attempts;
         let turn = attempts
             .turn(account(extensions).address(), &request.name, &request.password)
             .await?;
@@ -88,7 +88,7 @@ impl Auth {
             if status.switch == AuthSwitch::Off {
                 return Err(EtcdError::AuthNotEnabled.into());
             }
-            let passwords = self.node.passwords();
+            let passwords = &self.node.passwords;
             if !passwords.check_once(&request.password, hash, proven).await? {
                 return Err(EtcdError::AuthFailed.into());
             }
@@ -115,7 +115,7 @@ impl Auth {
         revision: AuthRevision,
     ) -> Result<(ResponseHeader, Token), Status> {
         let (user, issuer) = (user.clone(), quorate_kv::MemberId(self.node.identity().member_id));
-        match self.node.tokens() {
+        match &self.node.tokens {
             Tokens::Simple => {
                 let token = Token::random(issuer)?;
                 let login = Login {
@@ -177,7 +177,7 @@ impl AuthRpc for Auth {
         let user = UserName::parse(message.name).map_err(translate::refused)?;
         let password = match message.options {
             Some(options) if options.no_password => None,
-            Some(_) | None => self.node.passwords().hash(message.password).await?,
+            Some(_) | None => self.node.passwords.hash(message.password).await?,
         };
         let command = AuthCommand::UserAdd { user, password };
         let header = Some(self.change(&request, command).await?);
@@ -221,7 +221,7 @@ impl AuthRpc for Auth {
         let AuthUserChangePasswordRequest { name, password, .. } = std::mem::take(request.get_mut());
         let user = existing_user(name)?;
         // An empty password removes the password of the user: no password matches an empty hash.
-        let password = self.node.passwords().hash(password).await?;
+        let password = self.node.passwords.hash(password).await?;
         let password = password.unwrap_or_else(|| PasswordHash::new(""));
         let command = AuthCommand::UserChangePassword { user, password };
         let header = Some(self.change(&request, command).await?);

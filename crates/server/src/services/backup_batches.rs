@@ -42,9 +42,7 @@ impl Batches {
         let Some(first) = self.ahead.pop_front() else {
             return Ok(None);
         };
-        let (part, batch) = first
-            .await
-            .map_err(|_cancelled| Status::from(EtcdError::Stopped))??;
+        let (part, batch) = first.await.map_err(|_cancelled| EtcdError::Stopped)??;
         if !batch.is_last {
             self.ahead.push_front(self.begin(part));
         }

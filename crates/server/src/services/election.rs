@@ -56,11 +56,8 @@ impl ElectionRpc for Election {
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let lease = LeaseId::from_wire(leader.lease);
         let place = place_of(leader);
-        let header = self
-            .queues
-            .set_value(&caller, place, lease, request.value)
-            .await?;
-        let header = Some(header.ok_or_else(not_leader)?);
+        let set = self.queues.set_value(&caller, place, lease, request.value);
+        let header = Some(set.await?.ok_or_else(not_leader)?);
         Ok(Response::new(ProclaimResponse { header }))
     }
 

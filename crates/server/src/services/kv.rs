@@ -55,7 +55,7 @@ impl Kv {
         txn: ReadTxn,
         is_serializable: IsSerializable,
     ) -> Result<(pb::TxnResponse, Option<Box<Unread>>), Status> {
-        txn.check(self.node.limits()).map_err(translate::refused)?;
+        txn.check(&self.node.limits).map_err(translate::refused)?;
         session.note(&txn);
         let txn = &Arc::new(txn);
         let read = |caller| async move {
@@ -133,7 +133,7 @@ impl Kv {
         let is_serializable =
             IsSerializable::from(ranges(&request).all(|range| range.is_some_and(|range| range.serializable)));
         // A transaction that writes nothing needs no log entry and is answered like a range.
-        let txn = match translate::txn(request, self.node.limits().max_txn_ops)?.into_read_only() {
+        let txn = match translate::txn(request, self.node.limits.max_txn_ops)?.into_read_only() {
             Ok(txn) => {
                 // Boxed, so that the future of a writing transaction stays small.
                 let (message, unread) = Box::pin(self.read_txn(&session, txn, is_serializable)).await?;

@@ -111,7 +111,7 @@ impl Watching {
         Watching {
             node: Arc::clone(node),
             session,
-            position: node.usage().watchers.open(stream, client),
+            position: node.usage.watchers.open(stream, client),
             charge: account(request.extensions()).charge(Share::Streams, 0),
             requests: Some(request.into_inner()),
             sending: None,
@@ -347,7 +347,7 @@ async fn next_request(requests: &mut Option<Streaming<Bytes>>) -> Result<WatchRe
 impl Drop for Watching {
     fn drop(&mut self) {
         self.node.shared().watches.lock().close_stream(self.stream);
-        self.node.usage().watchers.close(self.stream);
+        self.node.usage.watchers.close(self.stream);
     }
 }
 

@@ -48,9 +48,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
 pub(crate) fn txn(request: pb::TxnRequest, allowed: usize) -> Result<Txn, Status> {
     let lists = [request.success.len(), request.failure.len()];
     let most = lists.into_iter().fold(request.compare.len(), usize::max);
-    let left = allowed
-        .checked_sub(most)
-        .ok_or_else(|| Status::from(EtcdError::TooManyOps))?;
+    let left = allowed.checked_sub(most).ok_or(EtcdError::TooManyOps)?;
     let compares = request.compare.into_iter().map(compare);
     Ok(Txn {
         compares: compares.collect::<Result<_, _>>()?,
@@ -96,9 +94,8 @@ fn parse_range(request: pb::RangeRequest) -> Result<Range, Error> {
 /// Parses a range in a transaction. There a negative revision is taken literally, and may turn out to be
 /// compacted; elsewhere it means the latest one.
 fn range_within(request: pb::RangeRequest) -> Result<Range, Status> {
-    let at = (request.revision != 0).then_some(Revision(request.revision));
     Ok(Range {
-        at,
+        at: bound(request.revision),
         ..range(request)?
     })
 }

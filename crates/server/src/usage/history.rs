@@ -141,24 +141,21 @@ impl History {
     /// Reads the content of a file. Lines that cannot be read are passed over. `None` if a later release wrote it.
     pub(super) fn parse(content: &[u8], now: u64) -> Option<History> {
         let mut history = History::default();
-        let mut lines = content
-            .split(|byte| *byte == b'\n')
-            .filter(|line| !line.is_empty());
+        let lines = content.split(|byte| *byte == b'\n');
         let mut has_version = false;
-        let is_known = lines.all(|line| {
+        for line in lines.filter(|line| !line.is_empty()) {
             match serde_json::from_slice(line) {
                 Ok(Line::Version(VERSION)) => has_version = true,
-                Ok(Line::Version(_)) => return false,
+                Ok(Line::Version(_)) => return None,
                 Ok(Line::Event(event)) => history.events.push_back(event),
                 Ok(Line::Minute(sample)) => history.minutes.push_back(sample),
                 Err(_) => history.is_file_outdated = true,
             }
-            true
-        });
+        }
         let is_whole = content.is_empty() || (has_version && content.ends_with(b"\n"));
         history.is_file_outdated |= !is_whole;
         history.prune(now);
-        is_known.then_some(history)
+        Some(history)
     }
 
     /// Puts the history of earlier runs before that of this one.

@@ -87,7 +87,7 @@ pub(crate) fn note_backup(node: &Node, revision: i64, bytes: u64) {
         "{} sent a backup of {size}, at revision {revision}",
         node.name_of(id)
     );
-    node.usage().note(Event::new("backup", id, "", &text));
+    node.usage.note(Event::new("backup", id, "", &text));
 }
 
 /// Makes the report `top`, `du`, `events` or `load` for a caller who has logged in. docs/6-reference/usage.md describes their fields.
@@ -97,7 +97,7 @@ pub(crate) async fn report(
     name: &str,
     request: &Value,
 ) -> Result<Value, Status> {
-    let (usage, id) = (node.usage(), node.replica().node());
+    let (usage, id) = (&node.usage, node.replica().node());
     let mut report = match name {
         "top" => {
             unless_stuck(node, node.check_root(caller)).await?;
@@ -127,11 +127,7 @@ pub(crate) async fn report(
 
 /// The calls and syncs of each second from `since` on. These seconds count from `start`, in seconds since 1970.
 pub(crate) fn load_by_second(node: &Node, start: u64, since: u64) -> Value {
-    let samples = node
-        .usage()
-        .history
-        .lock()
-        .samples(1, start.saturating_add(since));
+    let samples = node.usage.history.lock().samples(1, start.saturating_add(since));
     let json = |sample: Sample| {
         let Sample {
             reads, writes, syncs, ..
@@ -142,7 +138,7 @@ pub(crate) fn load_by_second(node: &Node, start: u64, since: u64) -> Value {
 }
 
 async fn top(node: &Arc<Node>, span: Duration) -> Value {
-    let usage = node.usage();
+    let usage = &node.usage;
     let (memory, disk) = resources::report(node).await;
     let mut notices = usage.notices.lock().clone();
     notices.extend(usage.space_notice.lock().clone());

@@ -12,7 +12,7 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
     let (stats, reader, folders) = tokio::join!(
         tokio::time::timeout(TIMEOUT, node.keyspace_stats()),
         tokio::time::timeout(TIMEOUT, node.reader()),
-        node.usage().files.measure()
+        node.usage.files.measure()
     );
     let files = match stats {
         Ok(Ok(stats)) => stats.files,
@@ -51,7 +51,7 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
             ("other", "reserve and other files", folders.other),
         ];
         let used: u64 = disk.iter().map(|(_, _, bytes)| bytes).sum();
-        json!({"usedBytes": used, "freeBytes": node.space().free_disk_bytes(), "uses": uses(&disk)})
+        json!({"usedBytes": used, "freeBytes": node.space.free_disk_bytes(), "uses": uses(&disk)})
     });
     (memory, disk.into())
 }

@@ -17,7 +17,7 @@ use crate::node::Node;
 
 /// Takes samples and notes events until the server stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (usage, id, mut stop) = (node.usage(), node.replica().node(), node.stop());
+    let (usage, id, mut stop) = (&node.usage, node.replica().node(), node.stop());
     let text = format!(
         "{} started, with version {}",
         node.config().name,
@@ -83,11 +83,9 @@ impl<'a> Sampler<'a> {
     }
 
     fn sample(&mut self) {
-        let (node, usage, now) = (self.node, self.node.usage(), Instant::now());
-        let (id, gap) = (
-            node.replica().node(),
-            now - std::mem::replace(&mut self.last, now),
-        );
+        let (node, usage, now) = (self.node, &self.node.usage, Instant::now());
+        let id = node.replica().node();
+        let gap = now - std::mem::replace(&mut self.last, now);
         let name = shown(node.name_of(id).as_bytes());
         if gap >= LONGEST_GAP {
             let gap = span(gap.as_secs());
@@ -112,7 +110,7 @@ impl<'a> Sampler<'a> {
     }
 
     fn sample_load(&mut self) {
-        let (node, traffic, time) = (self.node, &self.node.usage().traffic, unix_time());
+        let (node, traffic, time) = (self.node, &self.node.usage.traffic, unix_time());
         if time / 60 != self.minute.time / 60 {
             self.end_minute();
         }
@@ -127,7 +125,7 @@ impl<'a> Sampler<'a> {
             size_bytes: node.shared().bytes(),
             memory_bytes: resident_bytes().unwrap_or(0),
         };
-        node.usage().history.lock().add_second(sample);
+        node.usage.history.lock().add_second(sample);
         self.minute = Sample {
             seconds: self.minute.seconds + 1,
             traffic_bytes: self.minute.traffic_bytes + sample.traffic_bytes,
@@ -138,7 +136,7 @@ impl<'a> Sampler<'a> {
     }
 
     fn end_minute(&mut self) {
-        let (usage, minute) = (self.node.usage(), std::mem::take(&mut self.minute));
+        let (usage, minute) = (&self.node.usage, std::mem::take(&mut self.minute));
         if minute.seconds > 0 {
             let [reads, writes, syncs] = self
                 .latencies
@@ -165,7 +163,7 @@ async fn follow_space(node: &Node) {
                 || (finding.cause == Cause::Alarm && finding.detail.ends_with("NOSPACE"))
         })
     };
-    let (notice, mut due) = (&node.usage().space_notice, Instant::now());
+    let (notice, mut due) = (&node.usage.space_notice, Instant::now());
     loop {
         next_beat(SECOND).await;
         if node.is_witness() || !is_short() {

@@ -105,7 +105,7 @@ async fn walk<T: Send + 'static>(
     node: &Node,
     work: impl FnOnce(&Reader) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let turn = Arc::clone(&node.usage().walks).acquire_owned().await;
+    let turn = Arc::clone(&node.usage.walks).acquire_owned().await;
     let reader = unless_stuck(node, node.reader()).await?;
     let done = tokio::task::spawn_blocking(move || {
         // The turn goes along, because the walk goes on if the client gives up.

@@ -84,8 +84,7 @@ impl Frames {
         let Some(rest) = self.hold(FRAME_HEADER, bytes) else {
             return &[];
         };
-        let length = usize::try_from(u32::from_be_bytes([0, self.held[0], self.held[1], self.held[2]]))
-            .expect("24 bits fit");
+        let length = payload_length(&self.held);
         // The HTTP library refuses longer frames, so they need not be held in memory.
         if self.held[3] == HEADERS && (1..=MAX_FRAME).contains(&length) {
             self.state = State::Headers(length);
@@ -139,6 +138,11 @@ impl Frames {
     }
 }
 
+/// The length of the payload that follows the header of a frame.
+pub(in crate::connection) fn payload_length(header: &[u8]) -> usize {
+    u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize
+}
+
 /// The range of the header block in a HEADERS frame, without padding and priority.
 pub(in crate::connection) fn block_of(frame: &[u8]) -> std::ops::Range<usize> {
     let flags = frame[4];
@@ -158,11 +162,11 @@ pub(in crate::connection) fn block_of(frame: &[u8]) -> std::ops::Range<usize> {
     }
 }
 
-const FRAME_HEADER: usize = 9;
+pub(in crate::connection) const FRAME_HEADER: usize = 9;
 
 /// The maximum frame size that this server accepts: the protocol's default, since it never announces another.
 const MAX_FRAME: usize = 16_384;
-const HEADERS: u8 = 1;
+pub(in crate::connection) const HEADERS: u8 = 1;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 32;
 
@@ -170,11 +174,7 @@ const PRIORITY: u8 = 32;
 pub(super) mod testing {
     pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        let mut frame = length[1..].to_vec();
-        frame.extend([kind, flags]);
-        frame.extend(stream.to_be_bytes());
-        frame.extend(payload);
-        frame
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     }
 }
 

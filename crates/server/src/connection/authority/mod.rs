@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::routing::read_filter::ReadFilter;
 use frames::Frames;
-pub(super) use frames::block_of;
+pub(super) use frames::{FRAME_HEADER, HEADERS, block_of, payload_length};
 pub(super) use header_block::method_is_post;
 
 /// A filter that replaces invalid `:authority` headers on one connection.
