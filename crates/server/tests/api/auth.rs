@@ -7,7 +7,7 @@ use quorate_etcd_api::v3lockpb::LockRequest;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
 
 use crate::harness::{
-    Client, check_error, leased_put, put_op, range_op, txn_if, txn_of, txn_op, watch, with_metadata,
+    Client, check_error, leased_put, ok, put_op, range_op, txn_if, txn_of, txn_op, watch, with_metadata,
 };
 use crate::users::{check_denied, cluster, guard, guarded_cluster};
 use crate::watch::Stream;
@@ -203,14 +203,7 @@ async fn users_and_roles_are_listed_to_whom_they_concern() {
         role: name.to_owned(),
     };
     let first_right = async |client: &mut Client, name| {
-        let right = client
-            .auth
-            .role_get(role(name))
-            .await
-            .unwrap()
-            .into_inner()
-            .perm
-            .remove(0);
+        let right = ok(client.auth.role_get(role(name)).await).perm.remove(0);
         [right.key, right.range_end]
     };
     assert_eq!(first_right(&mut alice, "r").await, ["a/", "a0"]);
@@ -258,7 +251,7 @@ async fn a_lock_is_for_who_may_write_its_key() {
         lease: 0,
     };
     let request = with_metadata(lock("a/lock"), "token", token);
-    let key = locks.lock(request).await.unwrap().into_inner().key;
+    let key = ok(locks.lock(request).await).key;
     assert!(key.starts_with(b"a/lock/"), "{key:?}");
     let request = with_metadata(lock("secret"), "token", token);
     check_denied(locks.lock(request).await);

@@ -2,13 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_etcd_api::EtcdError::Compacted;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_server::{Backup, BackupStatus, HashCheck, Restore, RestoreError, Restored, ServerConfig};
 use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use crate::harness::{
-    Client, Cluster, Scratch, check_says, leased_put, name_only_itself, put, range, range_at, refusal_of,
+    Client, Cluster, Scratch, check_error, check_says, leased_put, name_only_itself, put, range, range_at,
+    refusal_of,
 };
 use crate::users::guarded_cluster;
 
@@ -31,6 +33,15 @@ async fn saved(mut client: Client) -> Vec<u8> {
     let (database, digest) = file.split_at(file.len() - 32);
     assert_eq!(Sha256::digest(database)[..], *digest);
     file
+}
+
+/// A stopped cluster in which the key `a` was put, the revision of that, and its backup.
+async fn stopped_with_backup(size: usize) -> (Cluster, i64, Vec<u8>) {
+    let (mut old, mut client) = Cluster::start_with_client(size).await;
+    let revision = client.put("a", "1").await;
+    let bytes = saved(client).await;
+    old.stop_all().await;
+    (old, revision, bytes)
 }
 
 fn written(dir: &Scratch, name: &str, bytes: &[u8]) -> PathBuf {
@@ -118,8 +129,7 @@ async fn three_members_from_one_file_are_the_same_cluster_and_another_one() {
         assert_eq!((now.kvs, now.count), (all.kvs.clone(), all.count));
         assert_eq!(now.header.unwrap().revision, revision);
         assert_eq!(client.hash(revision).await.hash, hash);
-        let error = client.kv.range(range_at("k000", 149)).await.unwrap_err();
-        assert!(error.message().contains("compacted"), "{error}");
+        check_error(client.kv.range(range_at("k000", 149)).await, Compacted);
     }
     let mut client = again.client(0);
     let lease = client.time_to_live(77).await;
@@ -134,10 +144,7 @@ async fn three_members_from_one_file_are_the_same_cluster_and_another_one() {
 /// become a cluster of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_member_with_a_damaged_snapshot_is_sent_to_the_others() {
-    let mut old = Cluster::start(3).await;
-    old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0)).await;
-    old.stop_all().await;
+    let (old, _, bytes) = stopped_with_backup(3).await;
     let mut again = again(&old, &bytes, 3).await;
     again.client(2).put("b", "2").await;
     let other = again.server(0).client_urls()[0].to_string();
@@ -202,10 +209,7 @@ async fn users_and_roles_come_back_and_only_root_takes_backups() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bumped_revision_is_gone_on_from_and_survives_the_next_backup() {
-    let mut old = Cluster::start(1).await;
-    let revision = old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0)).await;
-    old.stop(0).await;
+    let (old, revision, bytes) = stopped_with_backup(1).await;
     let (mut bumped, first_restore) =
         again_with(&old, &bytes, 1, |restore| restore.bump_revision = 1000).await;
     let mut first = bumped.client(0);
@@ -223,8 +227,7 @@ async fn a_bumped_revision_is_gone_on_from_and_survives_the_next_backup() {
     let mut second = compacted.client(0);
     kv = second.get("a").await.unwrap();
     assert_eq!((kv.mod_revision, &kv.value[..]), (revision, &b"1"[..]));
-    let error = second.kv.range(range_at("a", revision + 1004)).await.unwrap_err();
-    assert!(error.message().contains("compacted"), "{error}");
+    check_error(second.kv.range(range_at("a", revision + 1004)).await, Compacted);
     assert_eq!(second.put("b", "1").await, revision + 1006);
     assert_ne!(
         first_restore.identity.cluster_id,
@@ -234,10 +237,7 @@ async fn a_bumped_revision_is_gone_on_from_and_survives_the_next_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_member_starts_again_whatever_its_settings_say() {
-    let mut old = Cluster::start(1).await;
-    old.client(0).put("a", "1").await;
-    let bytes = saved(old.client(0)).await;
-    old.stop(0).await;
+    let (old, _, bytes) = stopped_with_backup(1).await;
     let (mut again, restored) = again_with(&old, &bytes, 1, |_| {}).await;
     again.client(0).put("b", "2").await;
     let changes: [fn(&mut ServerConfig); 4] = [
@@ -318,32 +318,18 @@ async fn what_cannot_be_restored_says_why_and_leaves_nothing() {
 }
 
 /// Files written by etcd and one by Quorate, each with the summary that etcdctl prints.
-const GOLDEN: [(&str, &[u8], u32, u64); 3] = [
-    (
-        "etcd 3.4.23",
-        include_bytes!("../golden/etcd-3.4.23.db"),
-        0xb438_1c1a,
-        32,
-    ),
-    (
-        "etcd 3.5.1",
-        include_bytes!("../golden/etcd-3.5.1.db"),
-        0xeee4_d508,
-        34,
-    ),
-    (
-        "quorate",
-        include_bytes!("../golden/quorate-v1.db"),
-        0x0b91_a9fc,
-        33,
-    ),
+const GOLDEN: [(&str, u32, u64); 3] = [
+    ("etcd-3.4.23", 0xb438_1c1a, 32),
+    ("etcd-3.5.1", 0xeee4_d508, 34),
+    ("quorate-v1", 0x0b91_a9fc, 33),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_every_release_are_summed_up_and_restored() {
     let mut cluster = Cluster::start(1).await;
     cluster.stop(0).await;
-    for (name, bytes, hash, total_key) in GOLDEN {
+    for (name, hash, total_key) in GOLDEN {
+        let bytes = &std::fs::read(format!("{}/tests/golden/{name}.db", env!("CARGO_MANIFEST_DIR"))).unwrap();
         let status = status_of(bytes);
         assert_eq!(
             (status.hash, status.revision, status.total_key),

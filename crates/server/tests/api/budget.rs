@@ -12,15 +12,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Error};
 use tower::ServiceExt;
 
 use crate::grpc::framed;
 use crate::harness::{
-    Client, Cluster, TIMEOUT, create_watcher, delete, eventually, op, put, put_op, range, range_op, retry,
-    txn_of, txn_op, watch_from,
+    Client, Cluster, TIMEOUT, create_watcher, delete, eventually, ok, op, put, put_op, range, range_op,
+    retry, txn_of, txn_op, watch_from,
 };
-use crate::http::{ask, get, send};
+use crate::http::{ask, get, post};
 
 const KEYS: usize = 80;
 const VALUE_BYTES: usize = 250_000;
@@ -69,10 +69,12 @@ async fn narrow_channel(cluster: &Cluster) -> Channel {
         .unwrap()
 }
 
-fn raw_range(content_type: &str) -> http::Request<Body> {
+/// Asks for all keys, and returns the beginning of the response.
+async fn raw_range(channel: Channel, content_type: &str) -> Result<http::Response<Body>, Error> {
     let framed = framed(&range("k", "l").encode_to_vec());
     let request = http::Request::post("/etcdserverpb.KV/Range").header("content-type", content_type);
-    request.body(Body::new(Full::new(Bytes::from(framed)))).unwrap()
+    let request = request.body(Body::new(Full::new(Bytes::from(framed)))).unwrap();
+    channel.oneshot(request).await
 }
 
 async fn metric(cluster: &Cluster, name: &str) -> usize {
@@ -116,7 +118,7 @@ async fn a_response_larger_than_the_memory_for_responses_is_whole_in_every_form(
         .clone()
         .send_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Gzip);
-    let first = gzip.range(range("k", "k010")).await.unwrap().into_inner();
+    let first = ok(gzip.range(range("k", "k010")).await);
     check_all(&[&first.kvs, &all.kvs[10..]].concat());
     assert!(
         metric(&cluster, sent).await - before < VALUE_BYTES,
@@ -164,11 +166,8 @@ async fn cluster_json(cluster: &Cluster, request: &str) -> serde_json::Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_pauses_gets_its_revision_whatever_happens_meanwhile() {
     let (cluster, mut client) = filled_member().await;
-    let paused = narrow_channel(&cluster)
-        .await
-        .oneshot(raw_range("application/grpc"))
-        .await
-        .unwrap();
+    let channel = narrow_channel(&cluster).await;
+    let paused = raw_range(channel, "application/grpc").await.unwrap();
     let everything = DeleteRangeRequest {
         prev_kv: false,
         ..delete("k", "l")
@@ -211,7 +210,7 @@ async fn pieces_that_are_made_ahead_keep_their_order_whatever_the_sizes_of_the_v
 async fn a_quick_reader_that_stops_holds_a_few_pieces_until_it_leaves() {
     let (cluster, _client) = filled_member().await;
     let channel = narrow_channel(&cluster).await;
-    let response = channel.oneshot(raw_range("application/grpc")).await;
+    let response = raw_range(channel, "application/grpc").await;
     let (mut body, mut read) = (response.unwrap().into_body(), 0);
     while read < KEYS * VALUE_BYTES / 2 {
         read += body.frame().await.unwrap().unwrap().into_data().unwrap().len();
@@ -235,7 +234,7 @@ async fn stalled_readers_and_watchers_starve_nobody_and_leave_nothing_behind() {
                 .watch
                 .watch(futures::stream::iter([request]))
                 .await;
-            let _list = channel.oneshot(raw_range("application/grpc")).await;
+            let _list = raw_range(channel, "application/grpc").await;
             std::future::pending::<()>().await;
         });
     }
@@ -313,15 +312,11 @@ async fn an_idle_connection_of_http_1_stays_open() {
     let timeout = Duration::from_secs(2);
     let cluster = Cluster::start_with(1, |config| config.client_patience = timeout).await;
     let mut stream = cluster.connect(0).await;
-    stream
-        .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
-        .await
-        .unwrap();
+    let first = b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n";
+    stream.write_all(first).await.unwrap();
     tokio::time::sleep(2 * timeout).await;
-    stream
-        .write_all(b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
-        .await
-        .unwrap();
+    let last = b"GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    stream.write_all(last).await.unwrap();
     let mut responses = String::new();
     stream.read_to_string(&mut responses).await.unwrap();
     assert_eq!(responses.matches("200 OK").count(), 2, "{responses}");
@@ -330,20 +325,13 @@ async fn an_idle_connection_of_http_1_stays_open() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grpc_path_takes_no_other_content_type() {
     let cluster = small_member().await;
-    let response = narrow_channel(&cluster)
-        .await
-        .oneshot(raw_range("text/plain"))
-        .await
-        .unwrap();
+    let channel = narrow_channel(&cluster).await;
+    let response = raw_range(channel, "text/plain").await.unwrap();
     assert_eq!(response.status(), http::StatusCode::UNSUPPORTED_MEDIA_TYPE);
     assert_eq!(
         tonic::Status::from_header_map(response.headers()).unwrap().code(),
         Code::InvalidArgument
     );
-    assert_eq!(
-        send(&cluster, 0, "POST", "/v3/kv/range", "", r#"{"key":"YQ=="}"#)
-            .await
-            .status,
-        200
-    );
+    let by_gateway = post(&cluster, "/v3/kv/range", "", r#"{"key":"YQ=="}"#).await;
+    assert_eq!(by_gateway.status, 200);
 }

@@ -6,8 +6,8 @@ use quorate_server::{ClusterState, LearnerPromotion, Server, ServerConfig};
 use tonic::{Code, Status};
 
 use crate::harness::{
-    Client, Cluster, add, check_error, eventually, leased_put, name_only_itself, own_url, peer_url, range,
-    retry, text, until, with_metadata,
+    Client, Cluster, add, check_error, eventually, leased_put, name_only_itself, ok, own_url, peer_url,
+    range, retry, text, until, with_metadata,
 };
 
 #[tokio::test]
@@ -55,10 +55,7 @@ async fn a_learner_that_lags_is_not_promoted_until_it_is_asked_again() {
     let added = client.add_learner(peer_url(&joining)).await.unwrap();
     let id = added.member.unwrap().id;
     let refused = client.promote(id).await;
-    assert_eq!(
-        refused.unwrap_err().message(),
-        EtcdError::LearnerNotReady.message()
-    );
+    check_error(refused, EtcdError::LearnerNotReady);
 
     cluster.join_ready(joining).await;
     for value in 0..20 {
@@ -77,20 +74,21 @@ async fn a_learner_that_lags_is_not_promoted_until_it_is_asked_again() {
 async fn what_cannot_become_of_the_members_is_refused_as_etcd_does() {
     let (cluster, mut client) = Cluster::start_with_client(3).await;
     let taken = peer_url(cluster.config(1));
-    for (urls, expected) in [
-        (vec![], EtcdError::MemberBadURLs),
-        (vec!["zzz"], EtcdError::MemberBadURLs),
-        (vec!["ftp://127.0.0.1:1"], EtcdError::MemberBadURLs),
-        (vec!["unix:///a/b"], EtcdError::MemberBadURLs),
-        (vec!["http://h"], EtcdError::MemberBadURLs),
-        (vec!["http://h:x"], EtcdError::MemberBadURLs),
-        (vec!["http://h:1/path"], EtcdError::MemberBadURLs),
-        (vec!["http://[::1:5"], EtcdError::MemberBadURLs),
-        (vec!["http://a b:3"], EtcdError::MemberBadURLs),
-        (vec![taken.as_str()], EtcdError::PeerURLExist),
+    let without_urls = client.cluster.member_add(add(&[])).await;
+    check_error(without_urls, EtcdError::MemberBadURLs);
+    for url in [
+        "zzz",
+        "ftp://127.0.0.1:1",
+        "unix:///a/b",
+        "http://h",
+        "http://h:x",
+        "http://h:1/path",
+        "http://[::1:5",
+        "http://a b:3",
     ] {
-        check_error(client.cluster.member_add(add(&urls)).await, expected);
+        check_error(client.add_voter(url).await, EtcdError::MemberBadURLs);
     }
+    check_error(client.add_voter(taken).await, EtcdError::PeerURLExist);
     for status in [
         client.remove(1).await.unwrap_err(),
         client.promote(1).await.unwrap_err(),
@@ -175,16 +173,22 @@ async fn there_are_no_more_learners_than_the_limit_says() {
     }
 }
 
+/// A cluster whose second member stays a learner.
+pub(crate) async fn with_learner() -> Cluster {
+    let by_hand = |config: &mut ServerConfig| config.learner_promotion = LearnerPromotion::ByHand;
+    let (mut cluster, mut client) = Cluster::single(by_hand).await;
+    let joining = cluster.room("m2");
+    client.add_learner(peer_url(&joining)).await.unwrap();
+    cluster.join_ready(joining).await;
+    cluster
+}
+
 /// etcd's learners refuse writes and linearizable reads. Quorate's learners forward them to the leader, so
 /// clients can use any endpoint.
 #[tokio::test]
 async fn a_learner_serves_its_clients() {
-    let by_hand = |config: &mut ServerConfig| config.learner_promotion = LearnerPromotion::ByHand;
-    let mut cluster = Cluster::start_with(1, by_hand).await;
-    let joining = cluster.room("m2");
-    cluster.client(0).add_learner(peer_url(&joining)).await.unwrap();
-    let place = cluster.join_ready(joining).await;
-    let mut learner = cluster.client(place);
+    let cluster = with_learner().await;
+    let mut learner = cluster.client(1);
     assert!(learner.status().await.is_learner);
     learner.put("a", "1").await;
     assert_eq!(text(&learner.get("a").await.unwrap().value), "1");
@@ -198,7 +202,7 @@ async fn no_voter_leaves_before_a_new_one_was_started_and_that_is_said_at_once()
     let (cluster, mut client) = Cluster::start_with_client(3).await;
     let url = peer_url(&cluster.room("m4"));
     let request = with_metadata(add(&[&url]), "quorate-name", "m4");
-    let added = client.cluster.member_add(request).await.unwrap().into_inner();
+    let added = ok(client.cluster.member_add(request).await);
     let new = added.member.unwrap().id;
     // A removal that waited would end with a timeout.
     check_error(
@@ -235,13 +239,7 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
 
     let place = cluster.join_ready(joining).await;
     assert_eq!(cluster.id(place), member.id);
-    let look = async || {
-        client
-            .members()
-            .await
-            .into_iter()
-            .find(|listed| listed.id == member.id)
-    };
+    let look = async || client.members().await.into_iter().find(|it| it.id == member.id);
     let voter = until(look, |listed| !listed.as_ref().unwrap().is_learner).await;
     assert_eq!(voter.unwrap().name, "m4");
     let kv = cluster.client(place).get("a").await.unwrap();

@@ -7,8 +7,8 @@ use quorate_etcd_api::authpb::permission::Type;
 use quorate_server::DashboardMode;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, leased_put, retry_within};
-use crate::http::{fetch, get, send};
+use crate::harness::{Cluster, check_says, leased_put, retry_within};
+use crate::http::{fetch, get, post};
 use crate::users::{cluster, guard};
 
 const JSON: &str = "Content-Type: application/json\r\n";
@@ -16,7 +16,7 @@ const JSON: &str = "Content-Type: application/json\r\n";
 pub(crate) async fn call(cluster: &Cluster, token: Option<&str>, name: &str, body: &Value) -> (u16, Value) {
     let login = token.map(|token| format!("Authorization: {token}\r\n"));
     let (path, headers) = (format!("/dashboard/api/{name}"), login.unwrap_or_default() + JSON);
-    let page = send(cluster, 0, "POST", &path, &headers, &body.to_string()).await;
+    let page = post(cluster, &path, &headers, &body.to_string()).await;
     (page.status, serde_json::from_str(&page.body).unwrap_or_default())
 }
 
@@ -110,14 +110,8 @@ async fn without_authentication_edits_need_the_flag() {
         "v3beta/kv/txn",
         "",
     ];
-    check(
-        &cluster,
-        None,
-        &others.map(|name| (name, txn("b/new"))),
-        404,
-        "no call",
-    )
-    .await;
+    let others = others.map(|name| (name, txn("b/new")));
+    check(&cluster, None, &others, 404, "no call").await;
     assert!(cluster.client(0).get("b/new").await.is_none());
     cluster.set_dashboard(0, DashboardMode::Edit).await;
     check(&cluster, None, &edits(), 200, "").await;
@@ -140,14 +134,8 @@ async fn with_authentication_every_call_needs_a_login_in_spite_of_the_flag() {
     let all = [reads(), edits(), rest.map(|name| (name, json!({}))).to_vec()].concat();
     check(&cluster, None, &all, 400, "user name is empty").await;
     check(&cluster, Some("invented.1"), &all, 401, "invalid auth token").await;
-    check(
-        &cluster,
-        None,
-        &[("hello", json!({}))],
-        200,
-        r#""needsLogin":true"#,
-    )
-    .await;
+    let hello = [("hello", json!({}))];
+    check(&cluster, None, &hello, 200, r#""needsLogin":true"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,38 +171,21 @@ async fn a_user_has_the_rights_of_its_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_pages_of_members_may_call() {
     let cluster = cluster(1).await;
+    let path = "/dashboard/api/status";
     let member = format!("http://{}", cluster.addr(0));
     for (origin, allowed) in [
         (&*member, Some(&*member)),
         ("http://other.example", None),
         ("null", None),
     ] {
-        let page = fetch(
-            &cluster,
-            0,
-            "OPTIONS",
-            "/dashboard/api/status",
-            &format!("Origin: {origin}\r\n"),
-        )
-        .await;
+        let page = fetch(&cluster, 0, "OPTIONS", path, &format!("Origin: {origin}\r\n")).await;
         assert_eq!(page.header("access-control-allow-origin"), allowed);
     }
-    let form = send(
-        &cluster,
-        0,
-        "POST",
-        "/dashboard/api/status",
-        "Content-Type: text/plain\r\n",
-        "{}",
-    )
-    .await;
+    let form = post(&cluster, path, "Content-Type: text/plain\r\n", "{}").await;
     assert_eq!(form.status, 400);
     let page = fetch(&cluster, 0, "GET", "/dashboard/", "").await;
     let policy = page.header("content-security-policy").unwrap();
-    assert!(
-        policy.contains("script-src 'self';") && policy.contains(&member),
-        "{policy}"
-    );
+    check_says(policy, &["script-src 'self';", &member]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -297,14 +268,8 @@ async fn an_undo_is_refused_if_a_lease_has_ended_since_its_preview() {
     check(&cluster, None, &[("v3/lease/revoke", json!({"ID": 7}))], 200, "").await;
     for detach in [false, true] {
         request["detach"] = detach.into();
-        check(
-            &cluster,
-            None,
-            &[("undo/write", request.clone())],
-            400,
-            "a lease has ended",
-        )
-        .await;
+        let write = [("undo/write", request.clone())];
+        check(&cluster, None, &write, 400, "a lease has ended").await;
     }
     request["leases"] = json!([]);
     check(&cluster, None, &[("undo/write", request)], 200, r#""written":1"#).await;
@@ -359,10 +324,6 @@ async fn bad_requests_are_refused() {
         ("revision", json!({"secondsAgo": "long"})),
     ];
     check(&cluster, None, &bad, 400, "message").await;
-    assert_eq!(
-        send(&cluster, 0, "POST", "/dashboard/api/list", JSON, "{")
-            .await
-            .status,
-        400
-    );
+    let no_json = post(&cluster, "/dashboard/api/list", JSON, "{").await;
+    assert_eq!(no_json.status, 400);
 }

@@ -4,39 +4,14 @@
 use quorate_etcd_api::EtcdError;
 
 use crate::grpc::{Method, error_of, methods};
+use crate::rights::is_for_users;
 use crate::users::guarded_cluster;
 
 /// The methods that need no login. Watch refuses each watcher instead, which `tokens.rs` tests.
 const OPEN: [&str; 3] = ["AuthStatus", "Authenticate", "Watch"];
 
-/// The methods that need a login, and perhaps rights to the keys of the request. All others need the role
-/// root. The rights for each request are tested in `rights.rs`.
-const FOR_USERS: [&str; 21] = [
-    "Range",
-    "RangeStream",
-    "Put",
-    "DeleteRange",
-    "Txn",
-    "LeaseGrant",
-    "LeaseRevoke",
-    "LeaseKeepAlive",
-    "LeaseTimeToLive",
-    "LeaseLeases",
-    "MemberList",
-    "Alarm",
-    "Status",
-    "UserGet",
-    "RoleGet",
-    "Lock",
-    "Unlock",
-    "Campaign",
-    "Proclaim",
-    "Leader",
-    "Resign",
-];
-
-/// Streaming methods, which may not respond to an empty request.
-const OBSERVE: &str = "Observe";
+/// The streams that need only a login. `rights.rs` has no requests for them, because they may not respond to one.
+const STREAMS: [&str; 2] = ["LeaseKeepAlive", "Observe"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_is_refused_to_whom_it_is_not_declared_for() {
@@ -51,7 +26,7 @@ async fn every_method_is_refused_to_whom_it_is_not_declared_for() {
         let answer = error_of(&channel, path, None, &[]).await;
         let is_refused = answer == EtcdError::UserEmpty.message();
         assert_eq!(is_refused, !OPEN.contains(&name), "{path} to nobody: {answer:?}");
-        if OPEN.contains(&name) || FOR_USERS.contains(&name) || name == OBSERVE {
+        if OPEN.contains(&name) || STREAMS.contains(&name) || is_for_users(name) {
             continue;
         }
         let answer = error_of(&channel, path, token, &[]).await;

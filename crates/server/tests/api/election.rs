@@ -5,9 +5,9 @@ use quorate_etcd_api::v3electionpb::election_client::ElectionClient;
 use quorate_etcd_api::v3electionpb::*;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use crate::harness::{Client, Cluster, TIMEOUT, check_error, put, range, text};
+use crate::harness::{Client, Cluster, check_error, check_text, in_time, ok, put, range, text};
 
 fn elections(cluster: &Cluster, member: usize) -> ElectionClient<Channel> {
     ElectionClient::new(cluster.client(member).channel)
@@ -60,22 +60,12 @@ async fn candidates(client: &mut Client, expected: &[&str]) {
 }
 
 /// The next observed key and value. Checks that the revision in the header is not older.
-async fn observed(stream: &mut Streaming<LeaderResponse>) -> (String, String) {
-    let response = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap();
+async fn observed(stream: &mut Streaming<LeaderResponse>) -> [String; 2] {
+    let response = in_time(stream.message()).await;
     let LeaderResponse { header, kv } = response.unwrap().unwrap();
     let (header, kv) = (header.unwrap(), kv.unwrap());
     assert!(header.revision >= kv.mod_revision, "{header:?} {kv:?}");
-    (text(&kv.key), text(&kv.value))
-}
-
-fn pair(key: &str, value: &str) -> (String, String) {
-    (key.to_owned(), value.to_owned())
-}
-
-#[track_caller]
-fn check_text<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
-    let status = result.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unknown, text));
+    [text(&kv.key), text(&kv.value)]
 }
 
 #[tokio::test]
@@ -89,11 +79,7 @@ async fn a_candidate_leads_proclaims_and_resigns() {
     assert_eq!(client.get("e/a1").await.unwrap().create_revision, leader.rev);
     for (member, value) in [(1, "one"), (2, "two")] {
         proclaim(&cluster, &leader, value).await.unwrap();
-        let found = elections(&cluster, member)
-            .leader(name())
-            .await
-            .unwrap()
-            .into_inner();
+        let found = ok(elections(&cluster, member).leader(name()).await);
         let kv = found.kv.unwrap();
         assert_eq!(
             (kv.key.as_ref(), kv.value.as_ref(), kv.lease),
@@ -143,29 +129,28 @@ async fn an_old_leader_cannot_speak_for_its_successor_under_the_same_key() {
 #[tokio::test]
 async fn observers_see_every_leader_and_what_it_proclaims() {
     let (cluster, mut client) = Cluster::start_with_leases(3, &[1, 2]).await;
-    let early = elections(&cluster, 2).observe(name()).await.unwrap();
-    let mut early = early.into_inner();
+    let mut early = ok(elections(&cluster, 2).observe(name()).await);
     let first = win(&cluster, 1, "one").await;
-    assert_eq!(observed(&mut early).await, pair("e/1", "one"));
+    assert_eq!(observed(&mut early).await, ["e/1", "one"]);
     let second = campaign(&cluster, 1, 2, "two");
     candidates(&mut client, &["e/1", "e/2"]).await;
     for value in ["one again", "one at last"] {
         proclaim(&cluster, &first, value).await.unwrap();
-        assert_eq!(observed(&mut early).await, pair("e/1", value));
+        assert_eq!(observed(&mut early).await, ["e/1", value]);
     }
-    let mut late = elections(&cluster, 1).observe(name()).await.unwrap().into_inner();
-    assert_eq!(observed(&mut late).await, pair("e/1", "one at last"));
+    let mut late = ok(elections(&cluster, 1).observe(name()).await);
+    assert_eq!(observed(&mut late).await, ["e/1", "one at last"]);
     resign(&cluster, &first).await;
     second.await.unwrap().unwrap();
     for observer in [&mut early, &mut late] {
-        assert_eq!(observed(observer).await, pair("e/2", "two"));
+        assert_eq!(observed(observer).await, ["e/2", "two"]);
     }
 }
 
 #[tokio::test]
 async fn observers_miss_nothing_that_happens_at_once() {
     let (cluster, mut client) = Cluster::start_with_client(1).await;
-    let mut observer = elections(&cluster, 0).observe(name()).await.unwrap().into_inner();
+    let mut observer = ok(elections(&cluster, 0).observe(name()).await);
     for round in 0..20 {
         let value = round.to_string();
         client.kv.put(put("e/1", &value)).await.unwrap();
@@ -173,17 +158,8 @@ async fn observers_miss_nothing_that_happens_at_once() {
         client.delete("e/1", "").await;
     }
     client.kv.put(put("e/2", "last")).await.unwrap();
-    let mut seen = Vec::new();
-    loop {
-        let next = observed(&mut observer).await;
-        let is_last = next.1 == "last";
-        seen.push(next);
-        if is_last {
-            break;
-        }
-    }
-    assert_eq!(seen.first().unwrap(), &pair("e/1", "0"));
-    assert_eq!(seen.last().unwrap(), &pair("e/2", "last"));
+    assert_eq!(observed(&mut observer).await, ["e/1", "0"]);
+    while observed(&mut observer).await != ["e/2", "last"] {}
 }
 
 #[tokio::test]
@@ -210,7 +186,7 @@ async fn a_candidate_whose_lease_has_ended_is_told() {
 #[tokio::test]
 async fn an_observation_ends_with_the_server() {
     let mut cluster = Cluster::start(1).await;
-    let mut observer = elections(&cluster, 0).observe(name()).await.unwrap().into_inner();
+    let mut observer = ok(elections(&cluster, 0).observe(name()).await);
     cluster.stop(0).await;
     let status = observer.message().await.unwrap_err();
     assert_eq!(status.message(), EtcdError::Stopped.message());

@@ -138,29 +138,18 @@ impl Family {
     /// Checks that the buckets of each series grow and end with one for all values.
     fn check_buckets(&self, name: &str) {
         let mut series: BTreeMap<BTreeMap<String, String>, Vec<(f64, f64)>> = BTreeMap::new();
-        for sample in self
-            .samples
-            .iter()
-            .filter(|sample| sample.name.ends_with("_bucket"))
-        {
+        let named = |suffix| self.samples.iter().filter(move |it| it.name.ends_with(suffix));
+        for sample in named("_bucket") {
             let mut labels = sample.labels.clone();
-            let bound = labels.remove("le").unwrap();
-            let bound = if bound == "+Inf" {
-                f64::INFINITY
-            } else {
-                bound.parse().unwrap()
-            };
+            // Rust reads `+Inf` too.
+            let bound = labels.remove("le").unwrap().parse().unwrap();
             series.entry(labels).or_default().push((bound, sample.value));
         }
         for (labels, buckets) in series {
             assert!(buckets.is_sorted(), "{name} {labels:?}: {buckets:?}");
             let (last, all) = *buckets.last().unwrap();
             assert!(last.is_infinite(), "{name} {labels:?}");
-            let count = format!("{name}_count");
-            let count = self
-                .samples
-                .iter()
-                .find(|sample| sample.name == count && sample.labels == labels);
+            let count = named("_count").find(|sample| sample.labels == labels);
             assert_eq!(count.map(|count| count.value), Some(all), "{name} {labels:?}");
         }
     }
@@ -176,7 +165,7 @@ impl Family {
 }
 
 /// Parses `name value` or `name{label="value",...} value`.
-fn sample(line: &str) -> Sample {
+pub(crate) fn sample(line: &str) -> Sample {
     let end = line.find([' ', '{']).expect(line);
     let (name, rest) = line.split_at(end);
     let is_name = |name: &str| {

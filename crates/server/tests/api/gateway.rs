@@ -1,12 +1,11 @@
 //! The JSON gateway over HTTP/1.1, as its clients use it.
 
-use quorate_etcd_api::etcdserverpb::LeaseTimeToLiveRequest;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exposition::{metric, until_metric};
-use crate::harness::{Cluster, TIMEOUT, eventually, range, until};
+use crate::harness::{Cluster, eventually, in_time, range, until};
 
 /// A connection on which a request was sent.
 struct Connection {
@@ -48,8 +47,7 @@ impl Connection {
 
     async fn line(&mut self) -> String {
         let mut line = String::new();
-        let read = self.read.read_line(&mut line);
-        tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
+        in_time(self.read.read_line(&mut line)).await.unwrap();
         line.trim_end().to_owned()
     }
 
@@ -78,8 +76,7 @@ impl Connection {
     async fn piece(&mut self) -> Option<String> {
         let length = usize::from_str_radix(&self.line().await, 16).unwrap();
         let mut piece = vec![0; length + 2];
-        let read = self.read.read_exact(&mut piece);
-        tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
+        in_time(self.read.read_exact(&mut piece)).await.unwrap();
         piece.truncate(length);
         (length > 0).then(|| String::from_utf8(piece).unwrap())
     }
@@ -88,12 +85,6 @@ impl Connection {
         let piece = self.piece().await.expect("the stream has ended");
         assert!(piece.ends_with('\n'), "{piece:?}");
         serde_json::from_str(&piece).unwrap()
-    }
-
-    /// Reads the complete response to one request.
-    async fn answer(&mut self) -> (u16, Value) {
-        let (status, body) = self.body().await;
-        (status, serde_json::from_slice(&body).unwrap())
     }
 
     async fn body(&mut self) -> (u16, Vec<u8>) {
@@ -112,7 +103,8 @@ impl Connection {
 
     async fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, Value) {
         self.send_request("POST", path, headers, body).await;
-        self.answer().await
+        let (status, body) = self.body().await;
+        (status, serde_json::from_slice(&body).unwrap())
     }
 }
 
@@ -184,12 +176,8 @@ async fn keys_and_transactions_are_served_as_json() {
     assert!((1..=now).contains(&term), "{put}");
     assert_eq!(put.as_object().unwrap().len(), 1, "{put}");
 
-    let mut found = ok(
-        &cluster,
-        "/v3beta/kv/range",
-        json!({"key": "YQ==", "rangeEnd": "Yg=="}),
-    )
-    .await;
+    let request = json!({"key": "YQ==", "rangeEnd": "Yg=="});
+    let mut found = ok(&cluster, "/v3beta/kv/range", request).await;
     found["header"].take();
     let kv =
         json!({"key": "YQ==", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "MQ=="});
@@ -206,16 +194,10 @@ async fn keys_and_transactions_are_served_as_json() {
         done["responses"],
         json!([{"response_put": {"header": {"revision": "3"}}}])
     );
-    let deleted = ok(
-        &cluster,
-        "/v3/kv/deleterange",
-        json!({"key": "YQ==", "prev_kv": true}),
-    )
-    .await;
-    assert_eq!(
-        (&deleted["deleted"], &deleted["prev_kvs"][0]["value"]),
-        (&json!("1"), &json!("MQ=="))
-    );
+    let request = json!({"key": "YQ==", "prev_kv": true});
+    let deleted = ok(&cluster, "/v3/kv/deleterange", request).await;
+    assert_eq!(deleted["deleted"], "1");
+    assert_eq!(deleted["prev_kvs"][0]["value"], "MQ==");
     let done = ok(&cluster, "/v3/kv/txn", txn).await;
     assert!(done.get("succeeded").is_none(), "{done}");
     assert!(
@@ -247,12 +229,8 @@ async fn the_other_services_are_served_as_json() {
     let won = ok(&cluster, "/v3/election/campaign", campaign).await;
     let leader = &won["leader"];
     check_has(leader, json!({"key": "ZS83", "lease": "7"}));
-    ok(
-        &cluster,
-        "/v3/election/proclaim",
-        json!({"leader": leader, "value": "djI="}),
-    )
-    .await;
+    let request = json!({"leader": leader, "value": "djI="});
+    ok(&cluster, "/v3/election/proclaim", request).await;
     let found = ok(&cluster, "/v3/election/leader", json!({"name": "ZQ=="})).await;
     assert_eq!(found["kv"]["value"], "djI=");
     ok(&cluster, "/v3/election/resign", json!({"leader": leader})).await;
@@ -264,10 +242,8 @@ async fn the_other_services_are_served_as_json() {
 
     let members = ok(&cluster, "/v3/cluster/member/list", json!({})).await;
     let member = &members["members"][0];
-    assert_eq!(
-        (&member["name"], member["clientURLs"].is_array()),
-        (&json!("m1"), true)
-    );
+    assert_eq!(member["name"], "m1");
+    assert!(member["clientURLs"].is_array(), "{member}");
     let status = ok(&cluster, "/v3/maintenance/status", json!({})).await;
     check_has(&status, json!({"leader": member["ID"], "version": "3.7.1"}));
     let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": member["ID"]});
@@ -278,12 +254,8 @@ async fn the_other_services_are_served_as_json() {
     );
     let auth = ok(&cluster, "/v3/auth/status", json!({})).await;
     assert!(auth.get("enabled").is_none(), "{auth}");
-    let refused = post(
-        &cluster,
-        "/v3/auth/authenticate",
-        json!({"name": "a", "password": "b"}),
-    )
-    .await;
+    let request = json!({"name": "a", "password": "b"});
+    let refused = post(&cluster, "/v3/auth/authenticate", request).await;
     check_error(refused, (400, 9, "etcdserver: authentication is not enabled"));
 }
 
@@ -352,10 +324,8 @@ async fn keep_alives_are_answered_line_by_line_and_end() {
     let alive = connection.json_piece().await;
     check_has(&alive["result"], json!({"ID": "7", "TTL": "100"}));
     let missing = connection.json_piece().await;
-    assert_eq!(
-        (&missing["result"]["ID"], missing["result"].get("TTL")),
-        (&json!("8"), None)
-    );
+    assert_eq!(missing["result"]["ID"], "8");
+    assert_eq!(missing["result"].get("TTL"), None);
     assert_eq!(connection.piece().await, None);
     // The connection can still be used.
     let (status, _) = connection.post("/v3/kv/range", r#"{"key":"YQ=="}"#).await;
@@ -424,10 +394,8 @@ async fn what_cannot_be_read_is_refused_and_the_connection_goes_on() {
     }
     connection.send_request("GET", "/v3/kv/range", "", "").await;
     let (status, headers) = connection.head().await;
-    assert_eq!(
-        (status, headers.contains(&"allow: POST".to_lowercase())),
-        (405, true)
-    );
+    assert_eq!(status, 405);
+    assert!(headers.contains(&"allow: post".to_owned()), "{headers:?}");
 }
 
 #[tokio::test]
@@ -467,9 +435,7 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
     client.wait_for_keys(range("l/", "l0"), &["l/7", "l/8"]).await;
     drop(waiting);
     client.wait_for_keys(range("l/", "l0"), &["l/7"]).await;
-    let lease = LeaseTimeToLiveRequest { id: 8, keys: false };
-    let left = cluster.client(0).lease.lease_time_to_live(lease).await.unwrap();
-    assert!(left.into_inner().ttl > 0, "its lease is its own");
+    assert!(client.time_to_live(8).await.ttl > 0, "its lease is its own");
 }
 
 #[tokio::test]

@@ -61,6 +61,13 @@ impl Cluster {
         Cluster::launch(configs, dir).await
     }
 
+    /// Starts one member with a configuration changed by `change`, and returns it with a client.
+    pub(crate) async fn single(change: impl Fn(&mut ServerConfig)) -> (Cluster, Client) {
+        let cluster = Cluster::start_with(1, change).await;
+        let client = cluster.client(0);
+        (cluster, client)
+    }
+
     /// Starts members whose data is in `dir`, and waits until each is ready.
     pub(crate) async fn launch(configs: Vec<ServerConfig>, dir: Scratch) -> Cluster {
         let servers = configs.iter().map(|_| None).collect();
@@ -240,6 +247,17 @@ pub(crate) async fn retry_within<T, E: Debug>(
     outcome.unwrap_or_else(|_| panic!("waited {limit:?} in vain, last error: {last_error:?}"))
 }
 
+/// Waits for something that might hang. The test fails if that takes too long.
+pub(crate) async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, work).await.expect("waited in vain")
+}
+
+/// The response to a call that must succeed.
+#[track_caller]
+pub(crate) fn ok<T>(result: Result<tonic::Response<T>, Status>) -> T {
+    result.unwrap().into_inner()
+}
+
 /// Waits until a condition is true.
 pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     retry(async || is_so().await.then_some(()).ok_or(what)).await;
@@ -301,11 +319,9 @@ pub(crate) fn own_host() -> String {
     if !cfg!(target_os = "linux") {
         return "127.0.0.1".to_owned();
     }
-    let (process, cluster) = (
-        std::process::id() % 0xffff,
-        // The first ones have ended by the time that their addresses come round.
-        1 + CLUSTERS.fetch_add(1, Ordering::Relaxed) % 254,
-    );
+    let process = std::process::id() % 0xffff;
+    // The first ones have ended by the time that their addresses come round.
+    let cluster = 1 + CLUSTERS.fetch_add(1, Ordering::Relaxed) % 254;
     format!("127.{}.{}.{cluster}", 1 + process / 256 % 254, process % 256)
 }
 
@@ -387,8 +403,7 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: &str, value: &str) -> i64 {
-        let response = self.kv.put(put(key, value)).await.unwrap().into_inner();
-        response.header.unwrap().revision
+        ok(self.kv.put(put(key, value)).await).header.unwrap().revision
     }
 
     /// Puts the keys `{prefix}0` and so on, and returns the revision of the last.
@@ -412,17 +427,15 @@ impl Client {
 
     /// The hash of all keys and values, with its revision.
     pub(crate) async fn hash(&mut self, revision: i64) -> HashKvResponse {
-        let request = HashKvRequest { revision };
-        self.maintenance.hash_kv(request).await.unwrap().into_inner()
+        ok(self.maintenance.hash_kv(HashKvRequest { revision }).await)
     }
 
     pub(crate) async fn delete(&mut self, key: &str, range_end: &str) -> DeleteRangeResponse {
-        let request = delete(key, range_end);
-        self.kv.delete_range(request).await.unwrap().into_inner()
+        ok(self.kv.delete_range(delete(key, range_end)).await)
     }
 
     pub(crate) async fn range(&mut self, request: RangeRequest) -> RangeResponse {
-        self.kv.range(request).await.unwrap().into_inner()
+        ok(self.kv.range(request).await)
     }
 
     pub(crate) async fn get(&mut self, key: &str) -> Option<KeyValue> {
@@ -430,7 +443,7 @@ impl Client {
     }
 
     pub(crate) async fn txn(&mut self, request: TxnRequest) -> TxnResponse {
-        self.kv.txn(request).await.unwrap().into_inner()
+        ok(self.kv.txn(request).await)
     }
 
     pub(crate) async fn compact(&mut self, revision: i64) {
@@ -460,22 +473,19 @@ impl Client {
     }
 
     pub(crate) async fn time_to_live(&mut self, id: i64) -> LeaseTimeToLiveResponse {
-        let response = self
-            .lease
-            .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true });
-        response.await.unwrap().into_inner()
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        ok(self.lease.lease_time_to_live(request).await)
     }
 
     /// Renews these leases on one stream, and returns the responses.
     pub(crate) async fn keep_alive(&mut self, ids: &[i64]) -> Vec<Result<LeaseKeepAliveResponse, Status>> {
         let requests = Vec::from_iter(ids.iter().map(|&id| LeaseKeepAliveRequest { id }));
         let responses = self.lease.lease_keep_alive(futures::stream::iter(requests));
-        responses.await.unwrap().into_inner().collect().await
+        ok(responses.await).collect().await
     }
 
     pub(crate) async fn status(&mut self) -> StatusResponse {
-        let response = self.maintenance.status(StatusRequest {});
-        response.await.unwrap().into_inner()
+        ok(self.maintenance.status(StatusRequest {}).await)
     }
 
     /// Begins a backup, and returns the stream of its parts.
@@ -484,20 +494,18 @@ impl Client {
     }
 
     pub(crate) async fn auth_status(&mut self) -> AuthStatusResponse {
-        let response = self.auth.auth_status(AuthStatusRequest {});
-        response.await.unwrap().into_inner()
+        ok(self.auth.auth_status(AuthStatusRequest {}).await)
     }
 
     /// The members, by a linearizable read.
     pub(crate) async fn members(&mut self) -> Vec<Member> {
-        let response = self.cluster.member_list(MemberListRequest { linearizable: true });
-        response.await.unwrap().into_inner().members
+        let request = MemberListRequest { linearizable: true };
+        ok(self.cluster.member_list(request).await).members
     }
 
     /// The members that this member knows.
     pub(crate) async fn known_members(&mut self) -> Vec<Member> {
-        let response = self.cluster.member_list(MemberListRequest::default());
-        response.await.unwrap().into_inner().members
+        ok(self.cluster.member_list(MemberListRequest::default()).await).members
     }
 
     pub(crate) async fn add_voter(&mut self, url: impl ToString) -> Result<MemberAddResponse, Status> {
@@ -538,10 +546,8 @@ impl Client {
     }
 
     pub(crate) async fn alarms(&mut self) -> Vec<AlarmMember> {
-        let response = self
-            .maintenance
-            .alarm(alarm(AlarmAction::Get, 0, AlarmType::None));
-        response.await.unwrap().into_inner().alarms
+        let request = alarm(AlarmAction::Get, 0, AlarmType::None);
+        ok(self.maintenance.alarm(request).await).alarms
     }
 
     pub(crate) async fn raise_alarm(&mut self, member_id: u64, kind: AlarmType) {
@@ -684,6 +690,13 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 pub(crate) fn check_error<T>(result: Result<T, Status>, error: quorate_etcd_api::EtcdError) {
     let status = result.map(|_| ()).expect_err("the call should have failed");
     assert_eq!((status.code(), status.message()), (error.code(), error.message()));
+}
+
+/// Checks that a call failed with one of the errors for which etcd has only a text.
+#[track_caller]
+pub(crate) fn check_text<T: Debug>(result: Result<T, Status>, text: &str) {
+    let status = result.unwrap_err();
+    assert_eq!((status.code(), status.message()), (tonic::Code::Unknown, text));
 }
 
 /// Checks that a text contains each of these parts.

@@ -9,7 +9,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::exposition::Exposition;
-use crate::harness::{Cluster, Scratch, TIMEOUT, range, until};
+use crate::harness::{Cluster, Scratch, in_time, ok, range, until};
 use crate::http::get;
 
 /// Waits until a page has this status and contains `text`, and returns the page.
@@ -22,27 +22,17 @@ async fn until_page(cluster: &Cluster, path: &str, status: u16, text: &str) -> S
 async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     let mut cluster = Cluster::start(3).await;
     let names = [1, 2].map(|member| cluster.config(member).name.clone());
-    let health = HealthClient::new(cluster.client(0).channel);
-    let mut statuses = health
-        .clone()
-        .watch(HealthCheckRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
+    let mut health = HealthClient::new(cluster.client(0).channel);
+    let mut statuses = ok(health.watch(HealthCheckRequest::default()).await);
     let mut until_status = async |wanted: ServingStatus| {
         let found = async { while statuses.message().await.unwrap().unwrap().status() != wanted {} };
-        tokio::time::timeout(TIMEOUT, found).await.unwrap();
+        in_time(found).await;
     };
     until_page(&cluster, "/health?verbose", 200, r#"],"state":"well""#).await;
 
     cluster.stop(2).await;
-    until_page(
-        &cluster,
-        "/readyz?verbose",
-        200,
-        &format!("[!]{} is down", names[1]),
-    )
-    .await;
+    let named = format!("[!]{} is down", names[1]);
+    until_page(&cluster, "/readyz?verbose", 200, &named).await;
     let plain = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(get(&cluster, 0, "/health").await, plain);
     // After a pause of its own, a member names no silent member for a while.

@@ -64,13 +64,7 @@ pub(crate) async fn check_unharmed(test: impl AsyncFnOnce(&Cluster, &Channel)) {
 
 /// Bytes that are invalid for every message type: field number 0 and wire type 7 do not exist.
 fn malformed_messages() -> Vec<Vec<u8>> {
-    let nested = |tag: u8| {
-        let mut message = vec![];
-        for _ in 0..60_000 {
-            message.extend([tag, 0xff, 0xff, 0x03]);
-        }
-        message
-    };
+    let nested = |tag: u8| [tag, 0xff, 0xff, 0x03].repeat(60_000);
     vec![
         vec![0x00],
         vec![0x07],

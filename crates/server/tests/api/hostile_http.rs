@@ -156,14 +156,7 @@ async fn what_is_no_json_is_refused_by_every_route() {
 #[tokio::test(flavor = "multi_thread")]
 async fn json_of_the_wrong_kind_is_refused() {
     check_unharmed(async |cluster, _| {
-        let nested = |depth: usize| {
-            let mut txn = "{}".to_owned();
-            for _ in 0..depth {
-                txn = format!(r#"{{"success":[{{"requestTxn":{txn}}}]}}"#);
-            }
-            txn
-        };
-        let deep = nested(1000);
+        let deep = r#"{"success":[{"requestTxn":"#.repeat(1000) + "{}" + &"}]}".repeat(1000);
         let cases = [
             ("kv/range", r#"{"key":"***"}"#),
             ("kv/range", r#"{"key":"YQ=YQ"}"#),

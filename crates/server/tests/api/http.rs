@@ -3,14 +3,14 @@
 use std::io;
 
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_server::LearnerPromotion;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::cluster::with_learner;
 use crate::exposition::Exposition;
-use crate::harness::{Cluster, check_says, eventually, peer_url, until};
+use crate::harness::{Cluster, check_says, eventually, until};
 
 /// The response to a request for a page.
 #[derive(Debug)]
@@ -31,20 +31,14 @@ impl Page {
 
 /// Requests a page like a plain HTTP/1.1 client. Each of `headers` must include its line ending.
 pub(crate) async fn fetch(cluster: &Cluster, member: usize, method: &str, path: &str, headers: &str) -> Page {
-    send(cluster, member, method, path, headers, "").await
+    let request = request(method, path, headers, "");
+    ask(cluster.connect(member).await, &request).await.unwrap()
 }
 
-/// Like [`fetch`], with a body.
-pub(crate) async fn send(
-    cluster: &Cluster,
-    member: usize,
-    method: &str,
-    path: &str,
-    headers: &str,
-    body: &str,
-) -> Page {
-    let request = request(method, path, headers, body);
-    ask(cluster.connect(member).await, &request).await.unwrap()
+/// Like [`fetch`], for a POST with a body to the first member.
+pub(crate) async fn post(cluster: &Cluster, path: &str, headers: &str, body: &str) -> Page {
+    let request = request("POST", path, headers, body);
+    ask(cluster.connect(0).await, &request).await.unwrap()
 }
 
 /// The text of a request after which the server closes the connection.
@@ -246,13 +240,7 @@ async fn pages_are_for_get_alone_but_for_metrics() {
 
 #[tokio::test]
 async fn a_learner_is_not_ready() {
-    let mut cluster = Cluster::start_with(1, |config| {
-        config.learner_promotion = LearnerPromotion::ByHand;
-    })
-    .await;
-    let joining = cluster.room("m2");
-    cluster.client(0).add_learner(peer_url(&joining)).await.unwrap();
-    let learner = cluster.join_ready(joining).await;
+    let (cluster, learner) = (with_learner().await, 1);
     let not_ready = "[-]non_learner failed: not supported for learner\n\n";
     let (status, told) = get_checks(&cluster, learner, "/readyz/non_learner").await;
     assert_eq!((status, told.as_str()), (503, not_ready));

@@ -4,7 +4,7 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::harness::{Cluster, check_error, keys, leased_put, put, range, range_at, text};
+use crate::harness::{Cluster, check_error, keys, leased_put, ok, put, range, range_at, text};
 
 fn keeping_value(mut put: PutRequest) -> PutRequest {
     put.ignore_value = true;
@@ -52,7 +52,7 @@ async fn a_put_returns_what_was_before_if_asked() {
         prev_kv: true,
         ..put("a", "2")
     };
-    let response = client.kv.put(request).await.unwrap().into_inner();
+    let response = ok(client.kv.put(request).await);
     assert_eq!(text(&response.prev_kv.unwrap().value), "1");
 }
 
@@ -102,10 +102,8 @@ async fn a_range_is_limited_sorted_and_filtered_as_etcd_does() {
         client.range(request).await
     };
     let response = read(|all| all.limit = 2).await;
-    assert_eq!(
-        (keys(&response), response.more, response.count),
-        (vec!["a".into(), "b".into()], true, 3)
-    );
+    assert_eq!(keys(&response), ["a", "b"]);
+    assert_eq!((response.more, response.count), (true, 3));
 
     let by_value = read(|all| {
         all.set_sort_order(SortOrder::Descend);
@@ -114,10 +112,8 @@ async fn a_range_is_limited_sorted_and_filtered_as_etcd_does() {
     assert_eq!(keys(&by_value.await), ["a", "c", "b"]);
 
     let response = read(|all| all.min_mod_revision = 3).await;
-    assert_eq!(
-        (keys(&response), response.count),
-        (vec!["b".into(), "c".into()], 3)
-    );
+    assert_eq!(keys(&response), ["b", "c"]);
+    assert_eq!(response.count, 3);
 
     let response = read(|all| all.keys_only = true).await;
     assert!(response.kvs.iter().all(|kv| kv.value.is_empty()));

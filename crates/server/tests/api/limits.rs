@@ -116,12 +116,11 @@ async fn an_address_has_so_many_connections() {
 
 #[tokio::test]
 async fn watchers_are_bounded_by_stream_and_in_all() {
-    let cluster = Cluster::start_with(1, |config| {
+    let (_cluster, mut client) = Cluster::single(|config| {
         config.limits.max_watchers_per_stream = 2;
         config.limits.max_watchers = 3;
     })
     .await;
-    let mut client = cluster.client(0);
     let mut open = async |count: usize| {
         let (mut stream, mut reasons) = (Stream::open(&mut client).await, Vec::new());
         stream.ask_for_all((0..count).map(|n| watch(&n.to_string(), "")));
@@ -141,8 +140,7 @@ async fn watchers_are_bounded_by_stream_and_in_all() {
 
 #[tokio::test]
 async fn leases_are_bounded() {
-    let cluster = Cluster::start_with(1, |config| config.limits.max_leases = 2).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::single(|config| config.limits.max_leases = 2).await;
     client.grant(60, 1).await;
     client.grant(60, 2).await;
     let status = client.try_grant(60, 3).await.unwrap_err();
@@ -154,12 +152,11 @@ async fn leases_are_bounded() {
 
 #[tokio::test]
 async fn bounds_on_requests_and_transactions_are_those_configured() {
-    let cluster = Cluster::start_with(1, |config| {
+    let (_cluster, mut client) = Cluster::single(|config| {
         config.limits.max_request_bytes = 8 << 20;
         config.limits.max_txn_ops = 1;
     })
     .await;
-    let mut client = cluster.client(0);
     client.put("a", &"x".repeat(7 << 20)).await;
     check_error(
         client.kv.put(put("a", &"x".repeat(9 << 20))).await,
@@ -173,11 +170,10 @@ async fn bounds_on_requests_and_transactions_are_those_configured() {
 #[tokio::test]
 async fn history_is_compacted_by_itself() {
     let kept = std::time::Duration::from_millis(300);
-    let cluster = Cluster::start_with(1, |config| {
+    let (_cluster, mut client) = Cluster::single(|config| {
         config.auto_compaction = Some(AutoCompaction::Periodic(kept));
     })
     .await;
-    let mut client = cluster.client(0);
     let old = client.put("a", "1").await;
     client.put("a", "2").await;
     eventually("a compaction", async || {

@@ -7,10 +7,10 @@ use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::v3lockpb::lock_client::LockClient;
 use quorate_etcd_api::v3lockpb::*;
 use tokio::task::JoinHandle;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
-use crate::harness::{Client, Cluster, check_error, keys, range, text};
+use crate::harness::{Client, Cluster, check_error, check_text, keys, ok, range, text};
 
 fn locks(cluster: &Cluster, member: usize) -> LockClient<Channel> {
     LockClient::new(cluster.client(member).channel)
@@ -103,7 +103,7 @@ async fn only_the_first_of_many_holds_a_lock() {
         client.grant(100, lease).await;
         let (mut locks, mut client) = (locks(&cluster, place % 3), cluster.client(0));
         tasks.push(tokio::spawn(async move {
-            let key = locks.lock(request("l", lease)).await.unwrap().into_inner().key;
+            let key = ok(locks.lock(request("l", lease)).await).key;
             // The lock protects this read and write. Without it, updates would be lost.
             let count: i64 = match client.get("count").await {
                 Some(kv) => text(&kv.value).parse().unwrap(),
@@ -139,7 +139,7 @@ async fn a_lock_without_a_lease_gets_one() {
     let id = client.get(&key).await.unwrap().lease;
     assert_eq!(key, format!("l/{id:x}"));
     let lease = LeaseTimeToLiveRequest { id, keys: false };
-    let lease = client.lease.lease_time_to_live(lease).await.unwrap().into_inner();
+    let lease = ok(client.lease.lease_time_to_live(lease).await);
     assert_eq!(lease.granted_ttl, 60);
 }
 
@@ -182,11 +182,7 @@ async fn a_waiter_whose_lease_has_ended_is_told() {
     queue(&mut client, &["l/1", "l/2"]).await;
     client.revoke(2).await;
     unlock(&cluster, &first).await;
-    let status = waiter.await.unwrap().unwrap_err();
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Unknown, "mutex: session is expired")
-    );
+    check_text(waiter.await.unwrap(), "mutex: session is expired");
 }
 
 #[tokio::test]

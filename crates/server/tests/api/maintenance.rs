@@ -6,7 +6,7 @@ use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::*;
 use tonic::Code;
 
-use crate::harness::{Cluster, alarm, check_error, put, until};
+use crate::harness::{Cluster, alarm, check_error, check_text, put, until};
 
 #[tokio::test]
 async fn the_status_has_what_etcdctl_shows() {
@@ -212,7 +212,5 @@ async fn there_is_no_version_to_go_back_to() {
     }
     let cancel = downgrade(DowngradeAction::Cancel.into(), "").await.unwrap();
     assert_eq!(cancel.into_inner().version, "3.7");
-    let unknown = downgrade(7, "3.4").await.unwrap_err();
-    let etcds = (Code::Unknown, "etcdserver: unknown method");
-    assert_eq!((unknown.code(), unknown.message()), etcds);
+    check_text(downgrade(7, "3.4").await, "etcdserver: unknown method");
 }

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use prost::Message;
 use quorate_etcd_api::etcdserverpb::*;
 
-use crate::exposition::{Exposition, until_metric};
-use crate::harness::{Client, Cluster, put, put_op, range, retry, txn_of, watch};
+use crate::exposition::{Exposition, Sample, sample, until_metric};
+use crate::harness::{Client, Cluster, ok, put, put_op, range, retry, txn_of, watch};
 use crate::http::{fetch, get};
 use crate::watch::Stream;
-
-/// The expected growth of a series.
-type Grown<'a> = (&'a str, &'a [(&'a str, &'a str)], f64);
 
 /// Makes calls of many kinds, one after the other.
 async fn work(client: &mut Client) {
@@ -39,20 +37,18 @@ async fn watch_one_event(client: &mut Client) {
 
 #[tokio::test]
 async fn what_is_done_is_counted() {
-    let cluster = Cluster::start_with(1, |config| config.warn_after.apply = Duration::MAX).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::single(|config| config.warn_after.apply = Duration::MAX).await;
     let before = Exposition::of(&cluster, 0).await;
     work(&mut client).await;
     get(&cluster, 0, "/health").await;
     get(&cluster, 0, "/readyz").await;
     let after = Exposition::of(&cluster, 0).await;
 
-    for &(name, labels, grown) in GROWN {
-        let (before, after) = (before_or_zero(&before, name, labels), after.sum(name, labels));
-        assert!(
-            (after - before - grown).abs() < 1e-9,
-            "{name} {labels:?}: {before} -> {after}, not {grown}"
-        );
+    for line in GROWN {
+        let Sample { name, labels, value } = sample(line);
+        let labels = Vec::from_iter(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let grown = after.sum(&name, &labels) - before_or_zero(&before, &name, &labels);
+        assert!((grown - value).abs() < 1e-9, "grew by {grown}: {line}");
     }
     for name in [
         "etcd_server_proposals_applied_total",
@@ -69,83 +65,43 @@ async fn what_is_done_is_counted() {
     }
 }
 
-const PUT: [(&str, &str); 2] = [("grpc_service", "etcdserverpb.KV"), ("grpc_method", "Put")];
-const REVOKE: [(&str, &str); 1] = [("grpc_method", "LeaseRevoke")];
-const WATCH: [(&str, &str); 1] = [("grpc_method", "Watch")];
-
-/// The series that these calls increase, with the amount.
-const GROWN: &[Grown<'static>] = &[
+/// The series that these calls increase, with the amount, in the format of the page.
+const GROWN: &[&str] = &[
     // Two single puts, two in a transaction, and one that was watched.
-    ("etcd_mvcc_put_total", &[], 5.0),
-    ("etcd_debugging_mvcc_put_total", &[], 5.0),
-    ("etcd_mvcc_delete_total", &[], 1.0),
-    ("etcd_mvcc_range_total", &[], 1.0),
-    ("etcd_mvcc_txn_total", &[], 1.0),
-    ("etcd_debugging_mvcc_total_put_size_in_bytes", &[], 18.0),
-    ("etcd_debugging_mvcc_events_total", &[], 1.0),
-    ("etcd_debugging_mvcc_keys_total", &[], 3.0),
-    ("etcd_debugging_mvcc_db_compaction_keys_total", &[], 2.0),
-    (
-        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count",
-        &[],
-        1.0,
-    ),
-    ("etcd_debugging_lease_granted_total", &[], 1.0),
-    ("etcd_debugging_lease_revoked_total", &[], 1.0),
-    ("etcd_debugging_lease_ttl_total_sum", &[], 100.0),
-    ("etcd_debugging_lease_ttl_total_bucket", &[("le", "64")], 0.0),
-    ("etcd_debugging_lease_ttl_total_bucket", &[("le", "128")], 1.0),
-    ("etcd_mvcc_hash_rev_duration_seconds_count", &[], 1.0),
-    (
-        "etcd_server_range_duration_seconds_count",
-        &[("success", "true")],
-        1.0,
-    ),
-    (
-        "etcd_server_apply_duration_seconds_count",
-        &[("version", "v3"), ("op", "Put"), ("success", "true")],
-        3.0,
-    ),
-    (
-        "etcd_server_apply_duration_seconds_count",
-        &[("op", "LeaseRevoke"), ("success", "false")],
-        1.0,
-    ),
-    ("etcd_server_health_success", &[], 1.0),
-    (
-        "etcd_server_healthchecks_total",
-        &[("type", "readyz"), ("name", "non_learner"), ("status", "success")],
-        1.0,
-    ),
-    ("grpc_server_started_total", &PUT, 3.0),
-    ("grpc_server_handled_total", &PUT, 3.0),
-    ("grpc_server_handling_seconds_count", &PUT, 3.0),
-    (
-        "grpc_server_handling_seconds_bucket",
-        &[("grpc_method", "Put"), ("le", "+Inf")],
-        3.0,
-    ),
-    ("grpc_server_msg_received_total", &PUT, 3.0),
-    ("grpc_server_msg_sent_total", &PUT, 3.0),
-    (
-        "grpc_server_handled_total",
-        &[REVOKE[0], ("grpc_code", "OK")],
-        1.0,
-    ),
-    (
-        "grpc_server_handled_total",
-        &[REVOKE[0], ("grpc_code", "NotFound")],
-        1.0,
-    ),
-    ("grpc_server_msg_sent_total", &REVOKE, 1.0),
-    ("grpc_server_msg_received_total", &WATCH, 1.0),
-    ("grpc_server_msg_sent_total", &WATCH, 2.0),
-    (
-        "etcd_server_client_requests_total",
-        &[("type", "stream"), ("client_api_version", "unknown")],
-        1.0,
-    ),
-    ("etcd_server_slow_apply_total", &[], 0.0),
+    "etcd_mvcc_put_total 5",
+    "etcd_debugging_mvcc_put_total 5",
+    "etcd_mvcc_delete_total 1",
+    "etcd_mvcc_range_total 1",
+    "etcd_mvcc_txn_total 1",
+    "etcd_debugging_mvcc_total_put_size_in_bytes 18",
+    "etcd_debugging_mvcc_events_total 1",
+    "etcd_debugging_mvcc_keys_total 3",
+    "etcd_debugging_mvcc_db_compaction_keys_total 2",
+    "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count 1",
+    "etcd_debugging_lease_granted_total 1",
+    "etcd_debugging_lease_revoked_total 1",
+    "etcd_debugging_lease_ttl_total_sum 100",
+    r#"etcd_debugging_lease_ttl_total_bucket{le="64"} 0"#,
+    r#"etcd_debugging_lease_ttl_total_bucket{le="128"} 1"#,
+    "etcd_mvcc_hash_rev_duration_seconds_count 1",
+    r#"etcd_server_range_duration_seconds_count{success="true"} 1"#,
+    r#"etcd_server_apply_duration_seconds_count{version="v3",op="Put",success="true"} 3"#,
+    r#"etcd_server_apply_duration_seconds_count{op="LeaseRevoke",success="false"} 1"#,
+    "etcd_server_health_success 1",
+    r#"etcd_server_healthchecks_total{type="readyz",name="non_learner",status="success"} 1"#,
+    r#"grpc_server_started_total{grpc_service="etcdserverpb.KV",grpc_method="Put"} 3"#,
+    r#"grpc_server_handled_total{grpc_service="etcdserverpb.KV",grpc_method="Put"} 3"#,
+    r#"grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV",grpc_method="Put"} 3"#,
+    r#"grpc_server_handling_seconds_bucket{grpc_method="Put",le="+Inf"} 3"#,
+    r#"grpc_server_msg_received_total{grpc_service="etcdserverpb.KV",grpc_method="Put"} 3"#,
+    r#"grpc_server_msg_sent_total{grpc_service="etcdserverpb.KV",grpc_method="Put"} 3"#,
+    r#"grpc_server_handled_total{grpc_method="LeaseRevoke",grpc_code="OK"} 1"#,
+    r#"grpc_server_handled_total{grpc_method="LeaseRevoke",grpc_code="NotFound"} 1"#,
+    r#"grpc_server_msg_sent_total{grpc_method="LeaseRevoke"} 1"#,
+    r#"grpc_server_msg_received_total{grpc_method="Watch"} 1"#,
+    r#"grpc_server_msg_sent_total{grpc_method="Watch"} 2"#,
+    r#"etcd_server_client_requests_total{type="stream",client_api_version="unknown"} 1"#,
+    "etcd_server_slow_apply_total 0",
 ];
 
 /// Some series only appear once there is a value.
@@ -162,16 +118,11 @@ async fn the_bytes_of_messages_are_those_on_the_wire() {
     let (cluster, mut client) = Cluster::start_with_client(1).await;
     let before = Exposition::of(&cluster, 0).await;
     let request = put("key", &"v".repeat(100_000));
-    let size = prost::Message::encoded_len(&request);
-    let response = client.kv.put(request).await.unwrap().into_inner();
+    let size = request.encoded_len();
+    let response = ok(client.kv.put(request).await);
     let after = Exposition::of(&cluster, 0).await;
-    for (name, size) in [
-        ("etcd_network_client_grpc_received_bytes_total", size),
-        (
-            "etcd_network_client_grpc_sent_bytes_total",
-            prost::Message::encoded_len(&response),
-        ),
-    ] {
+    for (way, size) in [("received", size), ("sent", response.encoded_len())] {
+        let name = &format!("etcd_network_client_grpc_{way}_bytes_total");
         let grown = after.sum(name, &[]) - before.sum(name, &[]);
         assert!(
             (grown - size as f64).abs() < 0.5,

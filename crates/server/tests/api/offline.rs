@@ -12,8 +12,7 @@ use crate::harness::{Cluster, Scratch, check_says, eventually, put, range};
 
 /// The directory of a single member with two snapshots, whose log reaches back before both.
 async fn filled() -> (Cluster, RangeResponse) {
-    let mut cluster = Cluster::start_with(1, |config| config.snapshot_count = 100).await;
-    let mut client = cluster.client(0);
+    let (mut cluster, mut client) = Cluster::single(|config| config.snapshot_count = 100).await;
     for n in 0..450 {
         // A snapshot is due only when the entries since the last one are four times its size.
         client
@@ -40,10 +39,6 @@ fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> = files.map(|name| name.into_string().unwrap()).collect();
     names.sort();
     names
-}
-
-fn newest_snapshot(dir: &Path) -> String {
-    names(&dir.join("snapshots")).pop().unwrap()
 }
 
 fn copy(from: &Path) -> Scratch {
@@ -125,7 +120,7 @@ async fn a_directory_gives_its_state_whatever_keeps_its_member_from_starting() {
         (
             "with a damaged snapshot, and a log that goes back behind it",
             |dir| {
-                let newest = newest_snapshot(dir);
+                let newest = names(&dir.join("snapshots")).pop().unwrap();
                 let (index, term) = newest.split_once('-').unwrap();
                 let later = format!("{:020}-{term}", index.parse::<u64>().unwrap() + 10);
                 fs::write(dir.join("snapshots").join(later), "damaged").unwrap();

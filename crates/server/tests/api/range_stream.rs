@@ -1,19 +1,17 @@
 //! RangeStream: a range that is sent in parts.
 
+use futures::StreamExt;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_etcd_api::etcdserverpb::*;
 use tonic::Code;
 
-use crate::harness::{Client, Cluster, check_error, put, range, range_at};
+use crate::harness::{Client, Cluster, check_error, ok, put, range, range_at};
 
 async fn pieces(client: &mut Client, request: RangeRequest) -> Vec<RangeResponse> {
-    let mut stream = client.kv.range_stream(request).await.unwrap().into_inner();
-    let mut pieces = Vec::new();
-    while let Some(piece) = stream.message().await.unwrap() {
-        pieces.push(piece.range_response.unwrap());
-    }
-    pieces
+    let stream = ok(client.kv.range_stream(request).await);
+    let pieces = stream.map(|piece| piece.unwrap().range_response.unwrap());
+    pieces.collect().await
 }
 
 /// Joins the parts into one response like that of Range. Only the last part may have other fields than keys.
@@ -61,18 +59,14 @@ async fn the_pieces_are_what_range_answers() {
         let found = joined(pieces(&mut client, request.clone()).await);
         assert_eq!(found, expected, "{request:?}");
     }
-    let sizes: Vec<usize> = pieces(&mut client, range("k", "l"))
-        .await
-        .iter()
-        .map(|piece| piece.kvs.len())
-        .collect();
+    let found = pieces(&mut client, range("k", "l")).await;
+    let sizes: Vec<usize> = found.iter().map(|piece| piece.kvs.len()).collect();
     assert_eq!(sizes, [10, 20, 40, 80, 150]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_piece_is_bounded_in_bytes() {
-    let cluster = Cluster::start_with(1, |config| config.limits.max_request_bytes = 40_000).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::single(|config| config.limits.max_request_bytes = 40_000).await;
     for n in 0..40 {
         client.put(&format!("k{n:02}"), &"x".repeat(15_000)).await;
     }
@@ -107,18 +101,12 @@ async fn what_needs_the_whole_range_first_is_refused() {
 /// A stream does not see later writes. If its revision is compacted meanwhile, it ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_keeps_its_revision_or_ends() {
-    let cluster = Cluster::start_with(1, |config| config.limits.max_request_bytes = 200_000).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::single(|config| config.limits.max_request_bytes = 200_000).await;
     for n in 0..200 {
         client.put(&format!("k{n:03}"), &"x".repeat(100_000)).await;
     }
     let begin = async |client: &mut Client| {
-        let mut stream = client
-            .kv
-            .range_stream(range("k", "l"))
-            .await
-            .unwrap()
-            .into_inner();
+        let mut stream = ok(client.kv.range_stream(range("k", "l")).await);
         stream.message().await.unwrap().unwrap();
         stream
     };

@@ -8,25 +8,17 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1alpha;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, ok};
 
-async fn try_ask(cluster: &Cluster, request: MessageRequest) -> Result<MessageResponse, tonic::Status> {
+async fn ask(cluster: &Cluster, request: MessageRequest) -> Result<MessageResponse, tonic::Status> {
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(request),
     };
     let mut client = ServerReflectionClient::new(cluster.client(0).channel);
     let requests = futures::stream::iter([request]);
-    let mut responses = client
-        .server_reflection_info(requests)
-        .await
-        .unwrap()
-        .into_inner();
+    let mut responses = ok(client.server_reflection_info(requests).await);
     Ok(responses.message().await?.unwrap().message_response.unwrap())
-}
-
-async fn ask(cluster: &Cluster, request: MessageRequest) -> MessageResponse {
-    try_ask(cluster, request).await.unwrap()
 }
 
 const SERVICES: [&str; 10] = [
@@ -45,7 +37,9 @@ const SERVICES: [&str; 10] = [
 #[tokio::test]
 async fn every_service_is_listed() {
     let cluster = Cluster::start(1).await;
-    let answer = ask(&cluster, MessageRequest::ListServices(String::new())).await;
+    let answer = ask(&cluster, MessageRequest::ListServices(String::new()))
+        .await
+        .unwrap();
     let MessageResponse::ListServicesResponse(list) = answer else {
         panic!("{answer:?}");
     };
@@ -58,14 +52,14 @@ async fn every_service_is_listed() {
 async fn a_symbol_has_its_file() {
     let cluster = Cluster::start(1).await;
     let symbol = MessageRequest::FileContainingSymbol("v3lockpb.Lock".to_owned());
-    let answer = ask(&cluster, symbol).await;
+    let answer = ask(&cluster, symbol).await.unwrap();
     let MessageResponse::FileDescriptorResponse(files) = answer else {
         panic!("{answer:?}");
     };
     let file = FileDescriptorProto::decode(files.file_descriptor_proto[0].as_slice()).unwrap();
     assert_eq!((file.package(), file.service[0].method.len()), ("v3lockpb", 2));
     let unknown = MessageRequest::FileContainingSymbol("v3lockpb.Nothing".to_owned());
-    let status = try_ask(&cluster, unknown).await.unwrap_err();
+    let status = ask(&cluster, unknown).await.unwrap_err();
     assert_eq!(status.code(), tonic::Code::NotFound);
 }
 

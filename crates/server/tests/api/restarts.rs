@@ -24,10 +24,6 @@ use crate::users::{cheap, check_denied, guard, guarded_cluster};
 use crate::watch::Stream;
 
 /// Starts members with fixed client ports, whose logs reach far behind their snapshots.
-async fn cluster(size: usize) -> Cluster {
-    cluster_with(size, |_| {}).await
-}
-
 async fn cluster_with(size: usize, change: impl Fn(&mut ServerConfig)) -> Cluster {
     Cluster::start_with(size, |config| {
         config.listen_client_urls = vec![own_url()];
@@ -121,12 +117,7 @@ async fn check_known_revision(mut client: Client, told: Told) {
         revision: told.revision,
         ..local("round")
     };
-    let answer = client
-        .kv
-        .range(known)
-        .await
-        .expect("a revision that was told before");
-    assert_eq!(answer.into_inner().kvs[0].value, told.round.to_string());
+    assert_eq!(client.range(known).await.kvs[0].value, told.round.to_string());
 }
 
 async fn check_watch(mut client: Client, told: Told) {
@@ -167,7 +158,7 @@ async fn check_members(mut client: Client, size: usize) {
 
 /// Restarts each member in turn, and immediately asks it for data that it has returned before.
 async fn restart_again_and_again(size: usize, rounds: i64) {
-    let mut cluster = cluster(size).await;
+    let mut cluster = cluster_with(size, |_| {}).await;
     let load = Load::begin(&cluster, size);
     for round in 0..rounds {
         let member = usize::try_from(round).unwrap() % size;
@@ -266,11 +257,8 @@ async fn whoever_comes_early_waits_and_is_served() {
     let by_grpc = tokio::spawn(async move { by_grpc.get("a").await });
 
     let (status, health) = get(&cluster, 0, "/health").await;
-    assert_eq!(
-        (status, health.contains("RAFT NO LEADER")),
-        (503, true),
-        "{health}"
-    );
+    assert_eq!(status, 503, "{health}");
+    check_says(health, &["RAFT NO LEADER"]);
     assert_eq!(get(&cluster, 0, "/livez").await.0, 200);
     assert_eq!(get(&cluster, 0, "/readyz").await.0, 503);
     assert!(get(&cluster, 0, "/version").await.1.contains("not_decided"));

@@ -46,6 +46,12 @@ fn requests() -> Vec<Row> {
     rows
 }
 
+/// True if some request of this method needs less than the role root. All methods that are not listed need that role.
+pub(crate) fn is_for_users(method: &str) -> bool {
+    let mut rows = requests().into_iter();
+    rows.any(|(name, _, needs)| name == method && needs != Root)
+}
+
 fn keys() -> Vec<Row> {
     let txn = |op| txn_of(vec![op]).encode_to_vec();
     let set = || put_op(SECRET, "1");
@@ -155,25 +161,16 @@ fn locks_and_elections() -> Vec<Row> {
         leader: leader(),
         ..Default::default()
     };
+    let unlock = UnlockRequest { key: SECRET.into() };
+    let who_leads = LeaderRequest { name: SECRET.into() };
+    let resign = ResignRequest { leader: leader() };
     vec![
         ("Lock", lock.encode_to_vec(), Write),
-        (
-            "Unlock",
-            UnlockRequest { key: SECRET.into() }.encode_to_vec(),
-            Write,
-        ),
+        ("Unlock", unlock.encode_to_vec(), Write),
         ("Campaign", campaign.encode_to_vec(), Write),
         ("Proclaim", proclaim.encode_to_vec(), Write),
-        (
-            "Leader",
-            LeaderRequest { name: SECRET.into() }.encode_to_vec(),
-            Read,
-        ),
-        (
-            "Resign",
-            ResignRequest { leader: leader() }.encode_to_vec(),
-            Write,
-        ),
+        ("Leader", who_leads.encode_to_vec(), Read),
+        ("Resign", resign.encode_to_vec(), Write),
     ]
 }
 

@@ -115,8 +115,7 @@ async fn a_member_that_holds_more_than_its_quota_starts_and_can_be_emptied() {
 
 #[tokio::test]
 async fn what_the_memory_has_no_room_for_is_refused() {
-    let cluster = Cluster::start_with(1, |config| config.limits.memory_bytes = Some(1 << 20)).await;
-    let mut client = cluster.client(0);
+    let (cluster, mut client) = Cluster::single(|config| config.limits.memory_bytes = Some(1 << 20)).await;
     let long = "x".repeat(20_000);
     // Values are on disk, so only the keys have to fit.
     for number in 0..100 {

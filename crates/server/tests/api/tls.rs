@@ -124,19 +124,8 @@ fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
     endpoint.connect_with_connector_lazy(tower::service_fn(connect))
 }
 
-/// Tries a put. If it fails, returns the errors from the outermost to the innermost.
-async fn put_over(channel: Channel) -> Result<(), String> {
-    let mut client = Client::new(channel);
-    let outcome = client.kv.put(put("key", "1")).await;
-    outcome.map(drop).map_err(|status| {
-        let mut text = status.to_string();
-        let mut source = std::error::Error::source(&status);
-        while let Some(error) = source {
-            text = format!("{text}: {error}");
-            source = error.source();
-        }
-        text
-    })
+async fn put_over(channel: Channel) -> Result<(), tonic::Status> {
+    Client::new(channel).put_value("key", "1").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,8 +172,7 @@ async fn a_client_without_a_good_certificate_is_refused() {
     }
     let plain = cluster.client(0).channel;
     assert!(put_over(plain).await.is_err(), "plain text");
-    let good = world.connector(Some(&Leaf::named("root")));
-    put_over(channel(&cluster, 0, good)).await.unwrap();
+    world.client(&cluster, Leaf::named("root")).put("key", "1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,8 +186,7 @@ async fn whoever_stalls_is_cut_and_harms_nobody() {
         stream.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
         stalled.push(stream);
     }
-    let good = world.connector(Some(&Leaf::named("alice")));
-    put_over(channel(&cluster, 0, good)).await.unwrap();
+    world.client(&cluster, Leaf::named("alice")).put("key", "1").await;
     let deadline = Instant::now() + TIMEOUT;
     for mut stream in stalled {
         let mut rest = Vec::new();
@@ -391,11 +378,8 @@ async fn whoever_was_revoked_is_refused_at_every_listener() {
         let connector = Connector::open(Some(pair), &Trust::Anyone, &[b"http/1.1"]).unwrap();
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
         let stream = connector.connect(&host, stream, TIMEOUT).await;
-        ask(
-            stream.map_err(std::io::Error::other)?,
-            &request("GET", "/health", "", ""),
-        )
-        .await
+        let stream = stream.map_err(std::io::Error::other)?;
+        ask(stream, &request("GET", "/health", "", "")).await
     };
     for port in &ports {
         let good = page(port, &Leaf::named("alice").numbered(8)).await.unwrap();
@@ -451,8 +435,7 @@ async fn one_port_serves_with_and_without_tls() {
     })
     .await;
     cluster.client(0).put("plain", "1").await;
-    let secured = channel(&cluster, 0, world.connector(Some(&Leaf::named("alice"))));
-    put_over(secured).await.unwrap();
+    world.client(&cluster, Leaf::named("alice")).put("key", "1").await;
     let nobody = channel(&cluster, 0, world.connector(None));
     assert!(
         put_over(nobody).await.is_err(),

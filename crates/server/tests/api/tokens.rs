@@ -196,12 +196,9 @@ async fn a_watcher_without_a_valid_token_is_canceled_and_its_stream_stays() {
     let (cluster, _) = guarded_cluster(1).await;
     let invalid = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     let empty = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
-    for (token, reason) in [
-        (Some("0".repeat(64)), invalid),
-        (Some("x".to_owned()), invalid),
-        (None, empty),
-    ] {
-        let mut stream = Stream::open(&mut cluster.client(0).showing(token.as_deref())).await;
+    let unknown = "0".repeat(64);
+    for (token, reason) in [(Some(&*unknown), invalid), (Some("x"), invalid), (None, empty)] {
+        let mut stream = Stream::open(&mut cluster.client(0).showing(token)).await;
         let requests = [watch("a/1", ""), watch("a/1", "")];
         stream.ask_for_all(requests.clone());
         for request in &requests {

@@ -48,16 +48,11 @@ async fn a_transaction_takes_one_branch_and_one_revision() {
         panic!("the second answer is no range: {response:?}");
     };
     assert_eq!(text(&inner.kvs[0].value), "1");
-    let header = inner.header.unwrap();
-    assert_eq!(
-        (
-            header.revision,
-            header.cluster_id,
-            header.member_id,
-            header.raft_term
-        ),
-        (2, 0, 0, 0)
-    );
+    let only_revision = ResponseHeader {
+        revision: 2,
+        ..Default::default()
+    };
+    assert_eq!(inner.header, Some(only_revision));
 
     let response = client.txn(txn).await;
     assert!(!response.succeeded);

@@ -9,7 +9,7 @@ use quorate_etcd_api::mvccpb::event::EventType;
 use tonic::{Request, Streaming};
 
 use crate::exposition::until_metric;
-use crate::harness::{Client, Cluster, TIMEOUT, put_op, text, txn_of, watch, watch_from, with_metadata};
+use crate::harness::{Client, Cluster, in_time, ok, put_op, text, txn_of, watch, watch_from, with_metadata};
 
 /// A watch stream.
 pub(crate) struct Stream {
@@ -32,7 +32,7 @@ impl Stream {
 
     async fn open_with(client: &mut Client, call: fn(Requests) -> Request<Requests>) -> Stream {
         let (requests, receiver) = unbounded();
-        let responses = client.watch.watch(call(receiver)).await.unwrap().into_inner();
+        let responses = ok(client.watch.watch(call(receiver)).await);
         Stream { requests, responses }
     }
 
@@ -44,10 +44,8 @@ impl Stream {
     }
 
     pub(crate) async fn next(&mut self) -> WatchResponse {
-        let next = tokio::time::timeout(TIMEOUT, self.responses.next()).await;
-        next.expect("no response came")
-            .expect("the stream ended")
-            .unwrap()
+        let next = in_time(self.responses.next()).await;
+        next.expect("the stream ended").unwrap()
     }
 
     /// The keys of the events in the next response.
@@ -292,8 +290,7 @@ async fn progress_is_told_when_asked() {
 #[tokio::test]
 async fn progress_is_told_by_itself_to_those_who_want_it() {
     let interval = std::time::Duration::from_millis(100);
-    let cluster = Cluster::start_with(1, |config| config.watch_progress_interval = interval).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::single(|config| config.watch_progress_interval = interval).await;
     let revision = client.put("b", "1").await;
     let mut stream = Stream::open(&mut client).await;
     let request = WatchCreateRequest {
@@ -335,8 +332,7 @@ async fn a_stream_ends_when_its_server_does() {
     }
     cluster.stop(0).await;
     for mut stream in streams {
-        let end = tokio::time::timeout(TIMEOUT, stream.responses.next()).await;
-        if let Some(end) = end.unwrap() {
+        if let Some(end) = in_time(stream.responses.next()).await {
             // Go's client reopens the stream after this error, but gives up if there is no leader.
             let status = end.unwrap_err();
             assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
@@ -354,9 +350,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one_and_another_does_not()
     strict.create(watch("a", "")).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
-    let end = tokio::time::timeout(TIMEOUT, strict.responses.next())
-        .await
-        .unwrap();
+    let end = in_time(strict.responses.next()).await;
     let status = end.unwrap().unwrap_err();
     assert_eq!(status.message(), "etcdserver: no leader");
 
@@ -367,8 +361,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one_and_another_does_not()
 
 #[tokio::test]
 async fn a_slow_reader_misses_nothing_and_holds_nobody_up() {
-    let cluster = Cluster::start_with(1, |config| config.limits.watch_buffer_bytes = 64 << 10).await;
-    let mut client = cluster.client(0);
+    let (_cluster, mut client) = Cluster::single(|config| config.limits.watch_buffer_bytes = 64 << 10).await;
     let mut stream = Stream::open(&mut client).await;
     stream.create(watch("a", "")).await;
     let value = "x".repeat(100 << 10);

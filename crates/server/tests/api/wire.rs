@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::codec::CompressionEncoding::Gzip;
 
-use crate::harness::{Cluster, TIMEOUT, put, range, with_metadata};
+use crate::harness::{Cluster, in_time, put, range, with_metadata};
 use crate::hostile_http::{PREFACE, frame};
 
 #[tokio::test]
@@ -87,6 +87,5 @@ async fn a_connection_outlives_many_requests_that_are_taken_back() {
     let cluster = Cluster::start(1).await;
     let mut stream = cluster.connect(0).await;
     stream.write_all(&taken_back(200)).await.unwrap();
-    let outcome = tokio::time::timeout(TIMEOUT, outcome(&mut stream)).await;
-    assert_eq!(outcome.unwrap(), PING);
+    assert_eq!(in_time(outcome(&mut stream)).await, PING);
 }
