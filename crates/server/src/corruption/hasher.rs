@@ -58,12 +58,16 @@ pub(crate) struct ReceivedAnnouncement {
 impl ReceivedAnnouncement {
     /// The announcement in a command; `None` if it has none.
     pub(crate) fn in_command(command: &Command) -> Option<ReceivedAnnouncement> {
-        let (member, state_check) = if let Command::PublishMember(member) = command {
-            (member.id, None)
-        } else if let Command::Announce(announcement) = command {
-            (announcement.member.id, announcement.state_check)
-        } else {
-            return None;
+        let (member, state_check) = match command {
+            Command::PublishMember(member) => (member.id, None),
+            Command::Announce(announcement) => (announcement.member.id, announcement.state_check),
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Compact { .. } => {
+                return None;
+            }
+            Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } | Command::LeaseRenew { .. } => {
+                return None;
+            }
+            Command::Alarm { .. } | Command::ReportShortage { .. } | Command::Auth(_) => return None,
         };
         Some(ReceivedAnnouncement { member, state_check })
     }

@@ -75,17 +75,39 @@ impl Meter {
     /// Records the answer to a query that began at `begun`.
     pub(crate) fn answered(&self, begun: Instant, answer: &Answer) {
         let (took, applied) = (begun.elapsed(), &self.metrics.applied);
-        let op = if let Answer::Range(range) = answer {
-            applied.count_range(took, range.is_ok());
-            "read-only range"
-        } else if let Answer::Page(page) = answer {
-            applied.count_range(took, page.is_ok());
-            "read-only range"
-        } else if let Answer::Txn(txn) = answer {
-            applied.count_read_txn(took, txn.as_ref().ok().map(|(txn, _)| txn));
-            "read-only txn"
-        } else {
-            return;
+        let op = match answer {
+            Answer::Range(range) => {
+                applied.count_range(took, range.is_ok());
+                "read-only range"
+            }
+            Answer::Page(page) => {
+                applied.count_range(took, page.is_ok());
+                "read-only range"
+            }
+            Answer::Txn(txn) => {
+                applied.count_read_txn(took, txn.as_ref().ok().map(|(txn, _)| txn));
+                "read-only txn"
+            }
+            Answer::Later(_)
+            | Answer::Reader(_)
+            | Answer::CatchUp(_)
+            | Answer::ReadAhead(_)
+            | Answer::DeletionCost(_)
+            | Answer::ExpiredLeases(_) => {
+                return;
+            }
+            Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) => return,
+            Answer::Password(_) | Answer::May(_) | Answer::Unwatchable(_) => return,
+            Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) => return,
+            Answer::Members(_)
+            | Answer::Alarms(_)
+            | Answer::Shortage(_)
+            | Answer::LostVersions(_)
+            | Answer::KeyspaceStats(_)
+            | Answer::DeferredWork(_) => {
+                return;
+            }
+            Answer::Backup(_) | Answer::BackupBatch(_) | Answer::BeginHash(_) | Answer::HashSome(_) => return,
         };
         self.warn_if_slow(op, took, None);
     }
