@@ -117,7 +117,9 @@ async fn check_known_revision(mut client: Client, told: Told) {
         revision: told.revision,
         ..local("round")
     };
-    assert_eq!(client.range(known).await.kvs[0].value, told.round.to_string());
+    let answer = client.kv.range(known).await;
+    let answer = answer.expect("a revision that was told before");
+    assert_eq!(answer.into_inner().kvs[0].value, told.round.to_string());
 }
 
 async fn check_watch(mut client: Client, told: Told) {

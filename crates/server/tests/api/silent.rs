@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Cluster, TIMEOUT, check_says};
+use crate::harness::{Cluster, TIMEOUT};
 use crate::hostile_http::exchange;
 
 /// The bytes that a client sends before it goes silent, and the response it gets before the connection is
@@ -38,7 +38,10 @@ async fn whoever_begins_and_does_not_go_on_is_cut() {
         let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: 100\r\n\r\n");
         let answer = send_and_wait(cluster, format!("{head}{body}").as_bytes()).await;
         assert!(answer.starts_with(expected), "{path} {body:?}: {answer}");
-        check_says(answer, &["\"message\":\"quorate: "]);
+        assert!(
+            answer.contains("\"message\":\"quorate: "),
+            "{path} {body:?}: {answer}"
+        );
     });
     let (silent, _, _) = tokio::join!(
         futures::future::join_all(silent),
