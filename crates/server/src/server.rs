@@ -353,33 +353,42 @@ impl Server {
         pages: (Vec<Binding>, Arc<dyn RequestHandler>),
         tls: Option<Arc<ClientTlsAcceptor>>,
     ) {
-        let node = Arc::clone(&self.node);
-        let (config, limits) = (node.config(), &node.config().limits);
-        let refused = node.metrics().connections_refused.clone();
+        let limits = &self.node.config().limits;
+        let refused = self.node.metrics().connections_refused.clone();
         let per_address = limits.max_connections_per_address;
         let connections = Arc::new(ClientConnections::new(per_address, limits.handshakes(), refused));
+        self.serve(clients, &connections, tls.as_ref(), &self.ready.clone());
         // Pages are served from the start, over either version of HTTP: probes must work before the member is
         // ready.
-        let always = watch::channel(true).1;
-        for ((bindings, handler), ready) in [(clients, &self.ready), (pages, &always)] {
-            for binding in bindings {
-                let settings = ListenerSettings {
-                    tls: tls.clone().filter(|_| binding.serves(Scheme::Https)),
-                    is_plain_served: binding.serves(Scheme::Http),
-                    connections: Arc::clone(&connections),
-                    budget: Arc::clone(&node.shared().budget),
-                    max_concurrent_streams: limits.max_concurrent_streams,
-                    keep_alive: config.keep_alive,
-                    timeout: config.client_patience,
-                    ready: ready.clone(),
-                };
-                let serving = listener::serve(binding.listener, settings, Arc::clone(&handler), node.stop());
-                self.tasks.spawn(serving);
-            }
-        }
+        self.serve(pages, &connections, tls.as_ref(), &watch::channel(true).1);
         if let Some(tls) = tls {
+            let node = Arc::clone(&self.node);
             self.spawn(health::follow_certificates(node, Arc::clone(&tls)));
             self.spawn(async move { tls.keep_fresh().await });
+        }
+    }
+
+    fn serve(
+        &mut self,
+        (bindings, handler): (Vec<Binding>, Arc<dyn RequestHandler>),
+        connections: &Arc<ClientConnections>,
+        tls: Option<&Arc<ClientTlsAcceptor>>,
+        ready: &watch::Receiver<bool>,
+    ) {
+        let config = self.node.config();
+        for binding in bindings {
+            let settings = ListenerSettings {
+                tls: tls.filter(|_| binding.serves(Scheme::Https)).cloned(),
+                is_plain_served: binding.serves(Scheme::Http),
+                connections: Arc::clone(connections),
+                budget: Arc::clone(&self.node.shared().budget),
+                max_concurrent_streams: config.limits.max_concurrent_streams,
+                keep_alive: config.keep_alive,
+                timeout: config.client_patience,
+                ready: ready.clone(),
+            };
+            let serving = listener::serve(binding.listener, settings, Arc::clone(&handler), self.node.stop());
+            self.tasks.spawn(serving);
         }
     }
 

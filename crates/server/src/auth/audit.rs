@@ -121,6 +121,7 @@ pub(crate) fn is_audited(demand: RequiredRight) -> bool {
 /// Logs an attempt to log in as `user`. The extensions are those of the request.
 pub(crate) fn audit_login(user: &str, extensions: &Extensions, outcome: Result<(), &Status>) {
     let code = outcome.map_or_else(Status::code, |()| Code::Ok);
+    // The caller only claims to be this user.
     let who = Who::called(escaped(user.as_bytes()), extensions);
     let call = "/etcdserverpb.Auth/Authenticate";
     // An attempt that is turned away unchecked costs the client almost nothing, so at `info` it could fill

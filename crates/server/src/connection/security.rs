@@ -94,25 +94,28 @@ pub(crate) fn check(config: &ServerConfig) -> Result<(), SecurityError> {
     if let Some(other) = config.all_peer_urls().find(|url| url.scheme() != own.scheme()) {
         return Err(SecurityError::Mixed(own.clone(), other.clone()));
     }
-    let peer_files = "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
-    let flags = ["--listen-peer-urls", peer_files, "--peer-auto-tls"];
-    check_urls(&config.listen_peer_urls, config.peer_tls.as_ref(), flags)?;
-    let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls].concat();
-    let flags = ["--listen-client-urls", "--cert-file and --key-file", "--auto-tls"];
-    check_urls(&client_urls, config.client_tls.as_ref(), flags)
-}
-
-/// Checks that there are TLS settings if, and only if, a URL needs them. The errors name `flags`.
-fn check_urls<T>(listening: &[Url], tls: Option<&T>, flags: [&'static str; 3]) -> Result<(), SecurityError> {
-    let [urls, files, automatic] = flags;
-    let secured = listening.iter().find(|url| url.scheme() == Scheme::Https);
-    match (secured.cloned(), tls) {
+    let secured = |urls: &[Url]| urls.iter().find(|url| url.scheme() == Scheme::Https).cloned();
+    match (secured(&config.listen_peer_urls), &config.peer_tls) {
         (Some(url), None) => Err(SecurityError::NoCertificate {
             url,
-            files,
-            automatic,
+            files: "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+            automatic: "--peer-auto-tls",
         }),
-        (None, Some(_)) => Err(SecurityError::Unused { urls }),
+        (None, Some(_)) => Err(SecurityError::Unused {
+            urls: "--listen-peer-urls",
+        }),
+        (Some(_), Some(_)) | (None, None) => Ok(()),
+    }?;
+    let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls].concat();
+    match (secured(&client_urls), &config.client_tls) {
+        (Some(url), None) => Err(SecurityError::NoCertificate {
+            url,
+            files: "--cert-file and --key-file",
+            automatic: "--auto-tls",
+        }),
+        (None, Some(_)) => Err(SecurityError::Unused {
+            urls: "--listen-client-urls",
+        }),
         (Some(_), Some(_)) | (None, None) => Ok(()),
     }
 }

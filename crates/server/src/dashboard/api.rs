@@ -115,9 +115,10 @@ async fn serve(
     let keys = || Keys::new(&local, fields);
     let recorder = &dashboard.recorder;
     match name {
-        "caller" => {
-            Ok(user_of(&local.session.caller()).map_or(Value::Null, |user| json!({"name": user.as_str()})))
-        }
+        "caller" => Ok(match user_of(&local.session.caller()) {
+            Some(user) => json!({"name": user.as_str()}),
+            None => Value::Null,
+        }),
         "times" => {
             let revisions = fields.0["revisions"]
                 .as_array()

@@ -87,11 +87,12 @@ impl Call {
             let _until_it_is_read = charge;
             route.request.read(&json)
         };
+        let node = self.surface.node();
         let message = match is_quick {
-            true => Ok(read()),
-            false => self.surface.node().read_files(read).await,
+            true => read(),
+            false => node.read_files(read).await.map_err(BodyError::Refused)?,
         };
-        message.and_then(|read| Ok(read?)).map_err(BodyError::Refused)
+        message.map_err(|malformed| BodyError::Refused(malformed.into()))
     }
 
     /// Reads messages as they arrive, until the client ends the body or a message is unreadable.

@@ -52,6 +52,16 @@ impl Auth {
         session(request).act(&self.node, read).await
     }
 
+    /// Refuses callers without the role root, so that this error precedes that of an invalid name.
+    async fn must_be_root<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        self.users(request).await.map(drop)
+    }
+
+    /// Refuses the request if the user does not exist, so that this error precedes that of an invalid role.
+    async fn must_be_there<T>(&self, request: &Request<T>, user: UserName) -> Result<(), Status> {
+        self.roles_of(request, user).await.map(drop)
+    }
+
     /// Checks a password and issues a token. After many failed attempts the caller has to wait first.
     async fn authenticate_from(
         &self,
@@ -186,8 +196,7 @@ impl AuthRpc for Auth {
 
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
         let Ok(user) = UserName::parse(request.get_ref().name.clone()) else {
-            // The error for a caller without the role root precedes that of an invalid name.
-            self.users(&request).await?;
+            self.must_be_root(&request).await?;
             return Err(EtcdError::UserNotFound.into());
         };
         let roles = self.roles_of(&request, user).await?;
@@ -235,8 +244,7 @@ impl AuthRpc for Auth {
         let AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let user = existing_user(user)?;
         let Ok(role) = RoleName::parse(role) else {
-            // The error for a user that does not exist precedes that of an invalid role.
-            self.roles_of(&request, user).await?;
+            self.must_be_there(&request, user).await?;
             return Err(EtcdError::RoleNotFound.into());
         };
         let command = AuthCommand::UserGrantRole { user, role };
@@ -251,8 +259,7 @@ impl AuthRpc for Auth {
         let AuthUserRevokeRoleRequest { name, role } = request.get_ref().clone();
         let user = existing_user(name)?;
         let Ok(role) = RoleName::parse(role) else {
-            // The error for a user that does not exist precedes that of an invalid role.
-            self.roles_of(&request, user).await?;
+            self.must_be_there(&request, user).await?;
             return Err(EtcdError::RoleNotGranted.into());
         };
         let command = AuthCommand::UserRevokeRole { user, role };
@@ -268,8 +275,7 @@ impl AuthRpc for Auth {
 
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
         let Ok(role) = RoleName::parse(request.get_ref().role.clone()) else {
-            // The error for a caller without the role root precedes that of an invalid name.
-            self.users(&request).await?;
+            self.must_be_root(&request).await?;
             return Err(EtcdError::RoleNotFound.into());
         };
         let read = |caller| async {

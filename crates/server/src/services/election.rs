@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::node::Node;
 use crate::services::key_watcher::KeyWatcher;
-use crate::services::queue::{Caller, Entry, PlaceKey};
+use crate::services::queue::{Caller, Entry, PlaceKey, QueueError};
 use crate::services::{Queues, RpcResult, StreamTermination};
 
 /// The gRPC service.
@@ -39,7 +39,11 @@ impl ElectionRpc for Election {
             lease,
             value: request.value,
         };
-        let turn = self.queues.enter(caller, entry).await?.ok_or_else(not_leader)?;
+        let turn = self.queues.enter(caller, entry).await;
+        let turn = turn.map_err(|no_turn| match no_turn {
+            QueueError::Lost => not_leader(),
+            QueueError::Failed(status) => status,
+        })?;
         Ok(Response::new(CampaignResponse {
             header: Some(turn.header),
             leader: Some(LeaderKey {
@@ -149,7 +153,10 @@ impl Observing {
 async fn next_proclaimed(Leadership { following, unsent }: &mut Leadership) -> Option<LeaderResponse> {
     loop {
         if let Some((header, event)) = unsent.pop_front() {
-            return (event.r#type() == EventType::Put).then_some(LeaderResponse { header, kv: event.kv });
+            return match event.r#type() {
+                EventType::Put => Some(LeaderResponse { header, kv: event.kv }),
+                EventType::Delete => None,
+            };
         }
         // If the history with the deletion was compacted, the watcher is canceled, and the leader must be
         // looked up.

@@ -5,7 +5,7 @@ use quorate_etcd_api::v3lockpb::lock_server::Lock as LockRpc;
 use quorate_etcd_api::v3lockpb::*;
 use tonic::{Request, Response, Status};
 
-use crate::services::queue::{Caller, Entry};
+use crate::services::queue::{Caller, Entry, QueueError};
 use crate::services::{Queues, RpcResult};
 
 /// The gRPC service.
@@ -23,7 +23,10 @@ impl LockRpc for Lock {
             value: Bytes::new(),
         };
         let turn = self.queues.enter(caller, entry).await;
-        let turn = turn?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+        let turn = turn.map_err(|no_turn| match no_turn {
+            QueueError::Lost => Status::unknown("mutex: session is expired"),
+            QueueError::Failed(status) => status,
+        })?;
         Ok(Response::new(LockResponse {
             header: Some(turn.header),
             key: turn.place.key,

@@ -98,6 +98,20 @@ pub(crate) struct Turn {
     pub(crate) place: PlaceKey,
 }
 
+/// The reason why a place did not become the first.
+pub(crate) enum QueueError {
+    /// The place was lost while waiting: its lease has ended, or its key was deleted.
+    Lost,
+    /// A request failed.
+    Failed(Status),
+}
+
+impl From<Status> for QueueError {
+    fn from(status: Status) -> QueueError {
+        QueueError::Failed(status)
+    }
+}
+
 impl Queues {
     /// Creates the queues of `node`.
     pub(crate) fn new(node: &Arc<Node>, lease: &Arc<Lease>) -> Queues {
@@ -122,15 +136,15 @@ impl Queues {
     }
 
     /// Enters a queue and waits until the place is the first. If the lease already has a place, it is kept
-    /// and gets the entry's value. Returns `None` if the place was lost while it waited: its lease has ended, or its
-    /// key was deleted.
+    /// and gets the entry's value.
     ///
     /// If this future is dropped, the place is released.
-    pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Option<Turn>, Status> {
+    pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Turn, QueueError> {
         let (answer, answered) = oneshot::channel();
         // A separate task, so that the place is also released if the caller leaves while it is being created.
         tokio::spawn(enter_for(self.clone(), caller, entry, answer));
-        answered.await.unwrap_or_else(|_| Err(EtcdError::Stopped.into()))
+        let stopped = |_| Err(QueueError::Failed(EtcdError::Stopped.into()));
+        answered.await.unwrap_or_else(stopped)
     }
 
     /// Reads the first place of a queue, with the header of the response.
@@ -230,15 +244,15 @@ impl Queues {
         })
     }
 
-    /// Waits until there is no older place. Returns `None` if this one is lost by then.
+    /// Waits until there is no older place.
     async fn turn(
         &self,
         caller: &Caller,
         name: &[u8],
         place: &QueuePlace,
-    ) -> Result<Option<ResponseHeader>, Status> {
+    ) -> Result<ResponseHeader, QueueError> {
         if place.first == place.id.rank {
-            return Ok(Some(place.header));
+            return Ok(place.header);
         }
         // Only the place just before this one is watched. If all clients watched the first, each release
         // would wake all of them.
@@ -252,8 +266,8 @@ impl Queues {
             ..Default::default()
         };
         match self.one(caller, own).await? {
-            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(Some(header)),
-            _ => Ok(None),
+            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(header),
+            _ => Err(QueueError::Lost),
         }
     }
 
@@ -311,7 +325,7 @@ pub(crate) struct PlaceKey {
     pub(crate) rank: Revision,
 }
 
-type Answer = oneshot::Sender<Result<Option<Turn>, Status>>;
+type Answer = oneshot::Sender<Result<Turn, QueueError>>;
 
 /// Enters a queue for a caller that may disconnect at any time, which closes `answer`.
 async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Answer) {
@@ -319,25 +333,25 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
         Ok(place) => place,
         Err(status) => {
             // Fails only if the client has gone, and then nobody needs the answer.
-            let _ = answer.send(Err(status));
+            let _ = answer.send(Err(status.into()));
             return;
         }
     };
     let ending = StreamTermination::of(&queues.node, &caller.metadata);
     let turn = tokio::select! {
         turn = wait(&queues, &caller, &entry, &place) => turn,
-        status = ending.0 => Err(status),
-        () = answer.closed() => Err(EtcdError::Canceled.into()),
+        status = ending.0 => Err(status.into()),
+        () = answer.closed() => Err(Status::from(EtcdError::Canceled).into()),
     };
-    // A lost place is no error, and there is nothing left of it to release.
-    if turn.is_err() {
+    // After `Lost` there is no place left to release.
+    if matches!(turn, Err(QueueError::Failed(_))) {
         give_up(&queues, &caller, place.id.clone()).await;
     }
     let (place, is_new) = (place.id, place.origin == Origin::Made);
-    let unheard = answer.send(turn.map(|header| header.map(|header| Turn { header, place })));
+    let unheard = answer.send(turn.map(|header| Turn { header, place }));
     // The caller left just as its turn came and does not know of it. Nobody would release the place before
     // its lease ends.
-    if let Err(Ok(Some(turn))) = unheard
+    if let Err(Ok(turn)) = unheard
         && is_new
     {
         give_up(&queues, &caller, turn.place).await;
@@ -349,14 +363,14 @@ async fn wait(
     caller: &Caller,
     entry: &Entry,
     place: &QueuePlace,
-) -> Result<Option<ResponseHeader>, Status> {
+) -> Result<ResponseHeader, QueueError> {
     if let Origin::Found { value } = &place.origin
         && *value != entry.value
     {
         let value = entry.value.clone();
         let set = queues.set_value(caller, place.id.clone(), Some(entry.lease), value);
         if set.await?.is_none() {
-            return Ok(None);
+            return Err(QueueError::Lost);
         }
     }
     queues.turn(caller, &entry.name, place).await
