@@ -15,12 +15,14 @@ use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
 pub use super::limits::Limits;
-pub use super::network::{Cut, Place, loopback_network};
+#[allow(deprecated)]
+pub use super::network::Place;
+pub use super::network::{Cut, Network, loopback_network};
 
 /// A cluster; its processes and its directory go when this is dropped.
 pub struct Cluster {
     binary: PathBuf,
-    place: Place,
+    network: Network,
     flags: Vec<String>,
     limits: Option<Limits>,
     nodes: Vec<Node>,
@@ -46,8 +48,8 @@ impl Cluster {
     /// # Errors
     ///
     /// If the network cannot be made or a process cannot be run.
-    pub fn start(binary: &Path, size: u8, place: Place, flags: &[&str]) -> anyhow::Result<Self> {
-        Self::launch(binary, size, place, flags, None)
+    pub fn start(binary: &Path, size: u8, network: Network, flags: &[&str]) -> anyhow::Result<Self> {
+        Self::launch(binary, size, network, flags, None)
     }
 
     /// Like [`Cluster::start`], on loopback, with limits for each node.
@@ -56,24 +58,24 @@ impl Cluster {
     ///
     /// If a process cannot be run.
     pub fn start_within(binary: &Path, size: u8, limits: Limits) -> anyhow::Result<Self> {
-        Self::launch(binary, size, Place::Loopback, &[], Some(limits))
+        Self::launch(binary, size, Network::Loopback, &[], Some(limits))
     }
 
     fn launch(
         binary: &Path,
         size: u8,
-        place: Place,
+        network: Network,
         flags: &[&str],
         limits: Option<Limits>,
     ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             binary: binary.to_path_buf(),
-            place,
+            network,
             flags: flags.iter().map(ToString::to_string).collect(),
             limits,
             nodes: Vec::new(),
             dir: tempfile::tempdir()?,
-            first: (usize::from(size), place.make()?),
+            first: (usize::from(size), network.make()?),
         };
         (0..size).try_for_each(|_| cluster.add_node().map(drop))?;
         (0..cluster.size()).try_for_each(|node| cluster.restart(node))?;
@@ -90,7 +92,7 @@ impl Cluster {
         let place = self.nodes.len();
         let name = format!("n{}", place + 1);
         let address = Ipv4Addr::from_bits(self.first.1 + u32::try_from(place)?);
-        if self.place == Place::Namespaces {
+        if self.network == Network::Namespaces {
             plug_in(&name, address)?;
         }
         let group = self.limits.and_then(|limits| {
@@ -99,9 +101,9 @@ impl Cluster {
                 .ok()
         });
         let endpoint = SocketAddr::new(address.into(), CLIENT_PORT);
-        let client = match self.place {
-            Place::Loopback | Place::LoopbackAt(_) => Client::new(endpoint)?,
-            Place::Namespaces => Client::on_lossy_network(endpoint)?,
+        let client = match self.network {
+            Network::Loopback | Network::LoopbackAt(_) => Client::new(endpoint)?,
+            Network::Namespaces => Client::on_lossy_network(endpoint)?,
         };
         self.nodes.push(Node {
             name,
@@ -476,7 +478,7 @@ impl Cluster {
 
     fn iptables(&self, node: usize, words: &[&str]) -> anyhow::Result<()> {
         ensure!(
-            self.place == Place::Namespaces,
+            self.network == Network::Namespaces,
             "only a node in a namespace can be cut off"
         );
         let name = self.nodes[node].name.as_str();
@@ -500,7 +502,7 @@ impl Cluster {
         if let Some(limits) = &self.limits {
             words.extend(limits.prefix(node.group.as_ref()));
         }
-        if self.place == Place::Namespaces {
+        if self.network == Network::Namespaces {
             words.extend(["ip", "netns", "exec", &node.name].map(String::from));
         }
         words.extend([self.binary.display().to_string(), "start".to_string()]);

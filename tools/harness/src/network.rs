@@ -9,14 +9,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The network that the nodes of a cluster run in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Network {
     /// On this machine's loopback network, each with an address of its own.
     Loopback,
-    /// Like [`Place::Loopback`], from this address on.
+    /// Like [`Network::Loopback`], from this address on.
     LoopbackAt(Ipv4Addr),
     /// Each in a network namespace of its own, joined by a bridge. It needs [`enter_sandbox`].
     Namespaces,
 }
+
+/// The earlier name of [`Network`].
+#[deprecated = "use `Network`"]
+pub type Place = Network;
 
 /// The packets of a node that are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +33,13 @@ pub enum Cut {
     Link,
 }
 
-impl Place {
+impl Network {
     /// Makes the network, and returns the address of the first node.
     pub(crate) fn make(self) -> anyhow::Result<u32> {
         match self {
-            Place::Loopback => Ok(loopback_network()),
-            Place::LoopbackAt(first) => Ok(first.to_bits()),
-            Place::Namespaces => {
+            Network::Loopback => Ok(loopback_network()),
+            Network::LoopbackAt(first) => Ok(first.to_bits()),
+            Network::Namespaces => {
                 make_bridge()?;
                 Ok(Ipv4Addr::new(169, 254, 77, 1).to_bits())
             }

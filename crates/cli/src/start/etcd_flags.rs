@@ -13,7 +13,7 @@ pub(crate) struct UnsupportedFlag {
     /// Its name without dashes.
     pub(crate) name: &'static str,
     takes: FlagKind,
-    pub(crate) verdict: Handling,
+    pub(crate) handling: Handling,
     /// The reason, as the rest of a sentence.
     pub(crate) why: &'static str,
 }
@@ -34,7 +34,7 @@ pub(crate) fn unserved() -> Vec<UnsupportedFlag> {
         flags.extend(switches.chain(values).map(|(name, takes)| UnsupportedFlag {
             name,
             takes,
-            verdict: group.verdict,
+            handling: group.handling,
             why: group.why,
         }));
     }
@@ -80,7 +80,7 @@ pub(crate) fn ineffective(matches: &ArgMatches) -> Result<Vec<UnsupportedFlag>, 
             continue;
         };
         let (name, why) = (flag.name, flag.why);
-        match flag.verdict {
+        match flag.handling {
             Handling::Noted => ineffective.push(flag),
             Handling::Refused if OFF_VALUES.contains(&value.as_str()) => {}
             Handling::Refused => {

@@ -82,10 +82,10 @@ fn help(arg: &Arg) -> String {
     help.replace('|', "\\|").replace('*', "\\*")
 }
 
-fn unserved(verdict: Handling) -> String {
+fn unserved(handling: Handling) -> String {
     let mut table = "\n| flag | why |\n|---|---|\n".to_owned();
     let mut flags = all_unserved();
-    flags.retain(|flag| flag.verdict == verdict);
+    flags.retain(|flag| flag.handling == handling);
     flags.sort_by_key(|flag| flag.why);
     for group in flags.chunk_by(|a, b| a.why == b.why) {
         let names: Vec<String> = group.iter().map(|flag| format!("`--{}`", flag.name)).collect();

@@ -7,7 +7,7 @@ use super::etcd_flags::Handling::{self, Noted, Refused};
 
 /// Flags that are not supported for the same reason.
 pub(super) struct Group {
-    pub(super) verdict: Handling,
+    pub(super) handling: Handling,
     /// The reason, as the rest of a sentence.
     pub(super) why: &'static str,
     /// Flags that can stand without a value.
@@ -22,7 +22,7 @@ const fn noted(
     values: &'static [&'static str],
 ) -> Group {
     Group {
-        verdict: Noted,
+        handling: Noted,
         why,
         switches,
         values,
@@ -35,7 +35,7 @@ const fn refused(
     values: &'static [&'static str],
 ) -> Group {
     Group {
-        verdict: Refused,
+        handling: Refused,
         why,
         switches,
         values,

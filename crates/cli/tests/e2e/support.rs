@@ -1,7 +1,7 @@
 //! What the tests share: clusters, single nodes, commands, and checks of what is printed.
 
 use crate::harness::client::Client;
-use crate::harness::cluster::{Cluster, Place, loopback_network};
+use crate::harness::cluster::{Cluster, Network, loopback_network};
 use crate::harness::process::Process;
 use crate::harness::{TIMEOUT, block_on, eventually, run};
 use anyhow::Context;
@@ -42,7 +42,7 @@ pub(crate) async fn started(size: u8, flags: &str) -> anyhow::Result<Cluster> {
 
 pub(crate) fn launch(program: &Path, size: u8, flags: &str) -> anyhow::Result<Cluster> {
     let flags = Vec::from_iter(flags.split_whitespace());
-    Cluster::start(program, size, Place::Loopback, &flags)
+    Cluster::start(program, size, Network::Loopback, &flags)
 }
 
 /// Waits until a condition is true. An attempt that fails is repeated too.

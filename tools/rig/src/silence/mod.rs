@@ -5,7 +5,7 @@ mod strain;
 
 use std::time::Duration;
 
-use quorate_harness::cluster::{Cluster, Cut, Place};
+use quorate_harness::cluster::{Cluster, Cut, Network};
 use quorate_harness::faults::{cut_leader, freeze_leader};
 use quorate_harness::network::enter_sandbox;
 use quorate_harness::verify::{agreement, check_record};
@@ -42,18 +42,18 @@ pub(crate) struct Options {
 #[tokio::main]
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let program = options.program.find()?;
-    let place = match options.strain {
+    let network = match options.strain {
         None if options.cuts > 0 => {
             enter_sandbox()?;
-            Place::Namespaces
+            Network::Namespaces
         }
-        None | Some(_) => Place::Loopback,
+        None | Some(_) => Network::Loopback,
     };
     let (flags, full): (&[&str], _) = match options.witness {
         true => (&["--initial-witnesses", "n3"], 2),
         false => (&[], 3),
     };
-    let mut cluster = Cluster::start(&program, 3, place, flags)?;
+    let mut cluster = Cluster::start(&program, 3, network, flags)?;
     cluster.leader().await?;
     match options.strain {
         Some(strain) => strain::run(cluster, strain, options).await,

@@ -9,7 +9,7 @@ use super::members::Members;
 use crate::row;
 use anyhow::ensure;
 use quorate_harness::client::{Client, Consistency};
-use quorate_harness::cluster::{Cluster, Place};
+use quorate_harness::cluster::{Cluster, Network};
 use quorate_harness::eventually;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// Compacts all history. Compares the puts of `rounds` seconds before with those until half as long after its removal.
 pub(crate) async fn measure(members: &mut Members, data: &Data, rounds: u32) -> anyhow::Result<()> {
     let leader = members.leader().await?;
-    let mut control = Cluster::start(members.cluster.binary(), 3, Place::Loopback, &[])?;
+    let mut control = Cluster::start(members.cluster.binary(), 3, Network::Loopback, &[])?;
     let control_leader = control.leader().await.map(|node| control.client(node))?;
     let mut turns = Turns {
         data,

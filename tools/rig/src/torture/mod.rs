@@ -8,7 +8,7 @@ mod failovers;
 
 use crate::program::Program;
 use anyhow::{Context, ensure};
-use quorate_harness::cluster::{Cluster, Cut, Place};
+use quorate_harness::cluster::{Cluster, Cut, Network};
 use quorate_harness::faults::{Outage, Role, cut_leader, kill, roll};
 use quorate_harness::network::enter_sandbox;
 use quorate_harness::verify::{State, agreement, check_record};
@@ -91,10 +91,10 @@ async fn torture(mut cluster: Cluster, options: &Options) -> anyhow::Result<()> 
 }
 
 fn start(program: &Path, options: &Options) -> anyhow::Result<Cluster> {
-    let place = match options.address {
-        _ if options.cuts() > 0 => Place::Namespaces,
-        Some(first) => Place::LoopbackAt(first),
-        None => Place::Loopback,
+    let network = match options.address {
+        _ if options.cuts() > 0 => Network::Namespaces,
+        Some(first) => Network::LoopbackAt(first),
+        None => Network::Loopback,
     };
     let election = options.election_timeout.to_string();
     let heartbeat = (options.election_timeout / 10).to_string();
@@ -107,7 +107,7 @@ fn start(program: &Path, options: &Options) -> anyhow::Result<Cluster> {
         "--snapshot-count",
         snapshots.as_str(),
     ];
-    Cluster::start(program, 3, place, &flags)
+    Cluster::start(program, 3, network, &flags)
 }
 
 /// Every node in turn; every other time whichever leads.

@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use hdrhistogram::Histogram;
 use load::{Load, Written, key};
 use quorate_harness::client::Consistency;
-use quorate_harness::cluster::{Cluster, Place};
+use quorate_harness::cluster::{Cluster, Network};
 use quorate_harness::eventually;
 use quorate_harness::faults::kill;
 use std::time::{Duration, Instant};
@@ -51,7 +51,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         options.keys > 0 && options.rate > 0 && options.streams > 0 && options.watchers >= options.streams,
         "there must be keys, a rate, streams, and a watcher for each stream at least"
     );
-    let mut cluster = Cluster::start(&options.program.find()?, 3, Place::Loopback, &[])?;
+    let mut cluster = Cluster::start(&options.program.find()?, 3, Network::Loopback, &[])?;
     cluster.leader().await?;
     let load = Load::new(cluster.clients(), options.keys);
     let revision = load.write_each_key().await?;
