@@ -22,6 +22,8 @@ pub use super::network::{Cut, Network, loopback_network};
 /// A cluster; its processes and its directory go when this is dropped.
 pub struct Cluster {
     binary: PathBuf,
+    /// The command of the program that runs a node. etcd has none.
+    subcommand: Option<&'static str>,
     network: Network,
     flags: Vec<String>,
     limits: Option<Limits>,
@@ -49,7 +51,16 @@ impl Cluster {
     ///
     /// If the network cannot be made or a process cannot be run.
     pub fn start(binary: &Path, size: u8, network: Network, flags: &[&str]) -> anyhow::Result<Self> {
-        Self::launch(binary, size, network, flags, None)
+        Self::launch(binary, Some("start"), size, network, flags, None)
+    }
+
+    /// Like [`Cluster::start`], on loopback, for a real etcd.
+    ///
+    /// # Errors
+    ///
+    /// If a process cannot be run.
+    pub fn start_etcd(binary: &Path, size: u8, flags: &[&str]) -> anyhow::Result<Self> {
+        Self::launch(binary, None, size, Network::Loopback, flags, None)
     }
 
     /// Like [`Cluster::start`], on loopback, with limits for each node.
@@ -58,11 +69,12 @@ impl Cluster {
     ///
     /// If a process cannot be run.
     pub fn start_within(binary: &Path, size: u8, limits: Limits) -> anyhow::Result<Self> {
-        Self::launch(binary, size, Network::Loopback, &[], Some(limits))
+        Self::launch(binary, Some("start"), size, Network::Loopback, &[], Some(limits))
     }
 
     fn launch(
         binary: &Path,
+        subcommand: Option<&'static str>,
         size: u8,
         network: Network,
         flags: &[&str],
@@ -70,6 +82,7 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             binary: binary.to_path_buf(),
+            subcommand,
             network,
             flags: flags.iter().map(ToString::to_string).collect(),
             limits,
@@ -436,7 +449,12 @@ impl Cluster {
             goal = goal.max(client.revision(Consistency::Serializable).await.unwrap_or(0));
         }
         let client = self.client(node);
-        let reached = eventually("a node that catches up", || reached(&client, goal)).await;
+        let reached = eventually("a node that catches up", async || {
+            let revision = client.revision(Consistency::Serializable).await?;
+            ensure!(revision >= goal, "revision {revision} of {goal}");
+            Ok(())
+        })
+        .await;
         self.check_running()?;
         reached
     }
@@ -505,7 +523,8 @@ impl Cluster {
         if self.network == Network::Namespaces {
             words.extend(["ip", "netns", "exec", &node.name].map(String::from));
         }
-        words.extend([self.binary.display().to_string(), "start".to_string()]);
+        words.push(self.binary.display().to_string());
+        words.extend(self.subcommand.map(String::from));
         let client = format!("http://{}:{CLIENT_PORT}", node.address);
         let settings = [
             ("--name", node.name.clone()),
@@ -529,13 +548,8 @@ impl Cluster {
 
     /// The value of `--initial-cluster` that names the first nodes.
     pub fn initial_cluster(&self, named: usize) -> String {
-        let members: Vec<String> = self
-            .nodes
-            .iter()
-            .take(named)
-            .map(|node| format!("{}={}", node.name, node.peer_url()))
-            .collect();
-        members.join(",")
+        let member = |node: &Node| format!("{}={}", node.name, node.peer_url());
+        Vec::from_iter(self.nodes.iter().take(named).map(member)).join(",")
     }
 }
 
@@ -561,12 +575,6 @@ async fn agreed_leader(clients: &[Client]) -> anyhow::Result<usize> {
         .iter()
         .position(|member| *member == leader)
         .context("none of the nodes leads")
-}
-
-async fn reached(client: &Client, goal: i64) -> anyhow::Result<()> {
-    let revision = client.revision(Consistency::Serializable).await?;
-    ensure!(revision >= goal, "revision {revision} of {goal}");
-    Ok(())
 }
 
 const CLIENT_PORT: u16 = 2379;

@@ -23,16 +23,8 @@ pub struct Outage {
 
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            node,
-            role,
-            until_write,
-        } = self;
-        write!(
-            f,
-            "node {node}, {role:?}: writes resumed after {} ms",
-            until_write.as_millis()
-        )
+        let (node, role, millis) = (self.node, self.role, self.until_write.as_millis());
+        write!(f, "node {node}, {role:?}: writes resumed after {millis} ms")
     }
 }
 

@@ -23,6 +23,15 @@ impl Process {
     /// If the program cannot be run.
     pub fn spawn(words: &[impl AsRef<OsStr> + Debug], log: &Path) -> anyhow::Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
+        Self::spawn_to(words, log, file.into())
+    }
+
+    /// Like [`Process::spawn`], but standard error goes to `stderr`.
+    ///
+    /// # Errors
+    ///
+    /// If the program cannot be run.
+    pub fn spawn_to(words: &[impl AsRef<OsStr> + Debug], log: &Path, stderr: Stdio) -> anyhow::Result<Self> {
         // Unoptimized members of tests that run at once pause for longer than a learned timeout. A flag overrides this.
         let timeout = cfg!(debug_assertions).then_some(("ETCD_ELECTION_TIMEOUT", "1000"));
         let child = Command::new("setpriv")
@@ -30,8 +39,8 @@ impl Process {
             .args(["--pdeathsig", "KILL", "--"])
             .args(words)
             .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file)
+            .stdout(File::options().create(true).append(true).open(log)?)
+            .stderr(stderr)
             .spawn()
             .with_context(|| format!("cannot run {words:?}"))?;
         Ok(Self {

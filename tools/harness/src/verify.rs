@@ -71,7 +71,7 @@ pub fn check_record(record: &Record, state: &State) -> anyhow::Result<()> {
         "violations were seen: {:#?}",
         record.violations
     );
-    let found: BTreeMap<&[u8], &KeyValue> = state.all.iter().map(|kv| (kv.key.as_ref(), kv)).collect();
+    let found: ByKey<'_> = state.all.iter().map(|kv| (kv.key.as_ref(), kv)).collect();
     for (writer, written) in record.writers.iter().enumerate() {
         check_acknowledged(writer, written, &found)?;
         check_register(writer, written, &found)?;
@@ -79,12 +79,10 @@ pub fn check_record(record: &Record, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
+type ByKey<'a> = BTreeMap<&'a [u8], &'a KeyValue>;
+
 /// Checks that every acknowledged write is there, at the revision that was acknowledged.
-fn check_acknowledged(
-    writer: usize,
-    written: &Written,
-    found: &BTreeMap<&[u8], &KeyValue>,
-) -> anyhow::Result<()> {
+fn check_acknowledged(writer: usize, written: &Written, found: &ByKey<'_>) -> anyhow::Result<()> {
     for (count, revision) in &written.acknowledged {
         let key = log_key(writer, *count);
         let kv = found
@@ -101,11 +99,7 @@ fn check_acknowledged(
 }
 
 /// Checks that the register holds the last write that was carried out, and has changed once for each of them.
-fn check_register(
-    writer: usize,
-    written: &Written,
-    found: &BTreeMap<&[u8], &KeyValue>,
-) -> anyhow::Result<()> {
+fn check_register(writer: usize, written: &Written, found: &ByKey<'_>) -> anyhow::Result<()> {
     let name = register(writer);
     let kv = found
         .get(name.as_bytes())

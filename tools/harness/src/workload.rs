@@ -46,20 +46,11 @@ pub struct Written {
 }
 
 struct Shared {
-    writers: Vec<Writer>,
     stop: AtomicBool,
-    reads: AtomicU64,
-    unknown: AtomicU64,
-    violations: Mutex<Vec<String>>,
+    record: Mutex<Record>,
+    /// For each writer: no read that begins now may return less than this.
+    floors: Vec<AtomicU64>,
     gap: Mutex<Gap>,
-}
-
-#[derive(Default)]
-struct Writer {
-    attempted: AtomicU64,
-    /// No read that begins now may return less than this.
-    floor: AtomicU64,
-    acknowledged: Mutex<Vec<(u64, i64)>>,
 }
 
 impl Workload {
@@ -76,20 +67,17 @@ impl Workload {
             eventually("the registers of the workload", create).await?;
         }
         let shared = Arc::new(Shared {
-            writers: (0..total).map(|_| Writer::default()).collect(),
             stop: AtomicBool::new(false),
-            reads: AtomicU64::new(0),
-            unknown: AtomicU64::new(0),
-            violations: Mutex::default(),
+            record: Mutex::new(Record {
+                writers: vec![Written::default(); total],
+                ..Record::default()
+            }),
+            floors: (0..total).map(|_| AtomicU64::new(0)).collect(),
             gap: Mutex::new(Gap::new()),
         });
         let mut tasks = JoinSet::new();
-        for writer in 0..total {
-            tasks.spawn(write(
-                shared.clone(),
-                clients[writer % clients.len()].clone(),
-                writer,
-            ));
+        for (writer, client) in clients.iter().cycle().take(total).enumerate() {
+            tasks.spawn(write(shared.clone(), client.clone(), writer));
         }
         for (place, client) in clients.iter().enumerate() {
             tasks.spawn(read(shared.clone(), client.clone(), place));
@@ -103,13 +91,7 @@ impl Workload {
         while let Some(task) = self.tasks.join_next().await {
             task.expect("a task of the workload does not panic");
         }
-        let writers = self.shared.writers.iter().map(Writer::written).collect();
-        Record {
-            writers,
-            reads: self.shared.reads.load(Ordering::SeqCst),
-            unknown: self.shared.unknown.load(Ordering::SeqCst),
-            violations: lock(&self.shared.violations).clone(),
-        }
+        std::mem::take(&mut lock(&self.shared.record))
     }
 
     /// Begins to measure the longest time without an acknowledged write.
@@ -124,11 +106,7 @@ impl Workload {
 
     /// Writes that were acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.shared
-            .writers
-            .iter()
-            .map(|writer| lock(&writer.acknowledged).len())
-            .sum()
+        lock(&self.shared.record).acknowledged()
     }
 }
 
@@ -139,39 +117,27 @@ impl Record {
     }
 }
 
-impl Writer {
-    fn written(&self) -> Written {
-        Written {
-            attempted: self.attempted.load(Ordering::SeqCst),
-            acknowledged: lock(&self.acknowledged).clone(),
-        }
-    }
-}
-
 impl Shared {
     fn runs(&self) -> bool {
         !self.stop.load(Ordering::SeqCst)
     }
 
-    fn violated(&self, what: String) {
-        lock(&self.violations).push(what);
-    }
-
     /// Counts a request whose outcome is unknown. The pause keeps a dead node from being called in a tight
     /// loop.
     async fn failed(&self) {
-        self.unknown.fetch_add(1, Ordering::SeqCst);
+        lock(&self.record).unknown += 1;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
     fn check_read(&self, place: usize, writer: usize, floor: u64, value: Option<&str>) {
-        self.reads.fetch_add(1, Ordering::SeqCst);
-        let ceiling = self.writers[writer].attempted.load(Ordering::SeqCst);
+        let mut record = lock(&self.record);
+        record.reads += 1;
+        let ceiling = record.writers[writer].attempted;
         match value.map(str::parse::<u64>) {
             Some(Ok(value)) if floor <= value && value <= ceiling => {
-                self.writers[writer].floor.fetch_max(value, Ordering::SeqCst);
+                self.floors[writer].fetch_max(value, Ordering::SeqCst);
             }
-            found => self.violated(format!(
+            found => record.violations.push(format!(
                 "stale or invented read at node {place}: register {writer} is {found:?}, \
                  must lie in {floor}..={ceiling}"
             )),
@@ -180,22 +146,22 @@ impl Shared {
 }
 
 async fn write(shared: Arc<Shared>, client: Client, writer: usize) {
-    let state = &shared.writers[writer];
     let mut next = 0;
     while shared.runs() {
         next += 1;
-        state.attempted.store(next, Ordering::SeqCst);
-        let value = number(next);
-        match client
-            .put_both_if_greater(&register(writer), &log_key(writer, next), &value)
-            .await
-        {
+        lock(&shared.record).writers[writer].attempted = next;
+        let (key, value) = (log_key(writer, next), number(next));
+        match client.put_both_if_greater(&register(writer), &key, &value).await {
             Ok((true, revision)) => {
-                lock(&state.acknowledged).push((next, revision));
+                let mut record = lock(&shared.record);
+                record.writers[writer].acknowledged.push((next, revision));
                 lock(&shared.gap).acknowledged();
-                state.floor.fetch_max(next, Ordering::SeqCst);
+                shared.floors[writer].fetch_max(next, Ordering::SeqCst);
             }
-            Ok((false, _)) => shared.violated(format!("write {next} of writer {writer} was applied twice")),
+            Ok((false, _)) => {
+                let violation = format!("write {next} of writer {writer} was applied twice");
+                lock(&shared.record).violations.push(violation);
+            }
             Err(_) => shared.failed().await,
         }
         tokio::time::sleep(PACE).await;
@@ -205,8 +171,8 @@ async fn write(shared: Arc<Shared>, client: Client, writer: usize) {
 async fn read(shared: Arc<Shared>, client: Client, place: usize) {
     let mut turn = place;
     while shared.runs() {
-        turn = (turn + 1) % shared.writers.len();
-        let floor = shared.writers[turn].floor.load(Ordering::SeqCst);
+        turn = (turn + 1) % shared.floors.len();
+        let floor = shared.floors[turn].load(Ordering::SeqCst);
         match client.get(&register(turn), Consistency::Linearizable).await {
             Ok(value) => shared.check_read(place, turn, floor, value.as_deref()),
             Err(_) => shared.failed().await,

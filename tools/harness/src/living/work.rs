@@ -14,8 +14,8 @@ use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::{
     AuthUserAddRequest, AuthUserDeleteRequest, CompactionRequest, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, MemberListRequest, PutRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseKeepAliveRequest, LeaseRevokeRequest, MemberListRequest, PutRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
@@ -117,8 +118,9 @@ async fn lease(shared: Arc<Shared>, home: usize) {
         let Some(LeaseGrantResponse { id, .. }) = visit.call("lease grant", granted).await else {
             continue;
         };
-        let opened = visit.call("keep-alive stream", keep_alive(&visit)).await;
-        if let Some((requests, mut answers)) = opened {
+        let (requests, receiver) = mpsc::channel(1);
+        let opening = client.lease_keep_alive(led(ReceiverStream::new(receiver)));
+        if let Some(mut answers) = visit.call("keep-alive stream", answer(DEADLINE, opening)).await {
             for _ in 0..TURNS {
                 if visit.is_over() {
                     break;
@@ -134,22 +136,10 @@ async fn lease(shared: Arc<Shared>, home: usize) {
                 tokio::time::sleep(PACE).await;
             }
         }
+        drop(requests);
         let revoked = answer(DEADLINE, client.lease_revoke(LeaseRevokeRequest { id }));
         visit.call("lease revoke", revoked).await;
     }
-}
-
-async fn keep_alive(
-    visit: &CallGuard<'_>,
-) -> anyhow::Result<(
-    mpsc::Sender<LeaseKeepAliveRequest>,
-    Streaming<LeaseKeepAliveResponse>,
-)> {
-    let (requests, receiver) = mpsc::channel(1);
-    let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    let mut client = LeaseClient::new(visit.client().channel());
-    let answers = answer(DEADLINE, client.lease_keep_alive(led(stream))).await?;
-    Ok((requests, answers))
 }
 
 /// Watches a key on one stream that requires a leader, while it writes to it: no event may be missing.
@@ -207,7 +197,7 @@ async fn open_watch(
         ..WatchCreateRequest::default()
     };
     requests.send(watch_request(create)).await?;
-    let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
+    let stream = ReceiverStream::new(receiver);
     let mut client = WatchClient::new(visit.client().channel());
     let mut events = answer(DEADLINE, client.watch(led(stream))).await?;
     let created = next(&mut events).await?;
