@@ -95,7 +95,7 @@ impl Subject {
     async fn grant(&mut self, id: i64, ttl: i64) -> Outcome {
         let response = self.lease.lease_grant(pb::LeaseGrantRequest { ttl, id }).await;
         if let (0, Ok(response)) = (id, &response) {
-            self.picked.push(response.get_ref().id);
+            self.ids.leases.push(response.get_ref().id);
         }
         self.outcome(response)
     }
@@ -122,7 +122,7 @@ impl Subject {
             Err(status) => Err(status),
         };
         match first {
-            Ok(Some(response)) => Outcome::answer(response, &self.ids()),
+            Ok(Some(response)) => Outcome::answer(response, &self.ids),
             Ok(None) => Outcome::note("the stream ended without an answer"),
             Err(status) => Outcome::refusal(&status),
         }

@@ -4,32 +4,32 @@
 use crate::call::{AuthCall, Call, Compare, RoleCall};
 use crate::outcome::Outcome;
 
-/// A difference that is no failure.
-pub(crate) struct Known {
+/// A difference that is no failure, between the outcomes `O` of a call `C`.
+pub(crate) struct Known<C = Call, O = Outcome> {
     /// A short name.
     pub(crate) name: &'static str,
     /// The difference, and the reason why it is accepted.
     pub(crate) what: &'static str,
     /// The versions of etcd that differ from Quorate, by their first parts; empty for all versions.
-    versions: &'static [&'static str],
-    covers: fn(&Call, &Outcome, &Outcome) -> bool,
+    pub(crate) versions: &'static [&'static str],
+    pub(crate) covers: fn(&C, &O, &O) -> bool,
 }
 
-impl Known {
+impl<C, O> Known<C, O> {
     /// True if this explains why the two outcomes of `call` differ.
-    pub(crate) fn covers(&self, call: &Call, etcd: &Outcome, quorate: &Outcome, version: &str) -> bool {
+    pub(crate) fn covers(&self, call: &C, etcd: &O, quorate: &O, version: &str) -> bool {
         self.is_of(version) && (self.covers)(call, etcd, quorate)
     }
 
     /// True if this version of etcd differs.
     pub(crate) fn is_of(&self, version: &str) -> bool {
-        self.versions.is_empty() || self.versions.iter().any(|first| version.starts_with(first))
+        is_among(version, self.versions)
     }
 }
 
-/// All known differences.
-pub(crate) fn known() -> impl Iterator<Item = &'static Known> {
-    KNOWN.iter()
+/// True if `version` begins with one of `versions`, or there are none.
+pub(crate) fn is_among(version: &str, versions: &[&str]) -> bool {
+    versions.is_empty() || versions.iter().any(|first| version.starts_with(first))
 }
 
 /// A progress request that one server would not answer. It is not made.
@@ -62,7 +62,8 @@ pub(crate) const TXN_WITHOUT_RIGHTS: &str = "txn-without-rights";
 /// The grant of a right that is not given, which makes one of the servers panic. It is not asked for.
 pub(crate) const NO_RIGHT: &str = "no-right";
 
-const KNOWN: &[Known] = &[
+/// All known differences.
+pub(crate) const KNOWN: &[Known] = &[
     Known {
         name: PROGRESS_OF_THE_FUTURE,
         what: "Quorate answers a progress request when every watcher of the stream has begun; etcd before \

@@ -18,7 +18,6 @@ mod known;
 mod outcome;
 mod pair;
 mod rng;
-mod server;
 mod shrink;
 mod subject;
 mod token;
@@ -26,16 +25,17 @@ mod watches;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use call::Call;
 use clap::Parser;
-use known::known;
+use known::KNOWN;
 use pair::{Divergence, Pair, Report, Watches};
-use server::{Kind, Server};
+use quorate_harness::cluster::{Cluster, Network, loopback_network};
 use tokio::signal::unix::{SignalKind, signal};
 
 const EXAMPLES: &str = "\
@@ -181,7 +181,7 @@ async fn compare(options: &Options) -> Result<ExitCode> {
         );
     }
     say(&format!("Known differences to etcd {}:", totals.version));
-    let known = known().filter(|known| known.is_of(&totals.version));
+    let known = KNOWN.iter().filter(|known| known.is_of(&totals.version));
     Ok(totals.finish("calls", known.map(|known| (known.name, known.what))))
 }
 
@@ -198,27 +198,27 @@ async fn run(options: &Options, calls: &[Call], version: &mut String) -> Result<
     Ok(pair.run(calls).await)
 }
 
-/// Starts both servers. If one of them ends at once, it tries again, since another process may have taken a port
-/// that was free.
-async fn start(options: &Options) -> Result<([Server; 2], Pair)> {
+/// Starts etcd and Quorate, each alone, and connects to them.
+async fn start(options: &Options) -> Result<([Cluster; 2], Pair)> {
     let (Some(etcd), Some(quorate)) = (&options.etcd, &options.quorate) else {
         bail!("name two binaries (--etcd, --quorate) or two endpoints (--endpoints-a, --endpoints-b)");
     };
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        let mut servers = [
-            Server::start(Kind::Etcd, etcd)?,
-            Server::start(Kind::Quorate, quorate)?,
-        ];
-        let pair = Pair::connect(servers[0].endpoint(), servers[1].endpoint(), options.watches()).await;
-        let ended = servers.iter_mut().try_for_each(Server::check_running);
-        match (pair, ended) {
-            (Ok(pair), Ok(())) => return Ok((servers, pair)),
-            (_, Err(error)) | (Err(error), _) if tries >= MAX_TRIES => return Err(error),
-            _ => {}
-        }
+    // A wrong path is reported at once, and not after the wait for a connection.
+    for binary in [etcd, quorate] {
+        quorate_harness::run(Command::new(binary).arg("--version"))?;
     }
+    // A server that listens on all addresses would get the calls, which delete keys, in place of ours.
+    TcpListener::bind((Ipv4Addr::from_bits(loopback_network()), 2379))
+        .context("cannot use port 2379: stop the server that listens there on all addresses")?;
+    let mut flags = Vec::from_iter(SERVER_FLAGS.split(' '));
+    let etcd = Cluster::start_etcd(etcd, 1, &flags)?;
+    // etcd does not slow down callers whose logins have failed, so Quorate must not either.
+    flags.push("--max-failed-logins=1000000");
+    let mut servers = [etcd, Cluster::start(quorate, 1, Network::Loopback, &flags)?];
+    let url = |server: &Cluster| format!("http://{}", server.endpoint(0));
+    let pair = Pair::connect(&url(&servers[0]), &url(&servers[1]), options.watches()).await;
+    servers.iter_mut().try_for_each(Cluster::check_running)?;
+    Ok((servers, pair?))
 }
 
 /// Prints a divergence, after the calls that are needed for it.
@@ -233,31 +233,21 @@ async fn explain(options: &Options, number: u64, calls: Vec<Call>, first: Diverg
         say(&sides(&first));
         return Ok(());
     }
-    let mut last = None;
     // The first calls set up users and rights, without which most others compare nothing, so they stay.
     let stage = if options.auth { generate::auth::stage() } else { 0 };
     let (stage, until) = calls[..=place].split_at(stage.min(place));
-    let short = shrink::shrink(until.to_vec(), MAX_ATTEMPTS, async |calls: &[Call]| {
+    let (short, last) = shrink::shrink(until.to_vec(), MAX_ATTEMPTS, async |calls: &[Call]| {
         let report = run(options, &[stage, calls].concat(), &mut String::new()).await;
-        let divergence = report.ok().and_then(|report| report.divergence);
-        let fails = divergence.is_some();
-        last = divergence.or(last.take());
-        fails
+        report.ok()?.divergence
     })
     .await;
-    match &last {
-        Some(_) if stage.is_empty() => say(&format!("These {} calls show the difference:", short.len())),
-        Some(_) => say(&format!(
-            "These {} calls show the difference, after the first {}:",
-            short.len(),
-            stage.len()
-        )),
-        None => say(&format!(
-            "The difference did not appear again with fewer than these {} calls:",
-            short.len()
-        )),
-    }
-    if last.is_some() || short.len() < 50 {
+    let (count, first_calls) = (short.len(), stage.len());
+    say(&match &last {
+        Some(_) if stage.is_empty() => format!("These {count} calls show the difference:"),
+        Some(_) => format!("These {count} calls show the difference, after the first {first_calls}:"),
+        None => format!("The difference did not appear again with fewer than these {count} calls:"),
+    });
+    if last.is_some() || count < 50 {
         short.iter().for_each(|call| say(&format!("  {}", brief(call))));
     }
     say(&sides(&last.unwrap_or(first)));
@@ -266,10 +256,8 @@ async fn explain(options: &Options, number: u64, calls: Vec<Call>, first: Diverg
 
 /// Both outcomes. Of long ones only the lines around the first difference are shown.
 fn sides(divergence: &Divergence) -> String {
-    let (etcd, quorate): (Vec<&str>, Vec<&str>) = (
-        divergence.etcd.lines().collect(),
-        divergence.quorate.lines().collect(),
-    );
+    let etcd = Vec::from_iter(divergence.etcd.lines());
+    let quorate = Vec::from_iter(divergence.quorate.lines());
     let same = etcd.iter().zip(&quorate).take_while(|(a, b)| a == b).count();
     let from = same.saturating_sub(CONTEXT_LINES);
     let show = |lines: &[&str]| {
@@ -319,8 +307,8 @@ const SILENT: &[&str] = &[
     ", ignore_lease: false",
 ];
 
-/// The number of times that two servers are started before giving up.
-const MAX_TRIES: usize = 5;
+/// The timeouts are short, so that a server is there at once; one member alone never elects again.
+const SERVER_FLAGS: &str = "--heartbeat-interval=20 --election-timeout=200 --bcrypt-cost=4 --log-level=error";
 
 /// The number of shorter sequences that are tried for a difference.
 const MAX_ATTEMPTS: usize = 150;

@@ -22,7 +22,7 @@ pub(crate) struct Outcome {
 
 impl Outcome {
     /// An answer, normalized.
-    pub(crate) fn answer<T: Normalize + Debug>(mut response: T, ids: &Ids<'_>) -> Outcome {
+    pub(crate) fn answer<T: Normalize + Debug>(mut response: T, ids: &Ids) -> Outcome {
         response.normalize(ids);
         Outcome {
             revision: response.header().map(|header| header.revision),
@@ -32,10 +32,7 @@ impl Outcome {
 
     /// A refusal.
     pub(crate) fn refusal(status: &Status) -> Outcome {
-        Outcome {
-            text: format!("{:?}: {:?}", status.code(), status.message()),
-            revision: None,
-        }
+        Outcome::note(format!("{:?}: {:?}", status.code(), status.message()))
     }
 
     /// The outcome of several requests in a row.
@@ -67,15 +64,15 @@ impl Outcome {
 }
 
 /// The ids of one server.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ids<'a> {
+#[derive(Debug)]
+pub(crate) struct Ids {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
     /// The ids that this server picked for leases, in order.
-    pub(crate) leases: &'a [i64],
+    pub(crate) leases: Vec<i64>,
 }
 
-impl Ids<'_> {
+impl Ids {
     fn lease(&self, id: &mut i64) {
         if let Some(number) = self.leases.iter().position(|picked| picked == id) {
             *id = FIRST_PICKED + i64::try_from(number).unwrap_or(0);
@@ -112,7 +109,7 @@ pub(crate) trait Normalize {
     fn header(&self) -> Option<&pb::ResponseHeader>;
 
     /// Replaces ids, and numbers that depend on a server's internals.
-    fn normalize(&mut self, ids: &Ids<'_>);
+    fn normalize(&mut self, ids: &Ids);
 }
 
 /// Implements [`Normalize`] for responses. Their headers are normalized alike; some responses need more.
@@ -123,7 +120,7 @@ macro_rules! normalize {
                 self.header.as_ref()
             }
 
-            fn normalize(&mut self, ids: &Ids<'_>) {
+            fn normalize(&mut self, ids: &Ids) {
                 self.header.iter_mut().for_each(|header| ids.header(header));
                 $({
                     let ($this, $ids) = (self, ids);
@@ -237,11 +234,11 @@ normalize! {
     AuthRoleRevokePermissionResponse;
 }
 
-fn normalize_member(member: &mut pb::Member, ids: &Ids<'_>) {
+fn normalize_member(member: &mut pb::Member, ids: &Ids) {
     ids.member(&mut member.id);
     let urls = member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls);
-    // Their ports differ.
-    urls.for_each(|url| url.truncate("http://127.0.0.1".len()));
+    // Their addresses on loopback differ.
+    urls.for_each(|url| url.truncate("http://127.".len()));
 }
 
 /// The number that replaces the id of a server's own cluster or member.
@@ -251,17 +248,19 @@ const ITSELF: u64 = 1;
 const FIRST_PICKED: i64 = 1_000_000_000_000;
 
 /// More seconds than any sequence takes.
-const SEQUENCE_SECS: i64 = 400;
+pub(crate) const SEQUENCE_SECS: i64 = 400;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const IDS: Ids<'_> = Ids {
-        cluster: 10,
-        member: 20,
-        leases: &[700, 800],
-    };
+    fn ids() -> Ids {
+        Ids {
+            cluster: 10,
+            member: 20,
+            leases: vec![700, 800],
+        }
+    }
 
     fn range(member_id: u64, lease: i64) -> pb::RangeResponse {
         pb::RangeResponse {
@@ -282,7 +281,7 @@ mod tests {
     #[test]
     fn ids_become_what_they_stand_for() {
         let mut response = range(20, 800);
-        response.normalize(&IDS);
+        response.normalize(&ids());
         let header = response.header.unwrap();
         assert_eq!(
             (header.cluster_id, header.member_id, header.raft_term),
@@ -294,8 +293,8 @@ mod tests {
     #[test]
     fn what_is_not_the_servers_own_stays() {
         let (own, other) = (
-            Outcome::answer(range(20, 3), &IDS),
-            Outcome::answer(range(21, 3), &IDS),
+            Outcome::answer(range(20, 3), &ids()),
+            Outcome::answer(range(21, 3), &ids()),
         );
         assert_ne!(own.text, other.text);
         assert!(own.text.contains("lease: 3"), "{}", own.text);

@@ -8,8 +8,8 @@ use tokio::time::{Duration, Instant};
 use crate::call::{AuthCall, Call, Keys, MemberRef, Range, RoleCall, Stream};
 use crate::generate;
 use crate::known::{
-    COMPACT_BY_OTHERS, EMPTY_PASSWORD, MEMBER_URLS, NO_RIGHT, PERMISSION_RANGE, PROGRESS_OF_THE_FUTURE,
-    SORT_TARGET_PANIC, TXN_WITHOUT_RIGHTS, WATCH_AT_COMPACTED, WATCH_BEFORE_ALL, known,
+    COMPACT_BY_OTHERS, EMPTY_PASSWORD, KNOWN, MEMBER_URLS, NO_RIGHT, PERMISSION_RANGE,
+    PROGRESS_OF_THE_FUTURE, SORT_TARGET_PANIC, TXN_WITHOUT_RIGHTS, WATCH_AT_COMPACTED, WATCH_BEFORE_ALL,
 };
 use crate::outcome::Outcome;
 use crate::subject::{State, Subject};
@@ -137,17 +137,15 @@ impl Pair {
             }
             (self.etcd.call(call, self.state).await.context("etcd")?, quorate)
         } else {
-            let (etcd, quorate) = tokio::join!(
-                self.etcd.call(call, self.state),
-                self.quorate.call(call, self.state)
-            );
-            (etcd.context("etcd")?, quorate.context("quorate")?)
+            self.call_both(call).await?
         };
         self.follow(call, &etcd);
         if etcd.text == quorate.text {
             return self.leave_compacted(call).await;
         }
-        let known = known().find(|known| known.covers(call, &etcd, &quorate, &self.etcd.version));
+        let known = KNOWN
+            .iter()
+            .find(|known| known.covers(call, &etcd, &quorate, &self.etcd.version));
         Ok(match known {
             Some(known) => CallResult::Known(known.name),
             None => CallResult::Different {
@@ -179,42 +177,26 @@ impl Pair {
     }
 
     /// The known difference for which a call is not made, because the servers would hold different data after it.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "all other calls are made")]
     fn not_comparable(&self, call: &Call) -> Option<&'static str> {
-        let waits = |start: &i64| *start > self.state.current;
-        if let Call::Progress(stream) = call
-            && self.starts[*stream as usize].iter().any(waits)
-        {
-            return Some(PROGRESS_OF_THE_FUTURE);
+        let State { current, compacted } = self.state;
+        match call {
+            Call::Progress(stream) => {
+                let waits = self.starts[*stream as usize].iter().any(|start| *start > current);
+                waits.then_some(PROGRESS_OF_THE_FUTURE)
+            }
+            Call::Watch(watch) => match self.etcd.env(self.state).revision(watch.start) {
+                ..0 => Some(WATCH_BEFORE_ALL),
+                start => (compacted > 0 && start == compacted).then_some(WATCH_AT_COMPACTED),
+            },
+            Call::Auth(AuthCall::Role(RoleCall::Grant { keys: None, .. })) => {
+                self.etcd.version.starts_with("3.4.").then_some(NO_RIGHT)
+            }
+            Call::Auth(call) => not_comparable(call),
+            Call::Range(range) if !(0..=4).contains(&range.sort_target) => Some(SORT_TARGET_PANIC),
+            Call::MemberUpdate { member, .. } if *member == MemberRef::Itself => Some(MEMBER_URLS),
+            _ => None,
         }
-        if let Call::Watch(watch) = call
-            && self.etcd.env(self.state).revision(watch.start) < 0
-        {
-            return Some(WATCH_BEFORE_ALL);
-        }
-        if let Call::Watch(watch) = call
-            && self.state.compacted > 0
-            && self.etcd.env(self.state).revision(watch.start) == self.state.compacted
-        {
-            return Some(WATCH_AT_COMPACTED);
-        }
-        if let Call::Auth(AuthCall::Role(RoleCall::Grant { keys: None, .. })) = call
-            && self.etcd.version.starts_with("3.4.")
-        {
-            return Some(NO_RIGHT);
-        }
-        if let Call::Auth(call) = call
-            && let Some(name) = not_comparable(call)
-        {
-            return Some(name);
-        }
-        if let Call::Range(range) = call
-            && !(0..=4).contains(&range.sort_target)
-        {
-            return Some(SORT_TARGET_PANIC);
-        }
-        let updates_itself =
-            matches!(call, Call::MemberUpdate { member, .. } if *member == MemberRef::Itself);
-        updates_itself.then_some(MEMBER_URLS)
     }
 
     /// Records the revisions that both servers have reached.
@@ -253,14 +235,11 @@ impl Pair {
         }
         let deadline = Instant::now() + SETTLING;
         loop {
-            let told = |streams: &mut [WatchStream; 2], ids: &_| -> Result<Vec<_>> {
-                let told = streams.iter_mut().map(|stream| stream.changes(ids, BARRIER));
-                told.collect()
+            let told = |subject: &mut Subject| -> Result<Vec<_>> {
+                let streams = subject.streams.iter_mut();
+                streams.map(|it| it.changes(&subject.ids, BARRIER)).collect()
             };
-            let (streams, ids) = self.etcd.streams();
-            let etcd = told(streams, &ids).context("etcd")?;
-            let (streams, ids) = self.quorate.streams();
-            let quorate = told(streams, &ids).context("quorate")?;
+            let (etcd, quorate) = both((told(&mut self.etcd), told(&mut self.quorate)))?;
             if etcd == quorate {
                 break;
             }
@@ -285,13 +264,12 @@ impl Pair {
             stream,
             id: LATE_BARRIER,
         };
-        let canceled = tokio::join!(
-            self.etcd.call(&cancel, self.state),
-            self.quorate.call(&cancel, self.state)
-        );
-        canceled.0.context("etcd")?;
-        canceled.1.context("quorate")?;
-        Ok(())
+        self.call_both(&cancel).await.map(drop)
+    }
+
+    async fn call_both(&mut self, call: &Call) -> Result<(Outcome, Outcome)> {
+        let etcd = self.etcd.call(call, self.state);
+        both(tokio::join!(etcd, self.quorate.call(call, self.state)))
     }
 
     async fn watch_barrier(&mut self, stream: Stream, id: i64, start: i64) -> Result<()> {
@@ -301,13 +279,8 @@ impl Pair {
             watch_id: id,
             ..Default::default()
         };
-        let created = tokio::join!(
-            self.etcd.create_watch(stream, request.clone()),
-            self.quorate.create_watch(stream, request)
-        );
-        created.0.context("etcd")?;
-        created.1.context("quorate")?;
-        Ok(())
+        let etcd = self.etcd.create_watch(stream, request.clone());
+        both(tokio::join!(etcd, self.quorate.create_watch(stream, request))).map(drop)
     }
 
     async fn put_barrier(&mut self) -> Result<i64> {
@@ -330,12 +303,17 @@ impl Pair {
 
     async fn reach(&mut self, stream: Stream, watcher: i64, revision: i64) -> Result<()> {
         for (name, subject) in [("etcd", &mut self.etcd), ("quorate", &mut self.quorate)] {
-            let (streams, ids) = subject.streams();
-            let reached = streams[stream as usize].reach(&ids, watcher, revision).await;
+            let watched = &mut subject.streams[stream as usize];
+            let reached = watched.reach(&subject.ids, watcher, revision).await;
             reached.with_context(|| format!("{name}: watcher {watcher} of the {stream:?} stream"))?;
         }
         Ok(())
     }
+}
+
+/// The results of both servers. An error names its server.
+fn both<T>((etcd, quorate): (Result<T>, Result<T>)) -> Result<(T, T)> {
+    Ok((etcd.context("etcd")?, quorate.context("quorate")?))
 }
 
 /// Does the same for a call about users and roles.

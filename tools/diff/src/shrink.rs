@@ -1,25 +1,25 @@
 //! Makes a failing sequence short: delta debugging (Zeller and Hildebrandt 2002) over its calls.
 
-/// Leaves out items as long as `fails` stays true for the rest. `fails` must be true for all of `items`, and is
-/// called at most `budget` times.
-pub(crate) async fn shrink<T: Clone>(
+/// Leaves out items as long as `fails` finds a failure in the rest. All of `items` must fail, and `fails` is called at
+/// most `budget` times. Returns what is left, and its failure if anything could be left out.
+pub(crate) async fn shrink<T: Clone, F>(
     mut items: Vec<T>,
     mut budget: usize,
-    mut fails: impl AsyncFnMut(&[T]) -> bool,
-) -> Vec<T> {
-    let mut parts = 2;
+    mut fails: impl AsyncFnMut(&[T]) -> Option<F>,
+) -> (Vec<T>, Option<F>) {
+    let (mut parts, mut last) = (2, None);
     while items.len() > 1 {
         let size = items.len().div_ceil(parts);
         let mut found = None;
         for start in (0..items.len()).step_by(size) {
             if budget == 0 {
-                return items;
+                return (items, last);
             }
             budget -= 1;
             let end = (start + size).min(items.len());
             let rest = [&items[..start], &items[end..]].concat();
-            if fails(&rest).await {
-                found = Some(rest);
+            if let Some(failure) = fails(&rest).await {
+                (found, last) = (Some(rest), Some(failure));
                 break;
             }
         }
@@ -32,7 +32,7 @@ pub(crate) async fn shrink<T: Clone>(
             None => parts = (parts * 2).min(items.len()),
         }
     }
-    items
+    (items, last)
 }
 
 #[cfg(test)]
@@ -41,16 +41,16 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_is_needed_is_left() {
-        let fails = async |items: &[u32]| items.contains(&3) && items.contains(&77);
-        assert_eq!(shrink((0..100).collect(), 1000, fails).await, [3, 77]);
+        let fails = async |items: &[u32]| (items.contains(&3) && items.contains(&77)).then_some(());
+        assert_eq!(shrink((0..100).collect(), 1000, fails).await.0, [3, 77]);
     }
 
     #[tokio::test]
     async fn the_budget_ends_it() {
         let mut asked = 0;
-        let left = shrink((0..100).collect(), 5, async |items: &[u32]| {
+        let (left, _) = shrink((0..100).collect(), 5, async |items: &[u32]| {
             asked += 1;
-            items.contains(&99)
+            items.contains(&99).then_some(())
         })
         .await;
         assert!(left.contains(&99) && left.len() > 1, "{left:?}");

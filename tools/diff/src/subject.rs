@@ -41,9 +41,8 @@ pub(crate) struct Subject {
     pub(crate) auth: AuthClient<Wire>,
     pub(crate) token: Token,
     pub(crate) streams: [WatchStream; 2],
-    cluster_id: u64,
-    member_id: u64,
-    pub(crate) picked: Vec<i64>,
+    /// The ids that are replaced in this server's answers.
+    pub(crate) ids: Ids,
     /// The version that the server reports.
     pub(crate) version: String,
 }
@@ -80,9 +79,11 @@ impl Subject {
                 WatchStream::open(channel.clone()).await?,
             ],
             channel,
-            cluster_id: header.cluster_id,
-            member_id: header.member_id,
-            picked: Vec::new(),
+            ids: Ids {
+                cluster: header.cluster_id,
+                member: header.member_id,
+                leases: Vec::new(),
+            },
             version: status.version,
         })
     }
@@ -93,31 +94,12 @@ impl Subject {
         Ok(())
     }
 
-    /// The ids that are replaced in this server's answers.
-    pub(crate) fn ids(&self) -> Ids<'_> {
-        Ids {
-            cluster: self.cluster_id,
-            member: self.member_id,
-            leases: &self.picked,
-        }
-    }
-
-    /// This server's watch streams, and the ids that are replaced in its answers.
-    pub(crate) fn streams(&mut self) -> (&mut [WatchStream; 2], Ids<'_>) {
-        let ids = Ids {
-            cluster: self.cluster_id,
-            member: self.member_id,
-            leases: &self.picked,
-        };
-        (&mut self.streams, ids)
-    }
-
     pub(crate) fn env(&self, state: State) -> Env<'_> {
         Env {
             current: state.current,
             compacted: state.compacted,
-            picked: &self.picked,
-            member: self.member_id,
+            picked: &self.ids.leases,
+            member: self.ids.member,
         }
     }
 
@@ -126,7 +108,7 @@ impl Subject {
         response: Result<Response<T>, Status>,
     ) -> Outcome {
         match response {
-            Ok(response) => Outcome::answer(response.into_inner(), &self.ids()),
+            Ok(response) => Outcome::answer(response.into_inner(), &self.ids),
             Err(status) => Outcome::refusal(&status),
         }
     }
@@ -164,14 +146,17 @@ impl Subject {
 
     /// Waits for the answer to a request on a watch stream.
     async fn answer(&mut self, stream: Stream, is_it: impl Fn(&Answer) -> bool) -> Result<Outcome> {
-        let (streams, ids) = self.streams();
-        Ok(match streams[stream as usize].answer(&ids, is_it).await? {
-            Answer::Created(response) | Answer::Progress(response) => Outcome::answer(response, &ids),
-            // The contents of the response are among the watcher's events.
-            Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
-        })
+        Ok(
+            match self.streams[stream as usize].answer(&self.ids, is_it).await? {
+                Answer::Created(response) | Answer::Progress(response) => {
+                    Outcome::answer(response, &self.ids)
+                }
+                // The contents of the response are among the watcher's events.
+                Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
+            },
+        )
     }
 }
 
-/// The longest time that a call may take.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest time that a call, or the wait for a response, may take.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,7 +1,6 @@
 //! The watch streams of one server: the requests on them, and the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
@@ -12,6 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::outcome::Ids;
+use crate::subject::TIMEOUT;
 
 /// A watch stream, and the events that came on it.
 ///
@@ -76,7 +76,7 @@ impl WatchStream {
     }
 
     /// Waits for the answer that `wanted` accepts. Events that come before it are kept.
-    pub(crate) async fn answer(&mut self, ids: &Ids<'_>, wanted: impl Fn(&Answer) -> bool) -> Result<Answer> {
+    pub(crate) async fn answer(&mut self, ids: &Ids, wanted: impl Fn(&Answer) -> bool) -> Result<Answer> {
         loop {
             match self.receive(ids).await? {
                 Some(answer) if wanted(&answer) => return Ok(answer),
@@ -86,7 +86,7 @@ impl WatchStream {
     }
 
     /// Waits until a watcher has received an event of this revision.
-    pub(crate) async fn reach(&mut self, ids: &Ids<'_>, watcher: i64, revision: i64) -> Result<()> {
+    pub(crate) async fn reach(&mut self, ids: &Ids, watcher: i64, revision: i64) -> Result<()> {
         while self
             .reached
             .get(&watcher)
@@ -98,7 +98,7 @@ impl WatchStream {
     }
 
     /// The events of all watchers but `without`, by watcher, including those that have arrived by now.
-    pub(crate) fn changes(&mut self, ids: &Ids<'_>, without: i64) -> Result<BTreeMap<i64, Vec<String>>> {
+    pub(crate) fn changes(&mut self, ids: &Ids, without: i64) -> Result<BTreeMap<i64, Vec<String>>> {
         while let Ok(response) = self.responses.try_recv() {
             let response = response.map_err(|status| anyhow::anyhow!("the watch stream ended: {status}"))?;
             self.note(response, ids)?;
@@ -118,7 +118,7 @@ impl WatchStream {
         self.events.clear();
     }
 
-    async fn receive(&mut self, ids: &Ids<'_>) -> Result<Option<Answer>> {
+    async fn receive(&mut self, ids: &Ids) -> Result<Option<Answer>> {
         let Ok(response) = tokio::time::timeout(TIMEOUT, self.responses.recv()).await else {
             bail!("no watch response came for {TIMEOUT:?}");
         };
@@ -127,7 +127,7 @@ impl WatchStream {
         self.note(response, ids)
     }
 
-    fn note(&mut self, mut response: WatchResponse, ids: &Ids<'_>) -> Result<Option<Answer>> {
+    fn note(&mut self, mut response: WatchResponse, ids: &Ids) -> Result<Option<Answer>> {
         let id = response.watch_id;
         for event in std::mem::take(&mut response.events).iter_mut() {
             ids.event(event);
@@ -175,12 +175,7 @@ async fn forward(
     mut stream: Streaming<WatchResponse>,
     to: &mpsc::UnboundedSender<Result<WatchResponse, Status>>,
 ) {
-    loop {
-        let response = match stream.message().await {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => return,
-            Err(status) => Err(status),
-        };
+    while let Some(response) = stream.message().await.transpose() {
         let is_end = response.is_err();
         if to.send(response).is_err() || is_end {
             return;
@@ -198,6 +193,3 @@ fn shortened(text: &str) -> String {
 
 /// The id of responses that are for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
-
-/// The longest time to wait for a response.
-const TIMEOUT: Duration = Duration::from_secs(15);

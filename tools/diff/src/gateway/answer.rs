@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use super::client::Raw;
 use super::symbols::Symbols;
+use crate::outcome::SEQUENCE_SECS;
 
 /// The status, the content type and the body. The body is JSON if it can be read as such, otherwise text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,11 +16,11 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    pub(super) fn new(raw: &Raw) -> Answer {
+    pub(super) fn new(status: u16, content_type: &str, body: &[u8]) -> Answer {
         Answer {
-            status: raw.status,
-            content_type: raw.content_type.clone(),
-            body: read(&raw.body),
+            status,
+            content_type: content_type.to_owned(),
+            body: read(body),
         }
     }
 
@@ -176,19 +176,12 @@ fn keep_granted(fields: &mut Map<String, Value>) {
     }
 }
 
-/// More seconds than any sequence takes.
-const SEQUENCE_SECS: i64 = 400;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn answer(path: &str, body: &str) -> Value {
-        let mut answer = Answer::new(&Raw {
-            status: 200,
-            content_type: "application/json".to_owned(),
-            body: body.to_owned().into(),
-        });
+        let mut answer = Answer::new(200, "application/json", body.as_bytes());
         answer.normalize(path, &Symbols::of_member("20"));
         answer.body
     }

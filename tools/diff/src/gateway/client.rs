@@ -1,6 +1,6 @@
 //! An HTTP/1.1 client that opens a connection for each request.
 
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -8,81 +8,43 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-/// The client of one server.
-pub(super) struct Client {
-    authority: String,
-}
+use super::Request;
+use super::answer::Answer;
+use crate::subject::TIMEOUT;
 
-/// A request in which all symbols are replaced.
-#[derive(Debug)]
-pub(super) struct HttpRequest<'a> {
-    pub(super) method: &'a str,
-    pub(super) path: &'a str,
-    pub(super) token: Option<String>,
-    pub(super) body: String,
-}
-
-/// An answer as it came.
-pub(super) struct Raw {
-    /// 0 if no answer came.
-    pub(super) status: u16,
-    pub(super) content_type: String,
-    pub(super) body: Bytes,
-}
-
-impl Raw {
-    fn none(reason: &'static str) -> Raw {
-        Raw {
-            status: 0,
-            content_type: String::new(),
-            body: Bytes::from_static(reason.as_bytes()),
-        }
+/// Sends a request with this token and body, in which all symbols are replaced, and reads the whole answer.
+pub(super) async fn send(
+    server: SocketAddr,
+    request: &Request,
+    token: Option<String>,
+    body: &str,
+) -> Result<Answer> {
+    let mut head = http::Request::builder()
+        .method(request.method)
+        .uri(request.sent_path())
+        .header("host", server.to_string())
+        .header("content-type", "application/json");
+    if let Some(token) = token {
+        head = head.header("authorization", token);
+    }
+    let sent = head.body(Full::from(body.to_owned()))?;
+    match tokio::time::timeout(TIMEOUT, exchange(server, sent)).await {
+        Ok(Err(error)) if is_cut(&error) => Ok(Answer::new(0, "", CLOSED.as_bytes())),
+        Ok(answer) => answer.with_context(|| format!("{request:?}")),
+        Err(_) => Ok(Answer::new(0, "", UNANSWERED.as_bytes())),
     }
 }
 
-impl Client {
-    /// A client of the server at `http://host:port`.
-    pub(super) fn new(endpoint: &str) -> Result<Client> {
-        let authority = endpoint.strip_prefix("http://").context("not an http:// URL")?;
-        Ok(Client {
-            authority: authority.to_owned(),
-        })
-    }
-
-    /// Sends a request and reads the whole answer.
-    pub(super) async fn send(&self, question: &HttpRequest<'_>) -> Result<Raw> {
-        match tokio::time::timeout(TIMEOUT, self.exchange(question)).await {
-            Ok(Err(error)) if is_cut(&error) => Ok(Raw::none(CLOSED)),
-            Ok(raw) => raw.with_context(|| format!("{question:?}")),
-            Err(_) => Ok(Raw::none(UNANSWERED)),
-        }
-    }
-
-    async fn exchange(&self, question: &HttpRequest<'_>) -> Result<Raw> {
-        let stream = TcpStream::connect(&self.authority).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        // This task ends with the connection. Its errors also reach the request.
-        tokio::spawn(connection);
-        let mut request = http::Request::builder()
-            .method(question.method)
-            .uri(question.path)
-            .header("host", &self.authority)
-            .header("content-type", "application/json");
-        if let Some(token) = &question.token {
-            request = request.header("authorization", token);
-        }
-        let body = Full::new(Bytes::copy_from_slice(question.body.as_bytes()));
-        let response = sender.send_request(request.body(body)?).await?;
-        let content_type = response.headers().get("content-type");
-        Ok(Raw {
-            status: response.status().as_u16(),
-            content_type: content_type
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default()
-                .to_owned(),
-            body: response.into_body().collect().await?.to_bytes(),
-        })
-    }
+async fn exchange(server: SocketAddr, request: http::Request<Full<Bytes>>) -> Result<Answer> {
+    let stream = TcpStream::connect(server).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // This task ends with the connection. Its errors also reach the request.
+    tokio::spawn(connection);
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let content_type = head.headers.get("content-type");
+    let content_type = content_type.and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let body = body.collect().await?.to_bytes();
+    Ok(Answer::new(head.status.as_u16(), content_type, &body))
 }
 
 /// True if the server has closed the connection instead of answering.
@@ -95,6 +57,3 @@ fn is_cut(error: &anyhow::Error) -> bool {
 pub(super) const CLOSED: &str = "the connection was closed";
 /// The body if the connection stayed open without an answer.
 pub(super) const UNANSWERED: &str = "no answer came";
-
-/// The longest time to wait for an answer.
-const TIMEOUT: Duration = Duration::from_secs(15);

@@ -4,24 +4,7 @@
 use super::Request;
 use super::answer::Answer;
 use super::client::UNANSWERED;
-
-/// A difference that is no failure.
-pub(super) struct Known {
-    /// A short name.
-    pub(super) name: &'static str,
-    /// The difference, and the reason why it is accepted.
-    what: &'static str,
-    /// The versions of etcd that differ from Quorate, by their first parts; empty for all versions.
-    versions: &'static [&'static str],
-    covers: fn(&Request, &Answer, &Answer) -> bool,
-}
-
-impl Known {
-    /// True if this explains why `[etcd, quorate]` differ.
-    pub(super) fn covers(&self, request: &Request, [etcd, quorate]: [&Answer; 2], version: &str) -> bool {
-        is_among(version, self.versions) && (self.covers)(request, etcd, quorate)
-    }
-}
+use crate::known::{Known, is_among};
 
 /// A request that some versions of etcd must not receive, because they would hold different data after it, or end.
 /// Quorate receives it first, and its answer tells if it is such a request.
@@ -57,10 +40,6 @@ pub(super) fn of_version(version: &str) -> impl Iterator<Item = (&'static str, &
         .map(|(name, what, _)| (name, what))
 }
 
-fn is_among(version: &str, versions: &[&str]) -> bool {
-    versions.is_empty() || versions.iter().any(|first| version.starts_with(first))
-}
-
 const NOT_ASKED: &[WithheldRequest] = &[
     WithheldRequest {
         name: "alarm-of-none",
@@ -89,17 +68,14 @@ const NOT_ASKED: &[WithheldRequest] = &[
 ];
 
 /// The differences of all other requests.
-pub(super) const KNOWN: &[Known] = &[
+pub(super) const KNOWN: &[Known<Request, Answer>] = &[
     Known {
         name: "words-of-the-parser",
         what: "Both refuse a body that cannot be read with status 400 and code 3, each with the text of its own \
                parser.",
         versions: &[],
         covers: |_, etcd, quorate| {
-            etcd.is_refused_as(400, 3)
-                && !etcd.error().starts_with("etcdserver: ")
-                && is_unread(quorate)
-                && etcd.content_type == quorate.content_type
+            is_unread_by_etcd(etcd) && is_unread(quorate) && etcd.content_type == quorate.content_type
         },
     },
     Known {
@@ -352,23 +328,18 @@ fn is_stream(request: &Request) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::client::Raw;
     use super::*;
 
     fn answer(status: u16, error: &str, code: i32) -> Answer {
         let body = serde_json::json!({"error": error, "message": error, "code": code});
-        Answer::new(&Raw {
-            status,
-            content_type: "application/json".to_owned(),
-            body: body.to_string().into(),
-        })
+        Answer::new(status, "application/json", body.to_string().as_bytes())
     }
 
     fn name(path: &str, body: &str, etcd: &Answer, quorate: &Answer, version: &str) -> Option<&'static str> {
         let request = Request::post(path, None, body.to_owned());
         let known = KNOWN
             .iter()
-            .find(|known| known.covers(&request, [etcd, quorate], version));
+            .find(|known| known.covers(&request, etcd, quorate, version));
         known.map(|known| known.name)
     }
 

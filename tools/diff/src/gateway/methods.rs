@@ -119,12 +119,6 @@ pub(super) const METHODS: &[(&str, &[Field])] = &[
     ),
 ];
 
-/// The paths of the methods.
-#[cfg(test)]
-pub(super) fn paths() -> impl Iterator<Item = &'static str> {
-    METHODS.iter().map(|(path, _)| *path)
-}
-
 const RANGE: &[Field] = &[
     ("key", KEY),
     ("range_end", RANGE_END),

@@ -18,12 +18,14 @@ pub(crate) mod run;
 mod sessions;
 mod symbols;
 
+use std::net::SocketAddr;
+
 use anyhow::{Context, Result};
 
 use self::answer::Answer;
-use self::client::{Client, HttpRequest};
-use self::known::{KNOWN, Known, WithheldRequest};
+use self::known::{KNOWN, WithheldRequest};
 use self::symbols::Symbols;
+use crate::known::Known;
 use crate::pair::{Divergence, Report};
 use crate::rng::Rng;
 
@@ -120,13 +122,13 @@ struct Pair {
 }
 
 struct Side {
-    client: Client,
+    server: SocketAddr,
     symbols: Symbols,
 }
 
 impl Pair {
     /// Connects to two servers that hold nothing and are ready.
-    async fn connect(etcd: &str, quorate: &str) -> Result<Pair> {
+    async fn connect(etcd: SocketAddr, quorate: SocketAddr) -> Result<Pair> {
         Ok(Pair {
             etcd: Side::connect(etcd).await.context("etcd")?,
             quorate: Side::connect(quorate).await.context("quorate")?,
@@ -152,7 +154,7 @@ impl Pair {
                 report.equal += 1;
                 continue;
             }
-            let covers = |known: &&Known| known.covers(request, [&etcd, &quorate], version);
+            let covers = |known: &&Known<_, _>| known.covers(request, &etcd, &quorate, version);
             let known = KNOWN.iter().find(covers).filter(|_| quorate.has_response());
             let Some(known) = known else {
                 let (etcd, quorate) = (etcd.text(), quorate.text());
@@ -170,28 +172,18 @@ impl Pair {
 }
 
 impl Side {
-    async fn connect(endpoint: &str) -> Result<Side> {
-        let client = Client::new(endpoint)?;
-        let question = HttpRequest {
-            method: "POST",
-            path: "/v3/cluster/member/list",
-            token: None,
-            body: "{}".to_owned(),
-        };
-        let list = client.send(&question).await?;
-        let symbols = Symbols::of(&Answer::new(&list)).context("no member list came")?;
-        Ok(Side { client, symbols })
+    async fn connect(server: SocketAddr) -> Result<Side> {
+        let request = Request::post("cluster/member/list", None, "{}".to_owned());
+        let list = client::send(server, &request, None, &request.body).await?;
+        let symbols = Symbols::of(&list).context("no member list came")?;
+        Ok(Side { server, symbols })
     }
 
     async fn ask(&mut self, request: &Request) -> Result<Answer> {
-        let question = HttpRequest {
-            method: request.method,
-            path: &request.sent_path(),
-            token: request.token.and_then(|token| self.symbols.token(token)),
-            body: self.symbols.fill(&request.body),
-        };
-        let mut answer = Answer::new(&self.client.send(&question).await?);
-        self.symbols.learn(request.plain_path(), &question.body, &answer);
+        let token = request.token.and_then(|token| self.symbols.token(token));
+        let body = self.symbols.fill(&request.body);
+        let mut answer = client::send(self.server, request, token, &body).await?;
+        self.symbols.learn(request.plain_path(), &body, &answer);
         answer.normalize(request.plain_path(), &self.symbols);
         Ok(answer)
     }
@@ -199,16 +191,9 @@ impl Side {
 
 /// A request on one line.
 fn brief(request: &Request) -> String {
-    let token = request
-        .token
-        .map(|token| format!(" ({token})"))
-        .unwrap_or_default();
-    format!(
-        "{}{token} {} {}",
-        request.method,
-        request.sent_path(),
-        request.body
-    )
+    let Request { method, body, .. } = request;
+    let token = request.token.map_or(String::new(), |token| format!(" ({token})"));
+    format!("{method}{token} {} {body}", request.sent_path())
 }
 
 #[cfg(test)]
@@ -225,7 +210,8 @@ mod tests {
     #[test]
     fn every_method_is_asked() {
         let requests = sequence(1, 1, 10_000);
-        for path in methods::paths().chain(sessions::PATHS.iter().copied()) {
+        let paths = methods::METHODS.iter().map(|(path, _)| *path);
+        for path in paths.chain(sessions::PATHS.iter().copied()) {
             assert!(requests.iter().any(|request| request.path == path), "{path}");
         }
     }

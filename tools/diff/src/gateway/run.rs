@@ -45,29 +45,24 @@ pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
 async fn run(options: &Options, requests: &[Request], version: &mut String) -> Result<Report> {
     let (servers, pair) = start(options).await?;
     pair.etcd_version().clone_into(version);
-    let mut gateways = Pair::connect(servers[0].endpoint(), servers[1].endpoint()).await?;
+    let mut gateways = Pair::connect(servers[0].endpoint(0), servers[1].endpoint(0)).await?;
     gateways.run(requests, version).await
 }
 
 /// Prints the requests that are needed for a difference, and both answers.
 async fn explain(options: &Options, requests: &[Request], first: Divergence) {
-    let mut last = None;
     let wanted = requests.last().map(brief);
-    let short = shrink(requests.to_vec(), MAX_ATTEMPTS, async |requests: &[Request]| {
+    let (short, last) = shrink(requests.to_vec(), MAX_ATTEMPTS, async |requests: &[Request]| {
         let report = run(options, requests, &mut String::new()).await;
-        let divergence = report.ok().and_then(|report| report.divergence);
+        let found = report.ok()?.divergence?;
         // Without the requests before it, another request may differ. That is not the difference that was found.
-        let found = divergence.filter(|found| requests.get(found.place).map(brief) == wanted);
-        let fails = found.is_some();
-        last = found.or(last.take());
-        fails
+        (requests.get(found.place).map(brief) == wanted).then_some(found)
     })
     .await;
-    match last.is_some() {
-        true => say(&format!("These {} requests show the difference:", short.len())),
-        false => say("The difference did not appear again with fewer requests."),
-    }
-    if last.is_some() {
+    if last.is_none() {
+        say("The difference did not appear again with fewer requests.");
+    } else {
+        say(&format!("These {} requests show the difference:", short.len()));
         let skipped = short.len().saturating_sub(SHOWN_REQUESTS);
         if skipped > 0 {
             say(&format!("  ... {skipped} earlier requests"));

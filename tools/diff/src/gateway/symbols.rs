@@ -162,15 +162,10 @@ const SMALL: i64 = 1 << 40;
 
 #[cfg(test)]
 mod tests {
-    use super::super::client::Raw;
     use super::*;
 
     fn answer(body: &str) -> Answer {
-        Answer::new(&Raw {
-            status: 200,
-            content_type: String::new(),
-            body: body.to_owned().into(),
-        })
+        Answer::new(200, "", body.as_bytes())
     }
 
     fn replaced(symbols: &Symbols, text: &str) -> String {
