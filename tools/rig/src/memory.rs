@@ -48,17 +48,8 @@ impl Memory {
 
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes: Vec<String> = self.0.iter().map(|kib| format!("{:.1}", mib(*kib))).collect();
-        write!(
-            f,
-            "{:.1} MiB ({} on the nodes)",
-            mib(self.total()),
-            nodes.join(", ")
-        )
+        let mib = |kib: &u64| format!("{:.1}", *kib as f64 / 1024.0);
+        let nodes = Vec::from_iter(self.0.iter().map(mib)).join(", ");
+        write!(f, "{} MiB ({nodes} on the nodes)", mib(&self.total()))
     }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "for people to read")]
-fn mib(kib: u64) -> f64 {
-    kib as f64 / 1024.0
 }

@@ -1,11 +1,11 @@
 //! The member as its clients see it: its data, its login, and connections to it.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use prost::Message;
 use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
@@ -14,7 +14,7 @@ use quorate_harness::client::put_request;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::body::Body;
-use tonic::codegen::{Body as _, InterceptedService, Service, http};
+use tonic::codegen::{InterceptedService, Service, http};
 use tonic::service::Interceptor;
 use tonic::transport::{Channel, Endpoint};
 
@@ -143,7 +143,7 @@ pub(crate) async fn log_in(channel: Channel) -> anyhow::Result<String> {
 
 /// The next bytes of a body; `None` at its end.
 pub(crate) async fn next_piece(body: &mut Body) -> anyhow::Result<Option<Bytes>> {
-    let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
+    let frame = body.frame().await;
     Ok(frame.transpose()?.and_then(|frame| frame.into_data().ok()))
 }
 

@@ -48,23 +48,12 @@ impl Members {
     pub(crate) async fn add(&mut self) -> anyhow::Result<()> {
         let node = self.cluster.add_node()?;
         let (name, url) = (self.cluster.name(node).to_owned(), self.cluster.peer_url(node));
-        let add = [
-            "ctl",
-            "member",
-            "add",
-            &name,
-            "--learner",
-            "--peer-urls",
-            &url,
-            "-w",
-            "json",
-        ];
+        let add = format!("ctl member add {name} --learner --peer-urls {url} -w json");
+        let add = Vec::from_iter(add.split(' '));
         let added: serde_json::Value =
             serde_json::from_str(&eventually("a learner", || self.call(&add)).await?)?;
-        let id = format!(
-            "{:x}",
-            added["member"]["ID"].as_u64().context("the learner has no id")?
-        );
+        let id = added["member"]["ID"].as_u64().context("the learner has no id")?;
+        let id = format!("{id:x}");
         self.cluster.restart(node)?;
         let begun = Instant::now();
         while let Err(error) = self.call(&["ctl", "member", "promote", &id]).await {

@@ -78,33 +78,21 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
     let leader = members.leader().await?;
     data.fill(&leader, 1, (64, 1)).await?;
     let first = leader.revision(Consistency::Linearizable).await?;
-    row(
-        "written",
-        format!("{:.0}/s", data.fill(&leader, 2, (64, 1)).await?),
-    );
+    let rate = data.fill(&leader, 2, (64, 1)).await?;
+    row("written", format!("{rate:.0}/s"));
     row("disk", share(members.disk_bytes()?, 2 * live));
-    row(
-        "random reads of history, one client",
-        data.check(&leader, first, 1).await?,
-    );
+    let reads = data.check(&leader, first, 1).await?;
+    row("random reads of history, one client", reads);
     memory(members)?;
-    row(
-        "a killed follower answers after",
-        format!("{:.2?}", members.restart_follower().await?),
-    );
+    let took = members.restart_follower().await?;
+    row("a killed follower answers after", format!("{took:.2?}"));
     compaction::measure(members, &data, (40 / options.divide).max(4)).await?;
     row("disk after the compaction", share(members.disk_bytes()?, live));
     if let Some(file) = &options.backup {
         let begun = Instant::now();
         members.call(&["snapshot", "save", file]).await?;
-        row(
-            "backup",
-            format!(
-                "{} in {:.0?}",
-                megabytes(std::fs::metadata(file)?.len()),
-                begun.elapsed()
-            ),
-        );
+        let size = megabytes(std::fs::metadata(file)?.len());
+        row("backup", format!("{size} in {:.0?}", begun.elapsed()));
     }
     let (leader, begun) = (members.leader().await?, Instant::now());
     let load = data.under_load(&leader, 2, members.add()).await?;
@@ -123,14 +111,8 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
     };
     row("keys", format!("{count} with {bytes} bytes each"));
     let leader = members.leader().await?;
-    row(
-        "written",
-        format!(
-            "{:.0}/s, {} in a request",
-            data.fill(&leader, 1, requests).await?,
-            requests.1
-        ),
-    );
+    let rate = data.fill(&leader, 1, requests).await?;
+    row("written", format!("{rate:.0}/s, {} in a request", requests.1));
     memory(members)?;
     row("disk", share(members.disk_bytes()?, count * bytes as u64));
     let (all, log) = members.written()?;
@@ -143,18 +125,12 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
             all as f64 / log.max(1) as f64
         ),
     );
-    row(
-        "a killed follower answers after",
-        format!("{:.2?}", members.restart_follower().await?),
-    );
-    row(
-        "three killed members take a put after",
-        format!("{:.2?}", members.restart_all().await?),
-    );
-    row(
-        "random reads, one client",
-        data.check(&members.leader().await?, 0, 1).await?,
-    );
+    let took = members.restart_follower().await?;
+    row("a killed follower answers after", format!("{took:.2?}"));
+    let took = members.restart_all().await?;
+    row("three killed members take a put after", format!("{took:.2?}"));
+    let reads = data.check(&members.leader().await?, 0, 1).await?;
+    row("random reads, one client", reads);
     Ok(())
 }
 

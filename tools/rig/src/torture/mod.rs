@@ -96,18 +96,12 @@ fn start(program: &Path, options: &Options) -> anyhow::Result<Cluster> {
         Some(first) => Network::LoopbackAt(first),
         None => Network::Loopback,
     };
-    let election = options.election_timeout.to_string();
-    let heartbeat = (options.election_timeout / 10).to_string();
-    let snapshots = options.snapshot_count.to_string();
-    let flags = [
-        "--election-timeout",
-        election.as_str(),
-        "--heartbeat-interval",
-        heartbeat.as_str(),
-        "--snapshot-count",
-        snapshots.as_str(),
-    ];
-    Cluster::start(program, 3, network, &flags)
+    let (election, snapshots) = (options.election_timeout, options.snapshot_count);
+    let heartbeat = election / 10;
+    let flags = format!(
+        "--election-timeout {election} --heartbeat-interval {heartbeat} --snapshot-count {snapshots}"
+    );
+    Cluster::start(program, 3, network, &Vec::from_iter(flags.split(' ')))
 }
 
 /// Every node in turn; every other time whichever leads.

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// What is written, and to whom.
+#[derive(Clone)]
 pub(crate) struct Load {
     clients: Vec<Client>,
     keys: usize,
@@ -31,8 +32,7 @@ pub(crate) struct Written {
 }
 
 struct Shared {
-    clients: Vec<Client>,
-    keys: usize,
+    load: Load,
     rate: u32,
     started: Instant,
     next: AtomicU64,
@@ -63,17 +63,13 @@ impl Load {
     /// Starts to write `rate` keys a second, in turn. What is late because nobody leads is caught up with.
     pub(crate) fn start(&self, rate: u32) -> Writing {
         let shared = Arc::new(Shared {
-            clients: self.clients.clone(),
-            keys: self.keys,
+            load: self.clone(),
             rate,
             started: Instant::now(),
             next: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
         });
-        let mut writers = JoinSet::new();
-        for number in 0..WRITERS {
-            writers.spawn(write(shared.clone(), number));
-        }
+        let writers = (0..WRITERS).map(|it| write(shared.clone(), it)).collect();
         Writing { shared, writers }
     }
 }
@@ -102,8 +98,8 @@ async fn write(shared: Arc<Shared>, number: usize) -> Written {
     while !shared.stopping.load(Ordering::Relaxed) {
         let turn = shared.next.fetch_add(1, Ordering::Relaxed);
         sleep_until(shared.started + Duration::from_secs(turn) / shared.rate).await;
-        let place = usize::try_from(turn % shared.keys as u64).expect("it is less than a usize");
-        let client = &shared.clients[node % shared.clients.len()];
+        let place = usize::try_from(turn % shared.load.keys as u64).expect("it is less than a usize");
+        let client = &shared.load.clients[node % shared.load.clients.len()];
         match client.put(&key(place), &now()).await {
             Ok(_) => written.acknowledged += 1,
             Err(_) => {
