@@ -2,10 +2,27 @@
 
 use super::failure::Failure;
 use bytes::Bytes;
+use clap::Args;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use std::ffi::OsString;
 use std::num::{IntErrorKind, ParseIntError};
 use std::os::unix::ffi::OsStringExt;
+
+/// The arguments of a command that needs none, and accepts any, as in etcdctl.
+#[derive(Args)]
+pub(crate) struct Ignored {
+    /// Ignored
+    #[arg(hide = true)]
+    words: Vec<OsString>,
+}
+
+/// The arguments of a command that takes none, and refuses them itself in etcdctl's words.
+#[derive(Args)]
+pub(crate) struct NotAllowed {
+    /// Not allowed
+    #[arg(hide = true)]
+    pub(super) words: Vec<OsString>,
+}
 
 /// The range of keys `[key, range_end)`. An empty end means one key, a single zero byte all keys from `key`
 /// on.

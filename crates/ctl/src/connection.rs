@@ -9,8 +9,9 @@
 use super::failure::{self, Failure, code};
 use super::flags::Global;
 use crate::endpoint::{Target, Tls, cause, staggered, target, wait_until_served, without_user};
-use crate::login::{AuthenticatedChannel, Token};
+use crate::login::{AuthenticatedChannel, Token, authenticate};
 use crate::{output, terminal};
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use quorate_etcd_api::EtcdError;
@@ -20,7 +21,9 @@ use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
-use quorate_etcd_api::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse};
+use quorate_etcd_api::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -216,6 +219,23 @@ impl Client {
         self.ask(Idempotency::Idempotent, range).await
     }
 
+    /// Writes a key, without a lease. It fails as [`Self::ask`] does.
+    pub(super) async fn put(&self, effect: Idempotency, key: Bytes, value: Bytes) -> Result<(), Failure> {
+        let request = PutRequest {
+            key,
+            value,
+            ..PutRequest::default()
+        };
+        let put = async |service| kv(service).put(request.clone()).await;
+        self.ask(effect, put).await.map(drop)
+    }
+
+    /// The status of the endpoint in use. It fails as [`Self::ask`] does.
+    pub(super) async fn status(&self) -> Result<StatusResponse, Failure> {
+        let status = async |service| maintenance(service).status(StatusRequest {}).await;
+        self.ask(Idempotency::Idempotent, status).await
+    }
+
     /// Like [`Self::ask`], with another time limit.
     ///
     /// # Errors
@@ -267,7 +287,7 @@ impl Client {
             } else if failure::is_unavailable(&status) {
                 self.leave(&status);
                 match effect {
-                    Idempotency::Idempotent => sleep(PAUSE).await,
+                    Idempotency::Idempotent => sleep(RETRY_PAUSE).await,
                     // It may have been carried out: only the user can decide to repeat it.
                     Idempotency::NotIdempotent => return Err(status.into()),
                 }
@@ -310,7 +330,7 @@ impl Client {
                 let (text, _) = self.endpoint(place);
                 self.state().last_error = Some(format!("cannot reach {text}: {reason}"));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -349,31 +369,19 @@ impl Client {
     /// Logs in, and adds the token to the channel. The inner error says that the server is unavailable:
     /// another may do.
     async fn log_in(&self, channel: Channel) -> Result<Result<Service, Status>, Failure> {
-        let bare = Token::default().on(channel.clone());
         let (name, password) = match self.settings.credentials.clone() {
-            None => return Ok(Ok(bare)),
-            Some(Credentials::Token(token)) => {
-                return Ok(Ok(Token::from(token).on(channel)));
-            }
+            None => return Ok(Ok(Token::default().on(channel))),
+            Some(Credentials::Token(token)) => return Ok(Ok(Token::from(token).on(channel))),
             Some(Credentials::Password { name, password }) => (name, password),
         };
         if let Some(token) = &self.state().token {
             return Ok(Ok(token.on(channel)));
         }
-        let request = AuthenticateRequest { name, password };
-        match AuthClient::new(bare.clone()).authenticate(request).await {
-            Ok(answer) => match AsciiMetadataValue::try_from(answer.into_inner().token) {
-                Ok(token) => {
-                    let token = Token::from(token);
-                    self.state().token = self.keeps_token.then(|| token.clone());
-                    Ok(Ok(token.on(channel)))
-                }
-                Err(_) => Err(Failure::with(
-                    code::BAD_CONNECTION,
-                    "the server's token is not text",
-                )),
-            },
-            Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Ok(bare)),
+        match authenticate(channel.clone(), name, password).await {
+            Ok(token) => {
+                self.state().token = token.clone().filter(|_| self.keeps_token);
+                Ok(Ok(token.unwrap_or_default().on(channel)))
+            }
             Err(status) if status.code() == Code::Unavailable => Ok(Err(status)),
             Err(status) => Err(Failure::from(status).exits_with(code::BAD_CONNECTION)),
         }
@@ -416,4 +424,5 @@ pub(super) fn auth(service: Service) -> AuthClient<Service> {
     AuthClient::new(service).max_decoding_message_size(usize::MAX)
 }
 
-const PAUSE: Duration = Duration::from_millis(50);
+/// The pause before another attempt to reach the cluster.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -32,16 +32,16 @@ use tower::service_fn;
 pub struct TlsFlags {
     /// Authorities of the servers' certificates, in PEM form [default: those of the system]
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
-    cacert: Option<PathBuf>,
+    pub(crate) cacert: Option<PathBuf>,
     /// Client certificate, in PEM form
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT")]
-    cert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
     /// Key of the client certificate, in PEM form
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY")]
-    key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// Accept any certificate of a server, without a check
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
-    insecure_skip_tls_verify: bool,
+    pub(crate) insecure_skip_tls_verify: bool,
 }
 
 /// One endpoint, not connected yet.
@@ -82,10 +82,10 @@ pub fn targets(
     flags: &TlsFlags,
     change: impl Fn(Endpoint) -> Endpoint,
 ) -> anyhow::Result<Vec<Target>> {
-    let is_default = flags.is_any();
+    let is_default = flags.has_files() || flags.insecure_skip_tls_verify;
     let is_needed = is_default || texts.iter().any(|text| text.starts_with("https://"));
     let connector = match is_needed {
-        true => flags.connector()?.map(Arc::new),
+        true => flags.connector(b"h2")?,
         false => None,
     };
     let tls = Tls {
@@ -149,9 +149,8 @@ pub fn without_user(text: &str) -> String {
 }
 
 impl TlsFlags {
-    fn is_any(&self) -> bool {
-        let files = [&self.cacert, &self.cert, &self.key];
-        self.insecure_skip_tls_verify || files.iter().any(|file| file.is_some())
+    pub(crate) fn has_files(&self) -> bool {
+        self.cacert.is_some() || self.cert.is_some() || self.key.is_some()
     }
 
     /// True if the client shows a certificate.
@@ -159,8 +158,8 @@ impl TlsFlags {
         self.cert.is_some()
     }
 
-    /// A connector, or `None` if neither the flags nor the system name authorities to trust.
-    fn connector(&self) -> anyhow::Result<Option<Connector>> {
+    /// A connector that offers `protocol`, or `None` if neither the flags nor the system name authorities to trust.
+    pub(crate) fn connector(&self, protocol: &[u8]) -> anyhow::Result<Option<Arc<Connector>>> {
         let pair = match (self.cert.clone(), self.key.clone()) {
             (Some(cert_file), Some(key_file)) => Some(KeyPairFiles { cert_file, key_file }),
             (None, None) => None,
@@ -173,7 +172,7 @@ impl TlsFlags {
             (false, Some(file)) => Trust::CertifiedBy(file),
             (false, None) => return Ok(None),
         };
-        Ok(Some(Connector::open(pair, &trust, &[b"h2"])?))
+        Ok(Some(Arc::new(Connector::open(pair, &trust, &[protocol])?)))
     }
 }
 

@@ -10,11 +10,11 @@ use super::discovery;
 use super::failure::{Failure, code};
 use super::print::{Format, Printer};
 use crate::duration;
-use crate::endpoint::{Tls, without_user};
-use crate::{authorities, list, output};
+use crate::endpoint::{Tls, TlsFlags, without_user};
+use crate::{list, output};
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args};
-use quorate_tls::{Connector, KeyPairFiles, Trust};
+use clap::{ArgMatches, Args, ValueEnum};
+use quorate_tls::Connector;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -191,14 +191,10 @@ impl Global {
     /// The flags by which another command reaches the same cluster as the same user, from any directory. They hold no
     /// secret: the password is left out, and is asked for.
     pub(super) fn without_secrets(&self) -> Vec<(&'static str, String)> {
-        let has_tls = self.tls_files().is_any() || !self.insecure_transport;
-        let endpoints = self.endpoints.iter().map(|text| {
-            let scheme = if has_tls { "https://" } else { "http://" };
-            format!(
-                "{}{}",
-                if text.contains("://") { "" } else { scheme },
-                without_user(text)
-            )
+        let scheme = if self.is_tls_default() { "https" } else { "http" };
+        let endpoints = self.endpoints.iter().map(|text| match text.contains("://") {
+            true => without_user(text),
+            false => format!("{scheme}://{}", without_user(text)),
         });
         let mut flags = vec![("endpoints", endpoints.collect::<Vec<_>>().join(","))];
         for (flag, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
@@ -222,14 +218,8 @@ impl Global {
     ///
     /// If there is no such format.
     pub(super) fn printer(&self) -> Result<Printer, Failure> {
-        let format = match self.write_out.as_str() {
-            "simple" => Format::Simple,
-            "table" => Format::Table,
-            "json" => Format::Json,
-            "fields" => Format::Fields,
-            "protobuf" => Format::Protobuf,
-            _ => return Err(Failure::with(code::BAD_FEATURE, "unsupported output format")),
-        };
+        let format = Format::from_str(&self.write_out, false);
+        let format = format.map_err(|_| Failure::with(code::BAD_FEATURE, "unsupported output format"))?;
         Ok(Printer {
             format,
             hex: self.hex,
@@ -257,22 +247,11 @@ impl Global {
     ///
     /// If the certificates cannot be used.
     pub(super) fn tls(&self) -> Result<Tls, Failure> {
-        let files = self.tls_files();
-        let is_default = files.is_any() || !self.insecure_transport;
-        let is_asked_for = self
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.starts_with("https://"));
-        let connector = match is_default || is_asked_for {
-            true => files.connector(self.insecure_skip_tls_verify, b"h2")?,
-            false => None,
-        };
         // Forged DNS records can name any host. So the certificate must be for the domain that was asked for.
         let is_of_domain = !self.discovery_srv.is_empty() && !self.insecure_discovery;
         Ok(Tls {
-            connector,
-            is_default,
             name: is_of_domain.then(|| self.discovery_srv.clone()),
+            ..etcdctl_tls(&self.tls_flags(), self.is_tls_default(), &self.endpoints)?
         })
     }
 
@@ -282,74 +261,50 @@ impl Global {
     ///
     /// If the certificates cannot be used.
     pub(super) fn web_connector(&self, endpoint: &str) -> Result<Option<Arc<Connector>>, Failure> {
-        let files = self.tls_files();
-        let is_default = files.is_any() || !self.insecure_transport;
         let is_secure = match endpoint.split_once("://") {
             Some((scheme, _)) => scheme == "https",
-            None => is_default,
+            None => self.is_tls_default(),
         };
         match is_secure {
-            true => files.connector(self.insecure_skip_tls_verify, b"http/1.1"),
+            true => connector(&self.tls_flags(), b"http/1.1"),
             false => Ok(None),
         }
     }
 
-    fn tls_files(&self) -> TlsFiles {
-        TlsFiles {
-            authorities: self.cacert.clone(),
-            certificate: self.cert.clone(),
+    /// True if endpoints without a scheme use TLS.
+    fn is_tls_default(&self) -> bool {
+        self.tls_flags().has_files() || !self.insecure_transport
+    }
+
+    fn tls_flags(&self) -> TlsFlags {
+        TlsFlags {
+            cacert: self.cacert.clone(),
+            cert: self.cert.clone(),
             key: self.key.clone(),
+            insecure_skip_tls_verify: self.insecure_skip_tls_verify,
         }
     }
 }
 
-/// The certificate files for TLS.
-pub(super) struct TlsFiles {
-    pub(super) authorities: Option<PathBuf>,
-    pub(super) certificate: Option<PathBuf>,
-    pub(super) key: Option<PathBuf>,
+/// The TLS settings for gRPC to `endpoints`. Those without a scheme use TLS if `is_default`.
+pub(super) fn etcdctl_tls(flags: &TlsFlags, is_default: bool, endpoints: &[String]) -> Result<Tls, Failure> {
+    let is_needed = is_default || endpoints.iter().any(|text| text.starts_with("https://"));
+    Ok(Tls {
+        connector: if is_needed { connector(flags, b"h2")? } else { None },
+        is_default,
+        name: None,
+    })
 }
 
-impl TlsFiles {
-    pub(super) fn is_any(&self) -> bool {
-        self.authorities.is_some() || self.certificate.is_some() || self.key.is_some()
+/// Like [`TlsFlags::connector`], with etcdctl's words and exit code.
+fn connector(flags: &TlsFlags, protocol: &[u8]) -> Result<Option<Arc<Connector>>, Failure> {
+    if flags.cert.is_some() != flags.key.is_some() {
+        let [key, cert] = [&flags.key, &flags.cert].map(|file| file.as_deref().map_or(String::new(), show));
+        let message = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
+        return Err(Failure::arguments(message));
     }
-
-    /// A connector that offers `protocol`, or `None` if neither flags nor the system name authorities to
-    /// trust.
-    ///
-    /// # Errors
-    ///
-    /// If a file cannot be used.
-    pub(super) fn connector(
-        self,
-        believe_anyone: bool,
-        protocol: &[u8],
-    ) -> Result<Option<Arc<Connector>>, Failure> {
-        let shown = |file: &Option<PathBuf>| file.as_deref().map_or(String::new(), show);
-        let pair = match (self.certificate, self.key) {
-            (Some(cert_file), Some(key_file)) => Some(KeyPairFiles { cert_file, key_file }),
-            (None, None) => None,
-            (cert, key) => {
-                return Err(Failure::arguments(format!(
-                    "KeyFile and CertFile must both be present[key: {}, cert: {}]",
-                    shown(&key),
-                    shown(&cert)
-                )));
-            }
-        };
-        let trust = match (self.authorities, believe_anyone) {
-            (_, true) => Trust::Anyone,
-            (Some(file), false) => Trust::CertifiedBy(file),
-            (None, false) => match authorities::of_system() {
-                Some(file) => Trust::CertifiedBy(file),
-                None => return Ok(None),
-            },
-        };
-        let connector = Connector::open(pair, &trust, &[protocol]);
-        let connector = connector.map_err(|error| Failure::arguments(error.to_string()))?;
-        Ok(Some(Arc::new(connector)))
-    }
+    let connector = flags.connector(protocol);
+    connector.map_err(|error| Failure::arguments(error.to_string()))
 }
 
 /// Parses a time limit. One that is turned off is longer than any command runs.

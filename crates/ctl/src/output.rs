@@ -83,6 +83,32 @@ pub fn print_to_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", without_secrets(line));
 }
 
+/// A number of bytes for people, as etcd's tools round it.
+pub fn size(bytes: u64) -> String {
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    let (mut unit, mut power) = (0, 1u64);
+    while unit + 1 < units.len() && bytes / power >= 1000 {
+        unit += 1;
+        power *= 1000;
+    }
+    // In tenths, so that halves are rounded up.
+    let tenths = (u128::from(bytes) * 20 + u128::from(power)) / (2 * u128::from(power));
+    match tenths < 100 {
+        true => format!("{}.{} {}", tenths / 10, tenths % 10, units[unit]),
+        false => format!("{} {}", round_half_even(tenths), units[unit]),
+    }
+}
+
+/// Rounds tenths to a whole number, a half to the even one.
+fn round_half_even(tenths: u128) -> u128 {
+    let (whole, rest) = (tenths / 10, tenths % 10);
+    let is_up = rest > 5 || (rest == 5 && whole % 2 == 1);
+    whole + u128::from(is_up)
+}
+
 fn write_to(out: &mut impl Write, bytes: &[u8]) -> anyhow::Result<()> {
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
@@ -105,6 +131,27 @@ mod tests {
 
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
+        }
+    }
+
+    #[test]
+    fn sizes_are_rounded_as_etcd_rounds_them() {
+        let expected = [
+            (0, "0 B"),
+            (9, "9 B"),
+            (10, "10 B"),
+            (114, "114 B"),
+            (999, "999 B"),
+            (1000, "1.0 kB"),
+            (20480, "20 kB"),
+            (24576, "25 kB"),
+            (1_050_000, "1.1 MB"),
+            (6_230_016, "6.2 MB"),
+            (82_854_982, "83 MB"),
+            (2_147_483_648, "2.1 GB"),
+        ];
+        for (bytes, text) in expected {
+            assert_eq!(size(bytes), text, "{bytes}");
         }
     }
 

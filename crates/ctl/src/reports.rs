@@ -2,7 +2,7 @@
 //!
 //! They are JSON over the same HTTP/2 connection as gRPC, with the same certificate and login.
 
-use crate::connection::{Client, Idempotency, Service, is_stale};
+use crate::connection::{Client, Idempotency, RETRY_PAUSE, Service, is_stale};
 use crate::failure::{self, Failure};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -10,7 +10,6 @@ use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::Duration;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::ServiceExt;
@@ -82,7 +81,7 @@ impl<'a> Call<'a> {
                 client.forget_token();
             } else if is_broken && effect == Idempotency::Idempotent {
                 client.leave(&status);
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             } else if is_broken {
                 client.leave(&status);
                 return Err(Status::unavailable("the connection to the member broke"));
@@ -147,4 +146,3 @@ fn broken(error: tonic::transport::Error) -> Status {
 const FROM_CTL: &str = "quorate-ctl";
 const NO_REPORTS: &str = "quorate: this server has no reports: it is etcd, or an earlier release of Quorate";
 const MAX_BYTES: usize = 64 << 20;
-const PAUSE: Duration = Duration::from_millis(50);

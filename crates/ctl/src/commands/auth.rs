@@ -127,11 +127,7 @@ pub(crate) enum User {
     },
     /// Show all users
     #[command(after_help = "Example:\n  quorate ctl user list")]
-    List {
-        /// Not allowed
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    List(args::NotAllowed),
     /// Change the password of a user
     #[command(
         after_help = "Example:\n  quorate ctl user passwd alice\n  echo secret | quorate ctl user passwd alice --interactive=false"
@@ -145,20 +141,14 @@ pub(crate) enum User {
         interactive: bool,
     },
     /// Grant a role to a user
-    #[command(
-        name = "grant-role",
-        after_help = "Example:\n  quorate ctl user grant-role alice reading"
-    )]
+    #[command(after_help = "Example:\n  quorate ctl user grant-role alice reading")]
     GrantRole {
         /// The user and the role
         #[arg(value_name = "NAME ROLE")]
         words: Vec<OsString>,
     },
     /// Revoke a role from a user
-    #[command(
-        name = "revoke-role",
-        after_help = "Example:\n  quorate ctl user revoke-role alice reading"
-    )]
+    #[command(after_help = "Example:\n  quorate ctl user revoke-role alice reading")]
     RevokeRole {
         /// The user and the role
         #[arg(value_name = "NAME ROLE")]
@@ -200,7 +190,7 @@ impl User {
                 let [name] = args::exactly(words, "user get command requires user name as its argument")?;
                 get(client, printer, name, *detail).await
             }
-            Self::List { words } => {
+            Self::List(args::NotAllowed { words }) => {
                 let [] = args::exactly(words, "user list command requires no arguments")?;
                 let list = async |service| auth(service).user_list(AuthUserListRequest {}).await;
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
@@ -245,7 +235,7 @@ impl Add {
         let [word] = args::exactly(&self.words, "user add command requires user name as its argument")?;
         let (name, password) = match (word.split_once(':'), self.new_user_password.as_str()) {
             _ if self.no_password => (word.clone(), String::new()),
-            (_, given @ ("" | _)) if !given.is_empty() => (word.clone(), given.to_string()),
+            (_, given) if !given.is_empty() => (word.clone(), given.to_string()),
             (Some((name, password)), _) => (name.to_string(), password.to_string()),
             (None, _) => (word.clone(), new_password(&word, self.interactive)?),
         };

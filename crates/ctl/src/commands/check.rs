@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_etcd_api::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest};
+use quorate_etcd_api::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -199,14 +199,9 @@ async fn measure(client: &Client, load: Load, prefix: &str) -> Outcome {
 
 /// Writes a key, and returns the seconds that it took.
 async fn write(client: &Client, key: String) -> Result<f64, Failure> {
-    let request = PutRequest {
-        key: key.into(),
-        value: Bytes::from_static(&[b'x'; VALUE_BYTES]),
-        ..PutRequest::default()
-    };
-    let put = async |service| kv(service).put(request.clone()).await;
+    let value = Bytes::from_static(&[b'x'; VALUE_BYTES]);
     let started = Instant::now();
-    client.ask(Idempotency::NotIdempotent, put).await?;
+    client.put(Idempotency::NotIdempotent, key.into(), value).await?;
     Ok(started.elapsed().as_secs_f64())
 }
 
@@ -316,21 +311,16 @@ PASS
 
     #[test]
     fn each_shortcoming_fails_by_itself() {
-        assert!(
-            judged(vec![0.01; 500], &[])
-                .0
-                .contains("FAIL: Throughput too low: 8 writes/s")
-        );
-        let mut slow = vec![0.01; 600];
+        let (mut slow, mut uneven) = (vec![0.01; 600], vec![0.0; 600]);
         slow[0] = 0.6;
-        assert!(
-            judged(slow, &[])
-                .0
-                .contains("FAIL: Slowest request took too long: 0.600000s")
-        );
-        let mut uneven = vec![0.0; 600];
         uneven[..300].fill(0.4);
-        assert!(judged(uneven, &[]).0.contains("FAIL: Stddev too high: 0.200000s"));
+        for (seconds, line) in [
+            (vec![0.01; 500], "FAIL: Throughput too low: 8 writes/s"),
+            (slow, "FAIL: Slowest request took too long: 0.600000s"),
+            (uneven, "FAIL: Stddev too high: 0.200000s"),
+        ] {
+            assert!(judged(seconds, &[]).0.contains(line), "{line}");
+        }
         let (text, is_good) = judged(vec![0.01; 600], &[("gone", 3)]);
         assert!(!is_good && text.contains("FAIL: ERROR(gone) -> 3\n"), "{text}");
     }

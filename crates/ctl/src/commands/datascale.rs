@@ -3,7 +3,7 @@
 //! The result is the growth of the process's resident memory, which the endpoint's own metrics report.
 
 use super::check::{Cleanup, by_size, refuse_existing};
-use crate::connection::{Client, Idempotency, kv};
+use crate::connection::{Client, Idempotency};
 use crate::endpoint;
 use crate::failure::{Failure, code};
 use crate::flags::Global;
@@ -13,7 +13,6 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream;
 use indicatif::ProgressBar;
-use quorate_etcd_api::etcdserverpb::PutRequest;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use tokio::time::timeout;
@@ -68,13 +67,7 @@ impl Datascale {
                 // The key is as long as the value.
                 let mut key = format!("{}{number:016x}", self.prefix).into_bytes();
                 key.resize(self.prefix.len() + PAIR_BYTES / 2, b'x');
-                let request = PutRequest {
-                    key: key.into(),
-                    value: filler,
-                    ..PutRequest::default()
-                };
-                let put = async |service| kv(service).put(request.clone()).await;
-                let answer = client.ask(Idempotency::NotIdempotent, put).await;
+                let answer = client.put(Idempotency::NotIdempotent, key.into(), filler).await;
                 bar.inc(1);
                 answer.err()
             }

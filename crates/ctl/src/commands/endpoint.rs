@@ -1,7 +1,7 @@
 //! `endpoint`: the health, the status and the hash of each endpoint.
 
 use super::member;
-use crate::args::Keys;
+use crate::args::{self, Keys};
 use crate::connection::{Client, Idempotency, maintenance};
 use crate::failure::{Failure, code};
 use crate::flags::Global;
@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, StatusResponse,
 };
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
@@ -33,18 +33,10 @@ pub(crate) struct Endpoints {
 enum EndpointCommand {
     /// Check that each endpoint can commit, and show how long it takes
     #[command(after_help = "Example:\n  quorate ctl endpoint health --cluster")]
-    Health {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    Health(args::Ignored),
     /// Show the id, the version, the leader and the log position of each endpoint
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
-    Status {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    Status(args::Ignored),
     /// Show a hash of each endpoint's data
     #[command(after_help = "Example:\n  quorate ctl endpoint hashkv --cluster")]
     Hashkv {
@@ -67,23 +59,11 @@ impl Endpoints {
         let client = Client::new(flags)?;
         let endpoints = named(&client, self.cluster).await?;
         match &self.question {
-            EndpointCommand::Health { .. } => health(&client, endpoints, printer).await,
-            EndpointCommand::Status { .. } => {
-                let ask = async |client: &Client| {
-                    let status = async |service| maintenance(service).status(StatusRequest {}).await;
-                    client.ask(Idempotency::Idempotent, status).await
-                };
-                let (answers, failures) = each(&client, endpoints, ask).await?;
-                for (endpoint, failure) in &failures {
-                    output::print_to_stderr(&format!(
-                        "Failed to get the status of endpoint {endpoint} ({failure})"
-                    ));
-                }
+            EndpointCommand::Health(_) => health(&client, endpoints, printer).await,
+            EndpointCommand::Status(_) => {
+                let (answers, failure) = each(&client, endpoints, "status", Client::status).await?;
                 printer.print(&Statuses(answers))?;
-                match failures.is_empty() {
-                    true => Ok(()),
-                    false => Err(Failure::Silent(code::ERROR)),
-                }
+                failure.map_or(Ok(()), |_| Err(Failure::Silent(code::ERROR)))
             }
             EndpointCommand::Hashkv { rev, .. } => {
                 let request = HashKvRequest { revision: *rev };
@@ -91,17 +71,9 @@ impl Endpoints {
                     let hash = async |service| maintenance(service).hash_kv(request).await;
                     client.ask(Idempotency::Idempotent, hash).await
                 };
-                let (answers, failures) = each(&client, endpoints, ask).await?;
-                for (endpoint, failure) in &failures {
-                    output::print_to_stderr(&format!(
-                        "Failed to get the hash of endpoint {endpoint} ({failure})"
-                    ));
-                }
+                let (answers, failure) = each(&client, endpoints, "hash", ask).await?;
                 printer.print(&Hashes(answers))?;
-                match failures.into_iter().next_back() {
-                    None => Ok(()),
-                    Some((_, failure)) => Err(failure),
-                }
+                failure.map_or(Ok(()), Err)
             }
         }
     }
@@ -116,7 +88,7 @@ pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>,
     if !cluster {
         return Ok(client.endpoints());
     }
-    let members = member::list(client, true).await;
+    let members = member::list(client).await;
     let wrap = |text: &str| format!("failed to fetch endpoints from etcd cluster member list: {text}");
     let members = members.map_err(|failure| failure.within(wrap))?.members;
     let mut endpoints = Vec::new();
@@ -128,27 +100,32 @@ pub(super) async fn named(client: &Client, cluster: bool) -> Result<Vec<String>,
     Ok(endpoints)
 }
 
-/// Answers and failures, each with its endpoint.
-type Outcomes<T> = (Vec<(String, T)>, Vec<(String, Failure)>);
+/// The answers, each with its endpoint, and the last failure.
+type Outcomes<T> = (Vec<(String, T)>, Option<Failure>);
 
-/// Asks all endpoints at the same time, so that a dead one does not delay the others.
+/// Asks all endpoints for `what` at the same time, so that a dead one does not delay the others. Prints each failure.
 ///
 /// # Errors
 ///
 /// If one of them is not an endpoint.
-pub(super) async fn each<T>(
+async fn each<T>(
     client: &Client,
     endpoints: Vec<String>,
+    what: &str,
     ask: impl AsyncFn(&Client) -> Result<T, Failure>,
 ) -> Result<Outcomes<T>, Failure> {
     let clients = endpoints.iter().map(|endpoint| client.at(vec![endpoint.clone()]));
     let clients: Vec<Client> = clients.collect::<Result<_, Failure>>()?;
     let answers = join_all(clients.iter().map(|client| ask(client))).await;
-    let mut outcomes = (Vec::new(), Vec::new());
+    let mut outcomes = (Vec::new(), None);
     for (endpoint, answer) in endpoints.into_iter().zip(answers) {
         match answer {
             Ok(answer) => outcomes.0.push((endpoint, answer)),
-            Err(failure) => outcomes.1.push((endpoint, failure)),
+            Err(failure) => {
+                let line = format!("Failed to get the {what} of endpoint {endpoint} ({failure})");
+                output::print_to_stderr(&line);
+                outcomes.1 = Some(failure);
+            }
         }
     }
     Ok(outcomes)
@@ -315,37 +292,10 @@ fn status_row(endpoint: &str, status: &StatusResponse) -> Vec<String> {
     ]
 }
 
-/// A number of bytes for people: three digits and a unit.
+/// A size that a server has reported, for people.
 fn size(bytes: i64) -> String {
-    let bytes = u64::try_from(bytes).unwrap_or_default();
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut unit = 1_u64;
-    let mut name = 0;
-    while bytes / unit >= 1000 && name + 1 < SIZES.len() {
-        unit *= 1000;
-        name += 1;
-    }
-    // To a tenth, rounded half up.
-    let tenths = (u128::from(bytes) * 10 + u128::from(unit) / 2) / u128::from(unit);
-    match tenths {
-        0..100 => format!("{}.{} {}", tenths / 10, tenths % 10, SIZES[name]),
-        _ => format!("{} {}", rounded(tenths), SIZES[name]),
-    }
+    output::size(u64::try_from(bytes).unwrap_or_default())
 }
-
-/// Rounds tenths to a whole number, a half to the even one.
-fn rounded(tenths: u128) -> u128 {
-    let (whole, rest) = (tenths / 10, tenths % 10);
-    match rest {
-        0..5 => whole,
-        5 => whole + whole % 2,
-        _ => whole + 1,
-    }
-}
-
-const SIZES: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
 impl Report for Statuses {
     fn simple(&self, text: &mut Text) {
@@ -456,20 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_three_digits_at_most() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (9, "9 B"),
-            (114, "114 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-            (20_480, "20 kB"),
-            (6_230_016, "6.2 MB"),
-            (82_854_982, "83 MB"),
-            (2_147_483_648, "2.1 GB"),
-            (-1, "0 B"),
-        ] {
-            assert_eq!(size(bytes), text);
-        }
+    fn a_negative_size_is_zero() {
+        assert_eq!(size(-1), "0 B");
     }
 }

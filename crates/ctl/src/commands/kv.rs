@@ -348,15 +348,13 @@ pub(super) async fn compact(client: &Client, revision: i64, physical: bool) -> R
     let request = CompactionRequest { revision, physical };
     let compact = async |service| kv(service).compact(request).await;
     // A physical compaction ends when the disk is done, which takes far longer than other commands.
-    match physical {
-        true => {
-            client
-                .ask_within(PHYSICAL, Idempotency::NotIdempotent, compact)
-                .await?
-        }
-        false => client.ask(Idempotency::NotIdempotent, compact).await?,
+    let limit = if physical {
+        PHYSICAL
+    } else {
+        client.command_timeout()
     };
-    Ok(())
+    let compacted = client.ask_within(limit, Idempotency::NotIdempotent, compact);
+    compacted.await.map(drop)
 }
 
 const PHYSICAL: std::time::Duration = std::time::Duration::from_secs(3600);

@@ -48,16 +48,9 @@ pub(crate) enum Lease {
     },
     /// Show all leases
     #[command(after_help = "Example:\n  quorate ctl lease list")]
-    List {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    List(args::Ignored),
     /// Keep a lease alive by renewing it
-    #[command(
-        name = "keep-alive",
-        after_help = "Example:\n  quorate ctl lease keep-alive 67a2a20a3e783a01"
-    )]
+    #[command(after_help = "Example:\n  quorate ctl lease keep-alive 67a2a20a3e783a01")]
     KeepAlive {
         /// The lease, in hexadecimal
         #[arg(value_name = "ID")]
@@ -97,7 +90,7 @@ impl Lease {
                     with_keys: *keys,
                 })
             }
-            Self::List { .. } => {
+            Self::List(_) => {
                 let list = async |service| lease(service).lease_leases(LeaseLeasesRequest {}).await;
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
             }

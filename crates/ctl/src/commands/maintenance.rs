@@ -14,7 +14,6 @@ use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_etcd_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DowngradeRequest, MoveLeaderRequest,
-    StatusRequest,
 };
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -24,35 +23,34 @@ use std::path::{Path, PathBuf};
 pub(crate) enum Alarms {
     /// Show all alarms
     #[command(after_help = "Example:\n  quorate ctl alarm list")]
-    List {
-        /// Not allowed
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    List(args::NotAllowed),
     /// Clear all alarms
     #[command(after_help = "Example:\n  quorate ctl alarm disarm")]
-    Disarm {
-        /// Not allowed
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    Disarm(args::NotAllowed),
 }
 
 impl Alarms {
     pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
         let (words, name) = match self {
-            Self::List { words } => (words, "list"),
-            Self::Disarm { words } => (words, "disarm"),
+            Self::List(args::NotAllowed { words }) => (words, "list"),
+            Self::Disarm(args::NotAllowed { words }) => (words, "disarm"),
         };
         let [] = args::exactly(words, &format!("alarm {name} command accepts no arguments"))?;
         printer.has_no_table()?;
-        let alarms = alarms(client).await?;
+        // The default action is to list them.
+        let alarms = ask(client, Idempotency::Idempotent, AlarmRequest::default()).await?;
         match self {
-            Self::List { .. } => printer.print(&alarms),
-            Self::Disarm { .. } => {
+            Self::List(_) => printer.print(&alarms),
+            Self::Disarm(_) => {
                 let mut disarmed = AlarmResponse::default();
                 for alarm in alarms.alarms {
-                    disarmed.alarms.extend(disarm(client, alarm).await?.alarms);
+                    let request = AlarmRequest {
+                        action: AlarmAction::Deactivate.into(),
+                        member_id: alarm.member_id,
+                        alarm: alarm.alarm,
+                    };
+                    let response = ask(client, Idempotency::NotIdempotent, request).await?;
+                    disarmed.alarms.extend(response.alarms);
                 }
                 printer.print(&disarmed)
             }
@@ -60,28 +58,9 @@ impl Alarms {
     }
 }
 
-/// Lists the active alarms.
-///
-/// # Errors
-///
-/// If the server refuses it.
-pub(super) async fn alarms(client: &Client) -> Result<AlarmResponse, Failure> {
-    let request = AlarmRequest {
-        action: AlarmAction::Get.into(),
-        ..AlarmRequest::default()
-    };
-    let list = async |service| maintenance(service).alarm(request).await;
-    client.ask(Idempotency::Idempotent, list).await
-}
-
-async fn disarm(client: &Client, alarm: AlarmMember) -> Result<AlarmResponse, Failure> {
-    let request = AlarmRequest {
-        action: AlarmAction::Deactivate.into(),
-        member_id: alarm.member_id,
-        alarm: alarm.alarm,
-    };
-    let disarm = async |service| maintenance(service).alarm(request).await;
-    client.ask(Idempotency::NotIdempotent, disarm).await
+async fn ask(client: &Client, effect: Idempotency, request: AlarmRequest) -> Result<AlarmResponse, Failure> {
+    let send = async |service| maintenance(service).alarm(request).await;
+    client.ask(effect, send).await
 }
 
 impl Report for AlarmResponse {
@@ -205,9 +184,8 @@ impl MoveLeader {
         let mut leader = None;
         for endpoint in client.endpoints() {
             let one = client.at(vec![endpoint])?;
-            let ask = async |service| maintenance(service).status(StatusRequest {}).await;
             // An endpoint that does not answer is skipped: another may be the leader's.
-            let Ok(status) = one.ask(Idempotency::Idempotent, ask).await else {
+            let Ok(status) = one.status().await else {
                 continue;
             };
             let member = status.header.as_ref().map_or(0, |header| header.member_id);

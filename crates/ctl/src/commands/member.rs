@@ -21,11 +21,7 @@ use std::ffi::OsString;
 pub(crate) enum Members {
     /// Show the members
     #[command(after_help = "Example:\n  quorate ctl member list -w table")]
-    List {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    List(args::Ignored),
     /// Add a member, and show how to start it
     #[command(after_help = "Example:\n  quorate ctl member add d --peer-urls http://10.0.0.4:2380")]
     Add(Add),
@@ -73,12 +69,11 @@ pub(crate) struct Add {
 
 impl Members {
     pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
-        if let Self::List { .. } = self {
-            return printer.print(&list(client, true).await?);
+        if !matches!(self, Self::List(_)) {
+            printer.has_no_table()?;
         }
-        printer.has_no_table()?;
         match self {
-            Self::List { .. } => Ok(()),
+            Self::List(_) => printer.print(&list(client).await?),
             Self::Add(add) => add.run(client, printer).await,
             Self::Remove { words } => {
                 let id = member_id(words)?;
@@ -110,17 +105,14 @@ impl Members {
     }
 }
 
-/// The members. Unless `linearizable`, the list is that of one endpoint and may be old.
+/// The current members.
 ///
 /// # Errors
 ///
 /// If the server refuses it.
-pub(super) async fn list(client: &Client, linearizable: bool) -> Result<MemberListResponse, Failure> {
-    let list = async |service| {
-        cluster(service)
-            .member_list(MemberListRequest { linearizable })
-            .await
-    };
+pub(super) async fn list(client: &Client) -> Result<MemberListResponse, Failure> {
+    let request = MemberListRequest { linearizable: true };
+    let list = async |service| cluster(service).member_list(request).await;
     client.ask(Idempotency::Idempotent, list).await
 }
 
@@ -167,16 +159,11 @@ impl Add {
         let add = async |service| cluster(service).member_add(request.clone()).await;
         let response = client.ask(Idempotency::NotIdempotent, add).await?;
         let id = response.member.as_ref().map_or(0, |member| member.id);
-        printer.print(&Added(&response))?;
-        match printer.is_simple() {
-            true => Ok(output::print(&environment(
-                id,
-                &name,
-                &response.members,
-                &peer_urls,
-            ))?),
-            false => Ok(()),
+        printer.print(&response)?;
+        if printer.is_simple() {
+            output::print(&environment(id, &name, &response.members, &peer_urls))?;
         }
+        Ok(())
     }
 }
 
@@ -194,17 +181,15 @@ fn environment(id: u64, name: &str, members: &[Member], urls: &[String]) -> Stri
     )
 }
 
-struct Added<'a>(&'a MemberAddResponse);
-
-impl Report for Added<'_> {
+impl Report for MemberAddResponse {
     fn simple(&self, text: &mut Text) {
-        let id = self.0.member.as_ref().map_or(0, |member| member.id);
-        text.line(changed(id, "added to", self.0.header));
+        let id = self.member.as_ref().map_or(0, |member| member.id);
+        text.line(changed(id, "added to", self.header));
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.0.header);
-        if let Some(member) = &self.0.member {
+        text.header(self.header);
+        if let Some(member) = &self.member {
             text.field("ID", member.id);
             text.field("IsLearner", member.is_learner);
             for url in &member.peer_ur_ls {
@@ -214,14 +199,14 @@ impl Report for Added<'_> {
     }
 
     fn json(&self, _: bool) -> String {
-        Object::with_header(self.0.header)
-            .maybe("member", self.0.member.as_ref().map(json::member))
-            .list("members", self.0.members.iter().map(json::member))
+        Object::with_header(self.header)
+            .maybe("member", self.member.as_ref().map(json::member))
+            .list("members", self.members.iter().map(json::member))
             .end()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.0.encode_to_vec())
+        Some(self.encode_to_vec())
     }
 }
 
@@ -255,14 +240,12 @@ impl Report for MemberListResponse {
         for member in &self.members {
             text.field("ID", member.id);
             text.quoted("Name", member.name.as_bytes());
-            member
-                .peer_ur_ls
-                .iter()
-                .for_each(|url| text.quoted("PeerURL", url.as_bytes()));
-            member
-                .client_ur_ls
-                .iter()
-                .for_each(|url| text.quoted("ClientURL", url.as_bytes()));
+            for url in &member.peer_ur_ls {
+                text.quoted("PeerURL", url.as_bytes());
+            }
+            for url in &member.client_ur_ls {
+                text.quoted("ClientURL", url.as_bytes());
+            }
             text.field("IsLearner", member.is_learner);
             text.line("");
         }

@@ -3,9 +3,9 @@
 use super::watch::Changes;
 use crate::args::{self, Keys};
 use crate::connection::{Client, Credentials, Idempotency, kv as kv_client};
-use crate::endpoint::Tls;
+use crate::endpoint::TlsFlags;
 use crate::failure::Failure;
-use crate::flags::TlsFiles;
+use crate::flags::etcdctl_tls;
 use crate::output;
 use bytes::Bytes;
 use clap::Args;
@@ -63,7 +63,14 @@ impl MakeMirror {
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one.",
             ));
         }
-        let tls = self.tls(&destination)?;
+        let flags = TlsFlags {
+            cacert: self.dest_cacert.clone(),
+            cert: self.dest_cert.clone(),
+            key: self.dest_key.clone(),
+            insecure_skip_tls_verify: false,
+        };
+        let is_default = flags.has_files() || !self.dest_insecure_transport;
+        let tls = etcdctl_tls(&flags, is_default, std::slice::from_ref(&destination))?;
         let credentials =
             Credentials::of_user(&self.dest_user, &self.dest_password, "Destination Password: ")?;
         let mirror = Mirror {
@@ -81,24 +88,6 @@ impl MakeMirror {
             ended = mirror.run() => ended,
             told = mirror.tell() => told,
         }
-    }
-
-    fn tls(&self, destination: &str) -> Result<Tls, Failure> {
-        let files = TlsFiles {
-            authorities: self.dest_cacert.clone(),
-            certificate: self.dest_cert.clone(),
-            key: self.dest_key.clone(),
-        };
-        let is_default = files.is_any() || !self.dest_insecure_transport;
-        let connector = match is_default || destination.starts_with("https://") {
-            true => files.connector(false, b"h2")?,
-            false => None,
-        };
-        Ok(Tls {
-            connector,
-            is_default,
-            name: None,
-        })
     }
 }
 
@@ -150,14 +139,9 @@ impl Mirror<'_> {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
-                let request = PutRequest {
-                    key: self.renamed(&kv.key),
-                    value: kv.value.clone(),
-                    ..PutRequest::default()
-                };
+                let (key, value) = (self.renamed(&kv.key), kv.value.clone());
                 // Writing it twice does no harm, so it may be sent again like a read.
-                let put = async |service| kv_client(service).put(request.clone()).await;
-                self.target.ask(Idempotency::Idempotent, put).await?;
+                self.target.put(Idempotency::Idempotent, key, value).await?;
                 self.copied.fetch_add(1, Ordering::Relaxed);
             }
             match page.kvs.last() {

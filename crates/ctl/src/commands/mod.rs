@@ -27,7 +27,7 @@ pub use undo::{BackupQuery, Target as UndoTarget};
 use crate::connection::Client;
 use crate::failure::Failure;
 use crate::flags::Global;
-use crate::{Program, completion, help, output};
+use crate::{Program, args, completion, help, output};
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
 
@@ -144,11 +144,7 @@ enum Command<P: Program> {
     MakeMirror(mirror::MakeMirror),
     /// Show the global options
     #[command(after_help = "Example:\n  quorate ctl options")]
-    Options {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    Options(args::Ignored),
     /// Show the help of a command
     #[command(after_help = "Example:\n  quorate ctl help lease grant")]
     Help {
@@ -161,11 +157,7 @@ enum Command<P: Program> {
     Completion(completion::Options),
     /// Show the version of this program
     #[command(after_help = "Example:\n  quorate ctl version")]
-    Version {
-        /// Ignored
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    Version(args::Ignored),
 }
 
 impl<P: Program> Options<P> {
@@ -200,10 +192,10 @@ impl<P: Program> Options<P> {
             Command::Check(check) => check.run(flags, &client()?).await,
             Command::Snapshot(snapshot) => snapshot.run(flags, printer).await,
             Command::MakeMirror(mirror) => mirror.run(&client()?).await,
-            Command::Options { .. } => Ok(output::print(&help::options(P::definition()))?),
+            Command::Options(_) => Ok(output::print(&help::options(P::definition()))?),
             Command::Help { words } => Ok(output::print(&help::of(P::definition(), &words)?)?),
             Command::Completion(options) => Ok(completion::run(&options, P::definition())?),
-            Command::Version { .. } => Ok(output::print(&version::<P>())?),
+            Command::Version(_) => Ok(output::print(&version::<P>())?),
         }
     }
 }

@@ -43,16 +43,9 @@ pub(crate) enum Roles {
     },
     /// Show all roles
     #[command(after_help = "Example:\n  quorate ctl role list")]
-    List {
-        /// Not allowed
-        #[arg(hide = true)]
-        words: Vec<OsString>,
-    },
+    List(args::NotAllowed),
     /// Let a role read or write keys
-    #[command(
-        name = "grant-permission",
-        after_help = "Example:\n  quorate ctl role grant-permission reading read --prefix config/"
-    )]
+    #[command(after_help = "Example:\n  quorate ctl role grant-permission reading read --prefix config/")]
     GrantPermission {
         /// The role; the type (read, write or readwrite); the key, or the first key of a range and the key
         /// after its last
@@ -62,10 +55,7 @@ pub(crate) enum Roles {
         range: RangeFlags,
     },
     /// Revoke a permission from a role
-    #[command(
-        name = "revoke-permission",
-        after_help = "Example:\n  quorate ctl role revoke-permission reading --prefix config/"
-    )]
+    #[command(after_help = "Example:\n  quorate ctl role revoke-permission reading --prefix config/")]
     RevokePermission {
         /// The role; the key, or the first key of a range and the key after its last
         #[arg(value_name = "NAME KEY [END_KEY]")]
@@ -141,7 +131,7 @@ impl Roles {
                     response: &response,
                 })
             }
-            Self::List { words } => {
+            Self::List(args::NotAllowed { words }) => {
                 let [] = args::exactly(words, "role list command requires no arguments")?;
                 let list = async |service| auth(service).role_list(AuthRoleListRequest {}).await;
                 printer.print(&client.ask(Idempotency::Idempotent, list).await?)
@@ -346,20 +336,12 @@ mod tests {
         assert_eq!(keys(false, true, "q", None), pair(b"q", b"\0"));
         assert_eq!(keys(true, false, "", None), pair(b"\0", b"\0"));
         assert_eq!(keys(false, false, "", None), pair(b"\0", b""));
-        assert!(
-            keys(true, true, "k", None)
-                .unwrap_err()
-                .contains("mutually exclusive")
-        );
-        assert!(
-            keys(true, false, "k", Some("m"))
-                .unwrap_err()
-                .contains("--prefix")
-        );
-        assert!(
-            keys(false, true, "k", Some("m"))
-                .unwrap_err()
-                .contains("--from-key")
-        );
+        for (refused, part) in [
+            (keys(true, true, "k", None), "mutually exclusive"),
+            (keys(true, false, "k", Some("m")), "--prefix"),
+            (keys(false, true, "k", Some("m")), "--from-key"),
+        ] {
+            assert!(refused.unwrap_err().contains(part), "{part}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use crate::connection::{Client, maintenance};
 use crate::failure::{Failure, code};
 use crate::flags::Global;
 use crate::output;
-use crate::print::{Format, Printer};
+use crate::print::{Format, Printer, unsupported};
 use clap::{Subcommand, ValueEnum};
 use quorate_etcd_api::etcdserverpb::SnapshotRequest;
 use std::ffi::OsString;
@@ -68,10 +68,7 @@ async fn print_status<P: Program>(file: PathBuf, printer: Printer) -> Result<(),
         Format::Table => StatusOutput::Table,
         Format::Json => StatusOutput::Json,
         Format::Fields => StatusOutput::Fields,
-        Format::Protobuf => {
-            let message = "protobuf not supported as output format";
-            return Err(Failure::with(code::BAD_FEATURE, message));
-        }
+        Format::Protobuf => return Err(unsupported("protobuf")),
     };
     Ok(P::print_status(file, output).await?)
 }

@@ -250,14 +250,10 @@ pub(super) fn read_from(mut input: &[u8]) -> Result<TxnRequest, String> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<TxnRequest, String> {
-        read_from(text.as_bytes())
-    }
-
     #[test]
     fn a_transaction_has_three_blocks() {
         let text = "mod(\"a\\x00\") > \"0\"\nval(\"b\") = \"x y\"\n\nput k 'a b' --lease=7f\n\nget --prefix p\ndel k\n\n";
-        let txn = read(text).unwrap();
+        let txn = read_from(text.as_bytes()).unwrap();
         assert_eq!(txn.compare[0].key, &b"a\0"[..]);
         assert_eq!(txn.compare[0].target_union, Some(TargetUnion::ModRevision(0)));
         assert_eq!(
@@ -273,7 +269,7 @@ mod tests {
         };
         assert_eq!(range.range_end, &b"q"[..]);
         assert_eq!(txn.failure.len(), 2);
-        assert_eq!(read("\n\n\n").unwrap(), TxnRequest::default());
+        assert_eq!(read_from(b"\n\n\n").unwrap(), TxnRequest::default());
     }
 
     #[test]
@@ -334,7 +330,7 @@ mod tests {
                 "put command needs 1 argument and input from stdin or 2 arguments",
             ),
         ] {
-            assert_eq!(read(text).unwrap_err(), message);
+            assert_eq!(read_from(text.as_bytes()).unwrap_err(), message);
         }
     }
 }

@@ -6,7 +6,7 @@
 //! - A watch from a compacted revision ends with a message.
 
 use crate::args::{self, Keys};
-use crate::connection::{Client, watch};
+use crate::connection::{Client, RETRY_PAUSE, watch};
 use crate::definition::with_go_booleans_everywhere;
 use crate::failure::{Failure, code, is_unavailable};
 use crate::print::json::{self, Object};
@@ -20,14 +20,12 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use quorate_etcd_api::mvccpb::Event;
-use quorate_etcd_api::mvccpb::event::EventType;
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::process::{Command, ExitStatus};
-use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -75,29 +73,29 @@ struct Watching {
 enum Line {
     Watch(Watching),
     Progress,
-    /// The end of standard input.
-    End,
 }
 
 impl Watch {
     pub(super) async fn run(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
         printer.has_no_table()?;
         let (sender, lines) = mpsc::unbounded_channel();
-        let is_single = !self.interactive;
-        match self.interactive {
-            true => read_lines(sender),
+        if self.interactive {
+            read_lines(sender);
+        } else {
             // The sender is kept until the watch has ended: a closed channel means the end of standard input.
-            false => {
-                let ends_with_separator = env::args_os().next_back().is_some_and(|word| word == "--");
-                let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
-                let watching = self.watching(ends_with_separator, variable)?;
-                let _ = sender.send(Line::Watch(watching));
-                let session = Session::new(client, printer, lines, is_single).run().await;
-                drop(sender);
-                return session;
-            }
+            let ends_with_separator = env::args_os().next_back().is_some_and(|word| word == "--");
+            let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
+            let _ = sender.send(Line::Watch(self.watching(ends_with_separator, variable)?));
         }
-        Session::new(client, printer, lines, is_single).run().await
+        let session = Session {
+            client,
+            printer,
+            lines,
+            watches: BTreeMap::new(),
+            last_id: 0,
+            is_single: !self.interactive,
+        };
+        session.run().await
     }
 
     fn watching(
@@ -159,8 +157,6 @@ fn read_lines(sender: UnboundedSender<Line>) {
                 Err(complaint) => eprint_line(&complaint),
             }
         }
-        // Nobody listens if the command has ended.
-        let _ = sender.send(Line::End);
     });
 }
 
@@ -201,24 +197,13 @@ struct Session<'a> {
     is_single: bool,
 }
 
-impl<'a> Session<'a> {
-    fn new(client: &'a Client, printer: Printer, lines: UnboundedReceiver<Line>, is_single: bool) -> Self {
-        Self {
-            client,
-            printer,
-            lines,
-            watches: BTreeMap::new(),
-            last_id: 0,
-            is_single,
-        }
-    }
-
+impl Session<'_> {
     async fn run(mut self) -> Result<(), Failure> {
         loop {
             match self.follow().await? {
                 status if is_unavailable(&status) => {
                     self.client.leave(&status);
-                    sleep(PAUSE).await;
+                    sleep(RETRY_PAUSE).await;
                 }
                 status => return Err(status.into()),
             }
@@ -266,7 +251,7 @@ impl<'a> Session<'a> {
                 send(sender, RequestUnion::ProgressRequest(WatchProgressRequest {}));
                 Ok(())
             }
-            Some(Line::End) | None => Err(Failure::with(
+            None => Err(Failure::with(
                 code::INVALID_INPUT,
                 "error reading watch request line: EOF",
             )),
@@ -295,7 +280,7 @@ impl<'a> Session<'a> {
             } else if response.events.is_empty() && revision != 0 {
                 output::print(&format!("progress notify: {revision}\n"))?;
             }
-            self.printer.print(&WatchOutput(&response))?;
+            self.printer.print(&response)?;
             if !command.is_empty() {
                 for event in &response.events {
                     run_command(&command, event, revision)?;
@@ -389,7 +374,7 @@ impl Changes {
             })),
             Err(status) if is_unavailable(&status) => {
                 client.leave(&status);
-                sleep(PAUSE).await;
+                sleep(RETRY_PAUSE).await;
                 Ok(None)
             }
             Err(status) => Err(status.into()),
@@ -427,7 +412,10 @@ fn run_command(command: &[OsString], event: &Event, revision: i64) -> Result<(),
         .args(arguments)
         .stdin(std::process::Stdio::null())
         .env("ETCD_WATCH_REVISION", revision.to_string())
-        .env("ETCD_WATCH_EVENT_TYPE", quote(kind(event).as_bytes()))
+        .env(
+            "ETCD_WATCH_EVENT_TYPE",
+            quote(event.r#type().as_str_name().as_bytes()),
+        )
         .env("ETCD_WATCH_KEY", quote(&kv.key))
         .env("ETCD_WATCH_VALUE", quote(&kv.value));
     let reason = match tokio::task::block_in_place(|| child.status()) {
@@ -460,29 +448,19 @@ pub(super) fn start_text(program: &OsString, error: &io::Error) -> String {
     }
 }
 
-fn kind(event: &Event) -> &'static str {
-    match event.r#type() {
-        EventType::Put => "PUT",
-        EventType::Delete => "DELETE",
-    }
-}
-
-/// A response of a watch, as it is printed.
-struct WatchOutput<'a>(&'a WatchResponse);
-
-impl Report for WatchOutput<'_> {
+impl Report for WatchResponse {
     fn simple(&self, text: &mut Text) {
-        for event in &self.0.events {
-            text.line(kind(event));
+        for event in &self.events {
+            text.line(event.r#type().as_str_name());
             event.prev_kv.iter().for_each(|kv| text.key_value(kv));
             event.kv.iter().for_each(|kv| text.key_value(kv));
         }
     }
 
     fn fields(&self, text: &mut Text) {
-        text.header(self.0.header);
-        for event in &self.0.events {
-            text.field("Type", kind(event));
+        text.header(self.header);
+        for event in &self.events {
+            text.field("Type", event.r#type().as_str_name());
             event
                 .prev_kv
                 .iter()
@@ -500,11 +478,11 @@ impl Report for WatchOutput<'_> {
                 .end()
         };
         Object::new()
-            .header("Header", self.0.header)
-            .always("Events", json::list(self.0.events.iter().map(event)))
-            .always("CompactRevision", self.0.compact_revision)
-            .always("Canceled", self.0.canceled)
-            .always("Created", self.0.created)
+            .header("Header", self.header)
+            .always("Events", json::list(self.events.iter().map(event)))
+            .always("CompactRevision", self.compact_revision)
+            .always("Canceled", self.canceled)
+            .always("Created", self.created)
             .end()
     }
 
@@ -512,13 +490,11 @@ impl Report for WatchOutput<'_> {
         let shown = WatchResponse {
             watch_id: 0,
             cancel_reason: String::new(),
-            ..self.0.clone()
+            ..self.clone()
         };
         Some(shown.encode_to_vec())
     }
 }
-
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// Parses a typed line. The error is the message for the user.
 #[cfg(test)]
@@ -534,7 +510,6 @@ mod tests {
         match parse_line(text)? {
             Line::Watch(watching) => Ok(watching),
             Line::Progress => Err("progress".to_string()),
-            Line::End => Err("end".to_string()),
         }
     }
 

@@ -74,13 +74,10 @@ impl Printer {
             Format::Fields => report.fields(&mut text),
             Format::Json => text.line(report.json(self.hex)),
             Format::Protobuf => text.raw(&report.protobuf().ok_or_else(|| unsupported("protobuf"))?),
-            Format::Table => text.raw(
-                report
-                    .table()
-                    .ok_or_else(|| unsupported("table"))?
-                    .draw()
-                    .as_bytes(),
-            ),
+            Format::Table => {
+                let table = report.table().ok_or_else(|| unsupported("table"))?;
+                text.raw(table.draw().as_bytes());
+            }
         }
         Ok(output::print_bytes(&text.into_bytes())?)
     }
@@ -103,7 +100,7 @@ impl Printer {
     }
 }
 
-fn unsupported(format: &str) -> Failure {
+pub(super) fn unsupported(format: &str) -> Failure {
     Failure::with(
         code::BAD_FEATURE,
         format!("{format} not supported as output format"),

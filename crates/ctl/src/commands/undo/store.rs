@@ -43,13 +43,8 @@ impl Store for Remote<'_> {
     async fn is_lease_alive(&self, id: i64) -> Result<bool, Status> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let ask = async |service| lease(service).lease_time_to_live(request).await;
-        Ok(self
-            .0
-            .ask(Idempotency::Idempotent, ask)
-            .await
-            .map_err(status)?
-            .ttl
-            >= 0)
+        let answer = self.0.ask(Idempotency::Idempotent, ask).await;
+        Ok(answer.map_err(status)?.ttl >= 0)
     }
 }
 
@@ -105,15 +100,10 @@ pub(super) fn status(failure: Failure) -> Status {
 
 /// An error of the undo as the failure of the command.
 pub(super) fn failure(status: Status) -> Failure {
-    let is_of_login = status.code() == Code::Unauthenticated;
-    Failure::with(
-        if is_of_login {
-            code::BAD_CONNECTION
-        } else {
-            code::ERROR
-        },
-        status.message(),
-    )
+    match status.code() == Code::Unauthenticated {
+        true => Failure::with(code::BAD_CONNECTION, status.message()),
+        false => Failure::error(status.message()),
+    }
 }
 
 const PAGE_KEYS: i64 = 500;
