@@ -325,22 +325,18 @@ fn members(configs: &[ServerConfig]) -> Table {
         .load_style(presets::NOTHING)
         .set_header(["member", "for clients", "for peers"]);
     for config in configs {
-        let peer = config
-            .listen_peer_urls
-            .first()
-            .map(Url::authority)
-            .unwrap_or_default();
+        let peer = first_authority(&config.listen_peer_urls);
         table.add_row([config.name.clone(), client_endpoint(config), peer]);
     }
     table
 }
 
+fn first_authority(urls: &[Url]) -> String {
+    urls.first().map(Url::authority).unwrap_or_default()
+}
+
 fn client_endpoint(config: &ServerConfig) -> String {
-    config
-        .advertise_client_urls
-        .first()
-        .map(Url::authority)
-        .unwrap_or_default()
+    first_authority(&config.advertise_client_urls)
 }
 
 #[cfg(test)]

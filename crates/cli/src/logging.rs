@@ -26,7 +26,6 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -109,7 +108,7 @@ pub(crate) fn start_to(
     let filter = filter(std::env::var("RUST_LOG").ok().as_deref(), level);
     let lines = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
-        .with_writer(Lines(Arc::clone(&queue)))
+        .with_writer(Arc::clone(&queue))
         .with_ansi(is_for_people && is_coloured())
         .log_internal_errors(false);
     let started = match format {
@@ -204,21 +203,10 @@ impl Opened {
     }
 }
 
-/// Puts log lines into the queue.
-struct Lines(Arc<Queue>);
-
-impl<'a> MakeWriter<'a> for Lines {
-    type Writer = &'a Lines;
-
-    fn make_writer(&'a self) -> &'a Lines {
-        self
-    }
-}
-
 /// The subscriber writes each line with a single call.
-impl Write for &Lines {
+impl Write for &Queue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.push(line);
+        self.push(line);
         Ok(line.len())
     }
 
@@ -232,7 +220,6 @@ fn is_coloured() -> bool {
     io::stderr().is_terminal() && !is_forbidden
 }
 
-/// The filter for a level. Libraries log one level less, since their messages rarely help an operator.
 /// The lines to write: those that `RUST_LOG` names, such as `info,h2=trace`, or those of `level` if it is unset or
 /// malformed.
 fn filter(rust_log: Option<&str>, level: Level) -> Targets {
@@ -246,6 +233,7 @@ fn filter(rust_log: Option<&str>, level: Level) -> Targets {
     })
 }
 
+/// The filter for a level. Libraries log one level less, since their messages rarely help an operator.
 fn directive(level: Level) -> &'static str {
     match level {
         Level::Debug => "debug,h2=info,hyper=info,tower=info,tonic=info",
@@ -302,13 +290,7 @@ mod tests {
         outputs.write(b"line\n");
         assert_eq!(std::fs::read_to_string(&a).unwrap(), "before\nline\n");
         assert_eq!(std::fs::read_to_string(&b).unwrap(), "line\n");
-        let nowhere: Output = directory
-            .path()
-            .join("no/c.log")
-            .display()
-            .to_string()
-            .parse()
-            .unwrap();
+        let nowhere = Output::File(directory.path().join("no/c.log"));
         let error = Outputs::open(&[nowhere], None).err().unwrap().to_string();
         assert!(
             error.contains("--log-outputs") && error.contains("c.log"),

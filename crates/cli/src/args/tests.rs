@@ -8,8 +8,27 @@ fn parse_with(line: &str, environment: &[(&str, &str)]) -> Result<Command, Strin
         let found = environment.iter().find(|(key, _)| *key == name);
         found.map(|(_, value)| value.into())
     };
-    let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-    read(&words, lookup).map_err(said)
+    read(&split(line), lookup).map_err(said)
+}
+
+fn split(line: &str) -> Vec<OsString> {
+    line.split_whitespace().map(OsString::from).collect()
+}
+
+/// Parses `quorate start` with these words, in any form that etcd accepts.
+fn parse_flags(flags: &[impl AsRef<str>]) -> Result<Command, String> {
+    let mut words = split("quorate start");
+    words.extend(flags.iter().map(|flag| flag.as_ref().into()));
+    read(&for_clap(&words), |_| None).map_err(said)
+}
+
+/// Checks that something was refused, with a message that contains each of these parts.
+#[track_caller]
+fn assert_refused<T>(outcome: Result<T, String>, parts: &[&str]) {
+    let message = outcome.err().expect("it was not refused");
+    for part in parts {
+        assert!(message.contains(part), "{part:?} is missing in {message:?}");
+    }
 }
 
 fn parse_start(line: &str, environment: &[(&str, &str)]) -> Result<start::Options, String> {
@@ -108,10 +127,8 @@ fn what_was_typed_is_repeated_whole_and_without_control_characters() {
 
 #[test]
 fn a_bad_variable_is_a_mistake_too() {
-    let message = parse_with("quorate start", &[("ETCD_HEARTBEAT_INTERVAL", "soon")])
-        .err()
-        .unwrap();
-    assert!(message.contains("heartbeat-interval"), "{message}");
+    let outcome = parse_with("quorate start", &[("ETCD_HEARTBEAT_INTERVAL", "soon")]);
+    assert_refused(outcome, &["heartbeat-interval"]);
 }
 
 /// The name of a directory may be any bytes. Where text is required, other bytes are an error and not
@@ -142,10 +159,10 @@ fn flags_of_etcds_that_are_not_served_are_noted_or_refused() {
     for flag in ["--max-wals", "--pre-vote", "--wal-dir", "--max-snapshots"] {
         assert!(notes[0].contains(flag), "{flag}: {notes:?}");
     }
-    let message = parse_with("quorate start --discovery d", &[]).err().unwrap();
-    assert!(message.contains("--discovery is a flag of etcd's"), "{message}");
-    let message = parse_with("quorate dev --wal-dir a", &[]).err().unwrap();
-    assert!(message.contains("unexpected argument"), "{message}");
+    let outcome = parse_with("quorate start --discovery d", &[]);
+    assert_refused(outcome, &["--discovery is a flag of etcd's"]);
+    let outcome = parse_with("quorate dev --wal-dir a", &[]);
+    assert_refused(outcome, &["unexpected argument"]);
 }
 
 pub(super) fn with_file(
@@ -175,8 +192,7 @@ fn a_file_takes_the_place_of_flags_and_variables() {
         "{:?}",
         options.notes
     );
-    let error = with_file("name: f\n", "--name g", &[]).err().unwrap();
-    assert!(error.contains("--name") && error.contains("q.yml"), "{error}");
+    assert_refused(with_file("name: f\n", "--name g", &[]), &["--name", "q.yml"]);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("v.yml");
     std::fs::write(&file, "name: v").unwrap();
@@ -201,10 +217,7 @@ fn what_is_wrong_in_a_file_is_told_with_its_place() {
             ["q.yml: line 2: client-transport-security.auto-tls", "maybe"],
         ),
     ] {
-        let error = with_file(text, "", &[]).err().expect(text);
-        for part in parts {
-            assert!(error.contains(part), "{part:?} is missing in {error:?}");
-        }
+        assert_refused(with_file(text, "", &[]), &parts);
     }
 }
 
@@ -220,17 +233,11 @@ fn etcds_own_sample_is_read() {
 #[test]
 fn a_size_with_an_unknown_unit_is_refused_with_the_right_form() {
     for flag in ["quota-backend-bytes", "memory-limit", "max-request-bytes"] {
-        let message = parse_with(&format!("quorate start --{flag} 2X"), &[]);
-        let message = message.err().unwrap();
-        assert!(
-            message.contains(flag) && message.contains("2147483648"),
-            "{message}"
-        );
+        let outcome = parse_with(&format!("quorate start --{flag} 2X"), &[]);
+        assert_refused(outcome, &[flag, "2147483648"]);
     }
-    let message = parse_with("quorate start --max-learners many", &[])
-        .err()
-        .unwrap();
-    assert!(message.contains("it must be a whole number"), "{message}");
+    let outcome = parse_with("quorate start --max-learners many", &[]);
+    assert_refused(outcome, &["it must be a whole number"]);
 }
 
 #[test]
@@ -278,15 +285,8 @@ const REFUSED: [&str; 6] = [
 /// The results of `flags` given in each of etcd's ways: with two dashes, with one, by variables, in a file.
 fn outcomes(flags: &[(&str, &str)]) -> [Result<Command, String>; 4] {
     let typed = |dashes: &str| {
-        let words = flags
-            .iter()
-            .map(|(flag, value)| format!("{dashes}{flag}={value}"));
-        let words: Vec<OsString> = ["quorate".to_owned(), "start".to_owned()]
-            .into_iter()
-            .chain(words)
-            .map(OsString::from)
-            .collect();
-        read(&for_clap(&words), |_| None).map_err(said)
+        let word = |(flag, value): &(&str, &str)| format!("{dashes}{flag}={value}");
+        parse_flags(&Vec::from_iter(flags.iter().map(word)))
     };
     let lookup = |name: &str| {
         let is_it = |(flag, _): &&(&str, &str)| format!("ETCD_{}", etcd_flags::suffix(flag)) == name;
@@ -337,10 +337,8 @@ fn blocks_of_a_file_are_flags() {
         "{:?}",
         options.notes
     );
-    let error = with_file("discovery-config:\n  token: t\n", "", &[])
-        .err()
-        .unwrap();
-    assert!(error.contains("discovery-config.token"), "{error}");
+    let outcome = with_file("discovery-config:\n  token: t\n", "", &[]);
+    assert_refused(outcome, &["discovery-config.token"]);
 }
 
 #[test]
@@ -380,10 +378,7 @@ fn true_and_false_are_what_go_takes_for_them() {
 
 #[test]
 fn one_dash_is_enough_for_a_flag_of_start_and_for_no_value() {
-    let dashed = |line: &str| {
-        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        for_clap(&words).join(&OsString::from(" ")).into_string().unwrap()
-    };
+    let dashed = |line: &str| for_clap(&split(line)).join(&OsString::from(" "));
     assert_eq!(
         dashed("quorate start -name a -data-dir=d -x -h --name=-b"),
         "quorate start --name=a --data-dir=d -x -h --name=-b"
@@ -400,20 +395,12 @@ fn one_dash_is_enough_for_a_flag_of_start_and_for_no_value() {
 
 #[test]
 fn an_empty_text_is_unset_and_an_empty_boolean_a_mistake() {
-    let read = |flags: &[&str]| {
-        let words: Vec<OsString> = ["quorate", "start"]
-            .iter()
-            .chain(flags)
-            .map(OsString::from)
-            .collect();
-        read(&for_clap(&words), |_| None).map_err(said)
-    };
     let texts = "cert-file peer-key-file data-dir config-file auto-compaction-mode auto-compaction-retention \
                  auth-token log-level log-rotation-config-json tls-min-version";
     for flag in texts.split_whitespace() {
         for flags in [&[&*format!("--{flag}=")][..], &[&format!("--{flag}"), ""]] {
-            let Ok(Command::Start(options)) = read(flags) else {
-                panic!("{flags:?}: {:?}", read(flags).err())
+            let Ok(Command::Start(options)) = parse_flags(flags) else {
+                panic!("{flags:?}: {:?}", parse_flags(flags).err())
             };
             assert!(options.into_config().unwrap().check().is_ok(), "{flags:?}");
         }
@@ -423,7 +410,7 @@ fn an_empty_text_is_unset_and_an_empty_boolean_a_mistake() {
         "--snapshot-count=",
         "--grpc-keepalive-timeout=",
     ] {
-        assert!(read(&[flag]).is_err(), "{flag}");
+        assert!(parse_flags(&[flag]).is_err(), "{flag}");
     }
 }
 
@@ -561,14 +548,7 @@ const ODD: [(&str, &str, Arrives); 26] = [
     (
         "",
         "listen-client-urls: >-\n  HTTP://h:1 ,\n  http://h:3, http://h:1,\n",
-        |config| {
-            let urls: Vec<String> = config
-                .listen_client_urls
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-            urls == ["http://h:1", "http://h:3"]
-        },
+        |config| start::join(&config.listen_client_urls) == "http://h:1,http://h:3",
     ),
     (
         "",
@@ -633,8 +613,7 @@ fn only_flags_that_are_numbers_take_numbers() {
 
 #[test]
 fn a_command_of_etcdctls_is_pointed_to() {
-    let message = parse_with("quorate put a b", &[]).err().unwrap();
-    assert!(message.contains("`quorate ctl put`"), "{message}");
+    assert_refused(parse_with("quorate put a b", &[]), &["`quorate ctl put`"]);
 }
 
 #[test]

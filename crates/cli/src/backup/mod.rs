@@ -17,7 +17,7 @@ use quorate_server::archive::{
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tracing_subscriber::{filter::Targets, prelude::*};
 
@@ -86,7 +86,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         Action::List(source) => source.show(Archive::list).await.map(drop),
         Action::Verify { source, max_age } => {
             let survey = source
-                .show(|archive| archive.verify(&mut watch(|| false)))
+                .show(|archive| archive.verify(&mut watch(&AtomicBool::new(false))))
                 .await?;
             ensure!(
                 survey.damage.is_empty() && survey.losses.is_empty(),
@@ -131,13 +131,7 @@ pub(crate) async fn read_keys(query: BackupQuery) -> anyhow::Result<(i64, Vec<Ke
     goal.lineage = query.lineage;
     interruptible(move |stop| {
         let scratch = temporary_scratch()?;
-        let state = Archived::read(
-            &archive,
-            goal,
-            &scratch,
-            &mut watch(|| stop.load(Ordering::Relaxed)),
-        )?
-        .state;
+        let state = Archived::read(&archive, goal, &scratch, &mut watch(stop))?.state;
         let keys = state.keys(query.selection.range(), &|key| query.selection.contains(key))?;
         Ok((state.revision(), keys))
     })
@@ -175,7 +169,7 @@ impl Source {
 }
 
 /// Shows the progress as a bar on a terminal, and elsewhere as a line now and then.
-fn watch(is_stopped: impl Fn() -> bool) -> impl FnMut(Progress) -> ControlFlow<()> {
+fn watch(stop: &AtomicBool) -> impl FnMut(Progress) -> ControlFlow<()> {
     let (bar, mut said) = (
         progress(0).with_finish(indicatif::ProgressFinish::AndClear),
         Instant::now(),
@@ -187,7 +181,7 @@ fn watch(is_stopped: impl Fn() -> bool) -> impl FnMut(Progress) -> ControlFlow<(
             said = Instant::now();
             output::print_error(&show::progress(done, total));
         }
-        match is_stopped() {
+        match stop.load(Ordering::Relaxed) {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }

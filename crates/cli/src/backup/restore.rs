@@ -1,7 +1,7 @@
 //! `quorate backup restore`: a data directory, or a file in etcd's format, from a continuous backup.
 
 use super::{Source, watch};
-use crate::snapshot::{NewMember, Output, Pipe, TemporaryFile, interruptible, shown, size};
+use crate::snapshot::{NewMember, Output, Pipe, TemporaryFile, interruptible, shown, verified};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_ctl::moment::Moment as Time;
@@ -82,8 +82,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         );
     }
     let restore = ArchiveRestore::new(archive, goal, bump, member.clone());
-    let restoring =
-        interruptible(move |stop| Ok(restore.run(&mut watch(|| stop.load(Ordering::Relaxed)), stop)?));
+    let restoring = interruptible(move |stop| Ok(restore.run(&mut watch(stop), stop)?));
     let (restored, origin) = restoring.await?;
     output::print(&dated(shown(&restored, &member, output), origin, output))
 }
@@ -97,14 +96,7 @@ fn save(
     stop: &AtomicBool,
 ) -> anyhow::Result<String> {
     let archive = archive.open()?;
-    let read = |scratch: &Scratch| {
-        Archived::read(
-            &archive,
-            goal,
-            scratch,
-            &mut watch(|| stop.load(Ordering::Relaxed)),
-        )
-    };
+    let read = |scratch: &Scratch| Archived::read(&archive, goal, scratch, &mut watch(stop));
     if let Some(pipe) = Pipe::at(file)? {
         let scratch = super::temporary_scratch()?;
         return pipe.send(&read(&scratch)?.state).map(|()| String::new());
@@ -119,12 +111,10 @@ fn save(
     ensure!(!stop.load(Ordering::Relaxed), "the restore was stopped");
     let (status, revision, file) = (partial.finish()?, archived.state.revision(), file.display());
     let text = match output {
-        Output::Text => {
-            let (entries, size) = (status.total_key, size(status.total_size));
-            format!(
-                "{file} has the state at revision {revision}: {entries} entries, {size}, SHA-256 verified\n"
-            )
-        }
+        Output::Text => format!(
+            "{file} has the state at revision {revision}: {}\n",
+            verified(&status)
+        ),
         Output::Json => {
             let mut value = json!(status);
             (value["file"], value["revision"]) = (json!(file.to_string()), json!(revision));

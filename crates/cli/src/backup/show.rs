@@ -1,7 +1,8 @@
 //! The output of `quorate backup list` and `verify`.
 
-use crate::snapshot::{Output, size};
+use crate::snapshot::Output;
 use quorate_ctl::Table;
+use quorate_ctl::output::size;
 use quorate_server::archive::{Loss, Point, Span, Survey, rfc3339};
 use serde_json::{Value, json};
 

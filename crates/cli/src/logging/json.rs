@@ -1,13 +1,14 @@
 //! Log lines in JSON with the fields of etcd's: `level`, `ts`, `caller`, `msg`, then the event's own.
 
+use quorate_server::archive::rfc3339;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 use serde_json::Value;
 use std::fmt;
+use std::time::SystemTime;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
@@ -27,7 +28,8 @@ where
     ) -> fmt::Result {
         let mut line = Line {
             level: level(*event.metadata().level()),
-            ts: now()?,
+            // The time in UTC, to the millisecond as in etcd's logs.
+            ts: rfc3339(SystemTime::now()),
             caller: caller(event.metadata().file(), event.metadata().line()),
             msg: String::new(),
             fields: Vec::new(),
@@ -89,15 +91,6 @@ impl Visit for Line {
     }
 }
 
-/// The time in UTC, to the millisecond as in etcd's logs.
-fn now() -> Result<String, fmt::Error> {
-    let mut text = String::new();
-    SystemTime.format_time(&mut Writer::new(&mut text))?;
-    let seconds_and_millis = "2006-01-02T15:04:05.000".len();
-    text.truncate(seconds_and_millis);
-    Ok(text + "Z")
-}
-
 fn level(level: Level) -> &'static str {
     match level {
         Level::ERROR => "error",
@@ -118,34 +111,18 @@ fn caller(file: Option<&str>, line: Option<u32>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io;
-    use std::sync::{Arc, Mutex};
-
-    #[derive(Clone, Default)]
-    struct Written(Arc<Mutex<Vec<u8>>>);
-
-    impl io::Write for Written {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
 
     #[test]
     fn a_line_has_etcds_fields_first() {
-        let written = Written::default();
-        let writer = written.clone();
+        let file = tempfile::NamedTempFile::new().unwrap();
         let subscriber = tracing_subscriber::fmt()
-            .with_writer(move || writer.clone())
+            .with_writer(file.reopen().unwrap())
             .event_format(JsonLines)
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             tracing::warn!(name = %"a", count = 5, "it is \"so\"");
         });
-        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+        let text = std::fs::read_to_string(&file).unwrap();
         let (head, rest) = text.split_once(r#","caller":"#).unwrap();
         let time = head.strip_prefix(r#"{"level":"warn","ts":""#).unwrap();
         assert!(time.len() == 25 && time.ends_with("Z\""), "{time}");

@@ -5,6 +5,7 @@
 //! - Only files with such a name are ever removed.
 //! - If a full file cannot be renamed, lines are still added to it: none is lost.
 
+use quorate_server::archive::rfc3339;
 use serde::Deserialize;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -192,19 +193,7 @@ impl Open {
 
 /// A time as it stands in names. The texts sort as the times do.
 fn stamp(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (
-        since.as_secs() / SECONDS_OF_A_DAY,
-        since.as_secs() % SECONDS_OF_A_DAY,
-    );
-    let (year, month, day) = date(days);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}-{:02}-{:02}.{:03}",
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        since.subsec_millis()
-    )
+    rfc3339(time).trim_end_matches('Z').replace(':', "-")
 }
 
 fn is_stamp(text: &str) -> bool {
@@ -216,29 +205,6 @@ fn is_stamp(text: &str) -> bool {
                 b'0' => byte.is_ascii_digit(),
                 other => byte == other,
             })
-}
-
-/// The year, month and day that is `days` after 1970-01-01.
-fn date(mut days: u64) -> (u64, u64, u64) {
-    let mut year = 1970;
-    while days >= days_of(year) {
-        days -= days_of(year);
-        year += 1;
-    }
-    let mut month = 1;
-    for length in [31, days_of(year) - 337, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    (year, month, days + 1)
-}
-
-fn days_of(year: u64) -> u64 {
-    let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    if is_leap { 366 } else { 365 }
 }
 
 /// The shortest difference between two times in names.

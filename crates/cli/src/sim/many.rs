@@ -12,12 +12,6 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-/// The seeds to run.
-pub(super) struct Seeds {
-    pub(super) first: u64,
-    pub(super) count: u64,
-}
-
 /// The sums over all runs.
 #[derive(Default)]
 struct Totals {
@@ -115,16 +109,15 @@ impl Totals {
     }
 }
 
-/// Runs the seeds on all cores, lowest first.
-pub(super) fn run(seeds: &Seeds, shape: &RunFlags, format: Output) -> anyhow::Result<()> {
-    let Seeds { first, count } = *seeds;
+/// Runs `count` seeds on all cores, lowest first.
+pub(super) fn run(first: u64, count: u64, shape: &RunFlags, format: Output) -> anyhow::Result<()> {
     ensure!(
         first.checked_add(count - 1).is_some(),
         "--seed {first} is too large for {count} seeds: the last seed can be {} at most",
         u64::MAX,
     );
     let started = Instant::now();
-    let totals = collect(seeds, shape).map_err(|failure| failed(&failure, format))?;
+    let totals = collect(first, count, shape).map_err(|failure| failed(&failure, format))?;
     let took = started.elapsed();
     output::print(&match format {
         Output::Text => totals.text(first, took),
@@ -161,8 +154,7 @@ fn failed(failure: &Failure, format: Output) -> anyhow::Error {
 }
 
 /// Adds up the verdicts as they come, up to the first failure.
-fn collect(seeds: &Seeds, shape: &RunFlags) -> Result<Totals, Box<Failure>> {
-    let Seeds { first, count } = *seeds;
+fn collect(first: u64, count: u64, shape: &RunFlags) -> Result<Totals, Box<Failure>> {
     let started = Instant::now();
     let mut progress = Progress::new(count);
     let mut totals = Totals::default();

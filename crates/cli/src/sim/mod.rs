@@ -11,7 +11,6 @@ mod url;
 use crate::args::positive;
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
-use many::Seeds;
 use quorate_ctl::output;
 use quorate_sim::{Failure, Options as Simulation};
 use shape::RunFlags;
@@ -92,14 +91,7 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
             seed,
             output,
             shape,
-        } => many::run(
-            &Seeds {
-                first: seed,
-                count: seeds.get(),
-            },
-            &shape,
-            output,
-        ),
+        } => many::run(seed, seeds.get(), &shape, output),
         Action::Replay { seed, trace, shape } => match seed {
             Replayed::Seed(seed) => replay(seed, trace, &shape),
             Replayed::Url(script) => url::replay(&script, trace, &shape),
@@ -163,16 +155,10 @@ fn shrink_one(seed: u64, runs: u64, shape: &RunFlags) -> anyhow::Result<()> {
 }
 
 fn describe(failure: &Failure) -> String {
-    let Failure {
-        seed,
-        time,
-        invariant,
-        detail,
-        ..
-    } = failure;
+    let (seed, time, detail) = (failure.seed, failure.time, &failure.detail);
     match failure.rule() {
         Some(_) => format!("seed {seed} fails at {time}: {detail}"),
-        None => format!("seed {seed} fails at {time}: {invariant}: {detail}"),
+        None => format!("seed {seed} fails at {time}: {}: {detail}", failure.invariant),
     }
 }
 

@@ -70,10 +70,9 @@ fn saved(options: &save::Options, status: &BackupStatus, directory: &Path, state
     let (file, directory) = (options.file.display(), directory.display());
     match options.output {
         Output::Text => format!(
-            "{file} has the state of {directory} at revision {}: {} entries, {}, SHA-256 verified\n{}",
+            "{file} has the state of {directory} at revision {}: {}\n{}",
             state.revision(),
-            status.total_key,
-            show::size(status.total_size),
+            show::verified(status),
             uncommitted_note(state)
         ),
         Output::Json => {

@@ -2,6 +2,7 @@
 
 use super::Output;
 use crate::member::{certificate_flags, guessed_client_url};
+use crate::start;
 use anyhow::Context;
 use clap::Args;
 use quorate_ctl::list::{List, list};
@@ -156,15 +157,9 @@ impl NewMember {
         let data_dir = self
             .data_dir
             .unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
-        let initial_cluster = self.initial_cluster.unwrap_or_else(|| {
-            let mut alone = InitialCluster::default();
-            for url in &self.initial_advertise_peer_urls {
-                alone.insert(self.name.clone(), url.clone());
-            }
-            alone
-        });
+        let alone = || start::alone(&self.name, &self.initial_advertise_peer_urls);
         ServerConfig {
-            initial_cluster,
+            initial_cluster: self.initial_cluster.unwrap_or_else(alone),
             initial_cluster_token: self.initial_cluster_token,
             initial_advertise_peer_urls: self.initial_advertise_peer_urls,
             initial_witnesses: self.initial_witnesses.into_iter().collect(),
@@ -206,11 +201,6 @@ pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) 
 
 /// The text that says how to start the restored member.
 fn next(member: &ServerConfig) -> String {
-    let urls: Vec<String> = member
-        .initial_advertise_peer_urls
-        .iter()
-        .map(Url::to_string)
-        .collect();
     // There is one: the flag has a default.
     let peer_url = &member.initial_advertise_peer_urls[0];
     let clients = guessed_client_url(peer_url).to_string();
@@ -218,7 +208,7 @@ fn next(member: &ServerConfig) -> String {
         "  quorate start --name {} --data-dir {} --listen-peer-urls {} --listen-client-urls {clients}{}",
         member.name,
         member.data_dir.display(),
-        urls.join(","),
+        start::join(&member.initial_advertise_peer_urls),
         certificate_flags(peer_url, &clients)
     );
     match member.initial_cluster.iter().count() {

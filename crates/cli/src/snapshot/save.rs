@@ -158,20 +158,16 @@ pub(crate) fn progress(total: u64) -> ProgressBar {
     let bar = ProgressBar::new(total);
     let style =
         ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
-    match style {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
+    bar.with_style(style.expect("the template is a constant that parses"))
 }
 
 fn shown(options: &Options, status: &BackupStatus, address: &str) -> String {
     let file = options.file.display();
     match options.output {
         Output::Text => format!(
-            "{file} has the state of {address} at revision {}: {} entries, {}, SHA-256 verified\n",
+            "{file} has the state of {address} at revision {}: {}\n",
             status.revision,
-            status.total_key,
-            show::size(status.total_size)
+            show::verified(status)
         ),
         Output::Json => {
             let mut value = json!(status);

@@ -1,5 +1,6 @@
 //! Summaries of backups, in several formats.
 
+use quorate_ctl::output::size;
 use quorate_ctl::{StatusOutput, Table};
 use quorate_server::BackupStatus;
 use serde_json::json;
@@ -29,53 +30,15 @@ pub(super) fn status(status: &BackupStatus, output: StatusOutput) -> String {
     }
 }
 
-/// A number of bytes for people, as etcd's tools round it.
-pub(crate) fn size(bytes: u64) -> String {
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let (mut unit, mut power) = (0, 1u64);
-    while unit + 1 < units.len() && bytes / power >= 1000 {
-        unit += 1;
-        power *= 1000;
-    }
-    // In tenths, so that halves are rounded up.
-    let tenths = (u128::from(bytes) * 20 + u128::from(power)) / (2 * u128::from(power));
-    match tenths < 100 {
-        true => format!("{}.{} {}", tenths / 10, tenths % 10, units[unit]),
-        false => format!("{} {}", round_half_even(tenths), units[unit]),
-    }
-}
-
-/// Rounds tenths to a whole number, a half to the even one.
-fn round_half_even(tenths: u128) -> u128 {
-    let (whole, rest) = (tenths / 10, tenths % 10);
-    let is_up = rest > 5 || (rest == 5 && whole % 2 == 1);
-    whole + u128::from(is_up)
+/// The end of the line about a backup that was saved.
+pub(crate) fn verified(status: &BackupStatus) -> String {
+    let (entries, size) = (status.total_key, size(status.total_size));
+    format!("{entries} entries, {size}, SHA-256 verified")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_rounded_as_etcd_rounds_them() {
-        let expected = [
-            (0, "0 B"),
-            (9, "9 B"),
-            (10, "10 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-            (20480, "20 kB"),
-            (24576, "25 kB"),
-            (1_050_000, "1.1 MB"),
-            (82_854_982, "83 MB"),
-        ];
-        for (bytes, text) in expected {
-            assert_eq!(size(bytes), text, "{bytes}");
-        }
-    }
 
     #[test]
     fn a_status_is_shown_to_people_and_programs() {

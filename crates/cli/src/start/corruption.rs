@@ -2,6 +2,7 @@
 
 use super::values::duration;
 use clap::Args;
+use quorate_ctl::definition::boolean;
 use quorate_server::CorruptionChecks;
 use std::str::FromStr;
 use std::time::Duration;
@@ -97,11 +98,8 @@ impl FromStr for FeatureGates {
         let gates = text.split(',').map(str::trim).filter(|gate| !gate.is_empty());
         let gates = gates.map(|gate| {
             let (name, value) = gate.split_once('=').unwrap_or((gate, ""));
-            let is_on = match value.trim() {
-                "true" | "True" | "TRUE" | "t" | "T" | "1" => true,
-                "false" | "False" | "FALSE" | "f" | "F" | "0" => false,
-                _ => return Err(format!("{gate:?} must be NAME=true or NAME=false")),
-            };
+            let is_on =
+                boolean(value.trim()).map_err(|_| format!("{gate:?} must be NAME=true or NAME=false"))?;
             Ok((name.trim().to_owned(), is_on))
         });
         gates.collect::<Result<_, _>>().map(FeatureGates)

@@ -112,10 +112,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(note) = rotation.and_then(|rotation| rotation.note()) {
         tracing::warn!("{note}");
     }
-    for note in &options.notes {
-        tracing::warn!("{note}");
-    }
-    for note in options.corruption.notes() {
+    for note in options.notes.iter().cloned().chain(options.corruption.notes()) {
         tracing::warn!("{note}");
     }
     warn_of_unread_variables();
@@ -234,7 +231,8 @@ fn log_settings(config: &ServerConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn join(urls: &[Url]) -> String {
+/// The URLs, separated by commas.
+pub(crate) fn join(urls: &[Url]) -> String {
     let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
     urls.join(",")
 }
@@ -315,7 +313,8 @@ impl Options {
             // A node that has data knows its cluster, so it can be started again without flags about the
             // cluster.
             State::New if !is_told && data_dir.join("IDENTITY").exists() => ClusterState::Existing,
-            given @ (State::New | State::Existing) => given.into(),
+            State::New => ClusterState::New,
+            State::Existing => ClusterState::Existing,
         };
         let alone = || alone(&member.name, &peer_urls);
         let initial_cluster = cluster.initial_cluster.unwrap_or_else(alone);
@@ -411,15 +410,6 @@ impl From<flags::Auth> for AuthConfig {
     }
 }
 
-impl From<State> for ClusterState {
-    fn from(state: State) -> Self {
-        match state {
-            State::New => Self::New,
-            State::Existing => Self::Existing,
-        }
-    }
-}
-
 /// The configuration without a certificate for clients if no client URL uses it. As in etcd, that is a warning and no
 /// error. If clients were to show certificates too, it stays, and the check of the configuration refuses it: the port
 /// would be open to everybody. The same holds between members, where only a self-signed certificate checks nobody.
@@ -488,7 +478,8 @@ fn is_unspecified(url: &Url) -> bool {
     authority.starts_with("0.0.0.0:") || authority.starts_with("[::]:")
 }
 
-fn alone(name: &str, peer_urls: &[Url]) -> InitialCluster {
+/// A cluster of this one member.
+pub(crate) fn alone(name: &str, peer_urls: &[Url]) -> InitialCluster {
     let mut cluster = InitialCluster::default();
     for url in peer_urls {
         cluster.insert(name, url.clone());
@@ -581,8 +572,7 @@ mod tests {
             ("b", PathBuf::from("/d"))
         );
         assert_eq!(config.listen_peer_urls[0].to_string(), "http://0.0.0.0:1");
-        let clients: Vec<String> = config.listen_client_urls.iter().map(Url::to_string).collect();
-        assert_eq!(clients, ["http://0.0.0.0:2", "http://b:5"]);
+        assert_eq!(join(&config.listen_client_urls), "http://0.0.0.0:2,http://b:5");
         assert_eq!(config.initial_advertise_peer_urls[0].to_string(), "http://b:1");
         assert_eq!(config.advertise_client_urls[0].to_string(), "http://b:2");
         assert_eq!(config.initial_cluster.to_string(), "a=http://a:1,b=http://b:1");

@@ -292,17 +292,20 @@ mod tests {
         parse(line).unwrap().security
     }
 
+    fn clients(line: &str) -> Option<ClientTls> {
+        flags(line).client_tls().unwrap()
+    }
+
+    fn peers(line: &str) -> Option<MemberTls> {
+        flags(line).peer_tls().unwrap()
+    }
+
     #[test]
     fn flags_that_fit_arrive() {
-        assert_eq!(flags("").client_tls().unwrap(), None);
+        assert_eq!(clients(""), None);
+        assert_eq!(clients("--client-cert-auth=false --auto-tls=false"), None);
         assert_eq!(
-            flags("--client-cert-auth=false --auto-tls=false")
-                .client_tls()
-                .unwrap(),
-            None
-        );
-        assert_eq!(
-            flags("--auto-tls").client_tls().unwrap(),
+            clients("--auto-tls"),
             Some(ClientTls::Automatic(TlsProtocol::default()))
         );
         let pair = KeyPairFiles {
@@ -316,17 +319,11 @@ mod tests {
             names,
         };
         let line = "--cert-file c --key-file k --trusted-ca-file ca";
-        assert_eq!(
-            flags(line).client_tls().unwrap(),
-            Some(required(CommonNames::Unused))
-        );
+        assert_eq!(clients(line), Some(required(CommonNames::Unused)));
         let line = "--cert-file c --key-file k --trusted-ca-file ca --client-cert-auth";
+        assert_eq!(clients(line), Some(required(CommonNames::Users)));
         assert_eq!(
-            flags(line).client_tls().unwrap(),
-            Some(required(CommonNames::Users))
-        );
-        assert_eq!(
-            flags("--peer-auto-tls").peer_tls().unwrap(),
+            peers("--peer-auto-tls"),
             Some(MemberTls::Automatic(TlsProtocol::default()))
         );
         let line = "--peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca --peer-client-cert-auth \
@@ -338,10 +335,7 @@ mod tests {
             allowed: AllowedPeers::CommonNames(names.into()),
             terms: TlsPolicy::default(),
         };
-        assert_eq!(
-            flags(line).peer_tls().unwrap(),
-            Some(MemberTls::Certificates(expected))
-        );
+        assert_eq!(peers(line), Some(MemberTls::Certificates(expected)));
     }
 
     #[test]
@@ -355,7 +349,7 @@ mod tests {
         let line = format!(
             "{spoken} --cert-file c --key-file k --trusted-ca-file ca --client-crl-file r --client-cert-allowed-cn a"
         );
-        let Some(ClientTls::Certificate { terms, .. }) = flags(&line).client_tls().unwrap() else {
+        let Some(ClientTls::Certificate { terms, .. }) = clients(&line) else {
             panic!("{line}");
         };
         let expected = TlsPolicy {
@@ -367,13 +361,12 @@ mod tests {
         let line = format!(
             "{spoken} --peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca --peer-crl-file r"
         );
-        let peers = flags(&line).peer_tls().unwrap();
-        let Some(MemberTls::Certificates(PeerTls::Mutual { terms, .. })) = peers else {
+        let Some(MemberTls::Certificates(PeerTls::Mutual { terms, .. })) = peers(&line) else {
             panic!("{line}");
         };
         let allowed = Allowed::All;
         assert_eq!(terms, TlsPolicy { allowed, ..expected });
-        let automatic = flags(&format!("{spoken} --peer-auto-tls")).peer_tls().unwrap();
+        let automatic = peers(&format!("{spoken} --peer-auto-tls"));
         assert_eq!(automatic, Some(MemberTls::Automatic(protocol)));
     }
 
