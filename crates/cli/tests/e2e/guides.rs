@@ -110,13 +110,13 @@ fn write_certificates(directory: &Path, address: Ipv4Addr) -> anyhow::Result<()>
     Ok(())
 }
 
-const NOTHING: Guide = Guide {
+const DEFAULTS: Guide = Guide {
     what: "",
     environment: "",
     arguments: "",
     file: "",
     name: "",
-    client_urls: &[],
+    client_urls: &["https://$ip:2379"],
 };
 
 const GUIDES: &[Guide] = &[
@@ -147,8 +147,7 @@ const GUIDES: &[Guide] = &[
             ETCD_PEER_KEY_FILE=pki/server-key.pem
             ETCD_PEER_CLIENT_CERT_AUTH=True",
         name: "etcd1",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "one dash beside variables",
@@ -161,7 +160,7 @@ const GUIDES: &[Guide] = &[
                     -initial-cluster default=http://$ip:2380",
         name: "default",
         client_urls: &["http://127.0.0.1:$port"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a static pod",
@@ -174,8 +173,7 @@ const GUIDES: &[Guide] = &[
                     --peer-client-cert-auth=true --peer-key-file=pki/server-key.pem --peer-trusted-ca-file=pki/ca.pem \
                     --snapshot-count=10000 --trusted-ca-file=pki/ca.pem",
         name: "node",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a file that a distribution writes",
@@ -209,8 +207,7 @@ peer-transport-security:
 snapshot-count: 10000
 ",
         name: "host-1a2b",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     // It has two settings for each part of TLS, with names of etcd 2 among them.
     Guide {
@@ -253,8 +250,7 @@ log-output: default
 force-new-cluster: no
 ",
         name: "m1",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a package with every line of its sample filled in",
@@ -276,8 +272,7 @@ force-new-cluster: no
             ETCD_PEER_TRUSTED_CA_FILE=pki/ca.pem
             ETCD_PEER_AUTO_TLS=true",
         name: "etcd01",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "an operator that chooses cipher suites",
@@ -297,8 +292,7 @@ force-new-cluster: no
                     --listen-client-urls=https://$ip:2379 --listen-peer-urls=https://$ip:2380 --metrics=extensive \
                     --listen-metrics-urls=https://$ip:9978",
         name: "m1",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a database cluster with a shouted level",
@@ -315,7 +309,7 @@ force-new-cluster: no
             ETCD_DEBUG=False",
         name: "node1",
         client_urls: &["http://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a unit of a guide that wants large requests",
@@ -329,8 +323,7 @@ force-new-cluster: no
                     --max-request-bytes=33554432 --quota-backend-bytes=6442450944 --heartbeat-interval=250 \
                     --election-timeout=2000",
         name: "n1",
-        client_urls: &["https://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a chart with signed tokens and variables of its own",
@@ -352,7 +345,7 @@ force-new-cluster: no
             ETCD_TRUSTED_CA_FILE=",
         name: "gateway-etcd-0",
         client_urls: &["http://$ip:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
     Guide {
         what: "a file without a word on peers",
@@ -380,6 +373,6 @@ grpc-keepalive-interval: 60
 ",
         name: "main-0",
         client_urls: &["https://0.0.0.0:2379"],
-        ..NOTHING
+        ..DEFAULTS
     },
 ];

@@ -33,14 +33,8 @@ async fn json(cluster: &Cluster, nodes: &[usize], words: &str) -> anyhow::Result
 }
 
 fn names(listed: &Value) -> Vec<&str> {
-    let members = listed["members"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let mut names: Vec<&str> = members
-        .iter()
-        .filter_map(|member| member["name"].as_str())
-        .collect();
+    let members = listed["members"].as_array().into_iter().flatten();
+    let mut names = Vec::from_iter(members.filter_map(|member| member["name"].as_str()));
     names.sort_unstable();
     names
 }

@@ -108,13 +108,7 @@ impl Secrets {
 
 /// A piece as it is, as numbers, in hexadecimal and in base64.
 fn forms(piece: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    let numbers = |separator| {
-        piece
-            .iter()
-            .map(u8::to_string)
-            .collect::<Vec<_>>()
-            .join(separator)
-    };
+    let numbers = |separator| Vec::from_iter(piece.iter().map(u8::to_string)).join(separator);
     let hex: String = piece.iter().map(|byte| format!("{byte:02x}")).collect();
     let texts = [
         numbers(", "),

@@ -6,7 +6,7 @@ use crate::harness::process::Process;
 use crate::harness::{TIMEOUT, block_on, eventually, run};
 use anyhow::Context;
 use std::fmt::Display;
-use std::io::{Read, Write};
+use std::io::{PipeReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -117,6 +117,15 @@ impl Site {
     pub(crate) fn spawn_in(&self, environment: &str, line: &str) -> anyhow::Result<Process> {
         let line = format!("env {environment} {} {line}", binary().display());
         Process::spawn_line(&line, &self.path("log"))
+    }
+
+    /// Like [`Site::spawn_in`], but standard error is a pipe, whose other end is returned.
+    pub(crate) fn spawn_piped(&self, environment: &str, line: &str) -> anyhow::Result<(Process, PipeReader)> {
+        let line = format!("env {environment} {} {line}", binary().display());
+        let words = Vec::from_iter(line.split_whitespace());
+        let (reader, writer) = std::io::pipe()?;
+        let process = Process::spawn_to(&words, &self.path("log"), writer.into())?;
+        Ok((process, reader))
     }
 
     pub(crate) fn log(&self) -> anyhow::Result<String> {

@@ -3,15 +3,12 @@
 use crate::harness::client::{Client, Consistency};
 use crate::harness::process::Process;
 use crate::harness::{TIMEOUT, eventually};
-use crate::support::{Site, binary};
+use crate::support::Site;
 use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, PipeReader};
 use std::net::Ipv4Addr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
-use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
 /// The command that starts the node at this place of a cluster of `members`, whose first node is at the site's address.
 fn start_line(site: &Site, place: u32, members: u32) -> String {
@@ -96,40 +93,23 @@ fn the_status_says_whether_clients_are_served() {
 }
 
 /// Starts a node whose log goes to a pipe, and waits until it serves. It logs much more than a pipe takes.
-async fn start_loud(site: &Site) -> anyhow::Result<(Child, Client)> {
-    let child = Command::new("setpriv")
-        .args(["--pdeathsig", "KILL", "--"])
-        .arg(binary())
-        .args(start_line(site, 0, 1).split(' '))
-        .env("RUST_LOG", "trace")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()?;
+async fn start_loud(site: &Site) -> anyhow::Result<(Process, PipeReader, Client)> {
+    let (node, log) = site.spawn_piped("RUST_LOG=trace", &site.start_line())?;
     let client = site.client(2379);
     eventually("a first write", || client.put("a", "1")).await?;
-    Ok((child, client))
+    Ok((node, log, client))
 }
 
-fn terminate(mut node: Child) -> anyhow::Result<()> {
-    kill_process(Pid::from_child(&node), Signal::TERM)?;
-    let begun = Instant::now();
-    while begun.elapsed() < TIMEOUT {
-        if let Some(status) = node.try_wait()? {
-            ensure!(status.success(), "it ended with {status}");
-            return Ok(());
-        }
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
-    node.kill()?;
-    node.wait()?;
-    anyhow::bail!("the node does not end")
+fn terminate(node: Process) -> anyhow::Result<()> {
+    let status = node.terminate()?;
+    ensure!(status.success(), "it ended with {status}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_nobody_reads_holds_nothing_up() -> anyhow::Result<()> {
     let site = Site::new();
-    let (node, client) = start_loud(&site).await?;
+    let (node, _unread, client) = start_loud(&site).await?;
     for n in 0..100 {
         client.put_until_answered("a", &n.to_string()).await?;
     }
@@ -140,16 +120,15 @@ async fn a_log_that_nobody_reads_holds_nothing_up() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_log_did_not_take_is_counted_in_it() -> anyhow::Result<()> {
     let site = Site::new();
-    let (mut node, client) = start_loud(&site).await?;
+    let (node, log, client) = start_loud(&site).await?;
     let value = "x".repeat(1 << 10);
     for _ in 0..3000 {
         client.put_until_answered("a", &value).await?;
     }
-    let log = BufReader::new(node.stderr.take().context("it has a pipe")?);
     let (found, is_found) = std::sync::mpsc::channel();
     let reading = std::thread::spawn(move || {
         let mut last = String::new();
-        for line in log.lines().map_while(Result::ok) {
+        for line in BufReader::new(log).lines().map_while(Result::ok) {
             if line.contains("log lines were dropped") {
                 let _ = found.send(line.clone());
             }

@@ -119,11 +119,8 @@ pub(crate) fn between<'a>(text: &'a str, start: &str, end: &str) -> anyhow::Resu
 /// Runs the commands that the node has printed, until it runs again.
 async fn follow(cluster: &mut Cluster, node: usize, said: &str) -> anyhow::Result<()> {
     if said.contains("To go on without it: ") {
-        run(&mut shell(between(
-            said,
-            "To go on without it: ",
-            "; the member",
-        )?))?;
+        let line = between(said, "To go on without it: ", "; the member")?;
+        run(&mut shell(line))?;
         return cluster.restart(node);
     }
     let line = between(said, "with an empty directory: ", ", which says")?;
