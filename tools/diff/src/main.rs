@@ -18,6 +18,7 @@ mod known;
 mod outcome;
 mod pair;
 mod rng;
+mod server;
 mod shrink;
 mod subject;
 mod token;
@@ -25,17 +26,16 @@ mod watches;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use call::Call;
 use clap::Parser;
 use known::KNOWN;
 use pair::{Divergence, Pair, Report, Watches};
-use quorate_harness::cluster::{Cluster, Network, loopback_network};
+use server::{Kind, Server};
 use tokio::signal::unix::{SignalKind, signal};
 
 const EXAMPLES: &str = "\
@@ -198,27 +198,27 @@ async fn run(options: &Options, calls: &[Call], version: &mut String) -> Result<
     Ok(pair.run(calls).await)
 }
 
-/// Starts etcd and Quorate, each alone, and connects to them.
-async fn start(options: &Options) -> Result<([Cluster; 2], Pair)> {
+/// Starts both servers. If one of them ends at once, it tries again, since another process may have taken a port
+/// that was free.
+async fn start(options: &Options) -> Result<([Server; 2], Pair)> {
     let (Some(etcd), Some(quorate)) = (&options.etcd, &options.quorate) else {
         bail!("name two binaries (--etcd, --quorate) or two endpoints (--endpoints-a, --endpoints-b)");
     };
-    // A wrong path is reported at once, and not after the wait for a connection.
-    for binary in [etcd, quorate] {
-        quorate_harness::run(Command::new(binary).arg("--version"))?;
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let mut servers = [
+            Server::start(Kind::Etcd, etcd)?,
+            Server::start(Kind::Quorate, quorate)?,
+        ];
+        let pair = Pair::connect(&servers[0].endpoint(), &servers[1].endpoint(), options.watches()).await;
+        let ended = servers.iter_mut().try_for_each(Server::check_running);
+        match (pair, ended) {
+            (Ok(pair), Ok(())) => return Ok((servers, pair)),
+            (_, Err(error)) | (Err(error), _) if tries >= MAX_TRIES => return Err(error),
+            _ => {}
+        }
     }
-    // A server that listens on all addresses would get the calls, which delete keys, in place of ours.
-    TcpListener::bind((Ipv4Addr::from_bits(loopback_network()), 2379))
-        .context("cannot use port 2379: stop the server that listens there on all addresses")?;
-    let mut flags = Vec::from_iter(SERVER_FLAGS.split(' '));
-    let etcd = Cluster::start_etcd(etcd, 1, &flags)?;
-    // etcd does not slow down callers whose logins have failed, so Quorate must not either.
-    flags.push("--max-failed-logins=1000000");
-    let mut servers = [etcd, Cluster::start(quorate, 1, Network::Loopback, &flags)?];
-    let url = |server: &Cluster| format!("http://{}", server.endpoint(0));
-    let pair = Pair::connect(&url(&servers[0]), &url(&servers[1]), options.watches()).await;
-    servers.iter_mut().try_for_each(Cluster::check_running)?;
-    Ok((servers, pair?))
 }
 
 /// Prints a divergence, after the calls that are needed for it.
@@ -307,8 +307,8 @@ const SILENT: &[&str] = &[
     ", ignore_lease: false",
 ];
 
-/// The timeouts are short, so that a server is there at once; one member alone never elects again.
-const SERVER_FLAGS: &str = "--heartbeat-interval=20 --election-timeout=200 --bcrypt-cost=4 --log-level=error";
+/// The number of times that two servers are started before giving up.
+const MAX_TRIES: usize = 5;
 
 /// The number of shorter sequences that are tried for a difference.
 const MAX_ATTEMPTS: usize = 150;

@@ -237,8 +237,8 @@ normalize! {
 fn normalize_member(member: &mut pb::Member, ids: &Ids) {
     ids.member(&mut member.id);
     let urls = member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls);
-    // Their addresses on loopback differ.
-    urls.for_each(|url| url.truncate("http://127.".len()));
+    // Their ports differ.
+    urls.for_each(|url| url.truncate("http://127.0.0.1".len()));
 }
 
 /// The number that replaces the id of a server's own cluster or member.

@@ -7,7 +7,8 @@ pub(crate) async fn shrink<T: Clone, F>(
     mut budget: usize,
     mut fails: impl AsyncFnMut(&[T]) -> Option<F>,
 ) -> (Vec<T>, Option<F>) {
-    let (mut parts, mut last) = (2, None);
+    let mut parts = 2;
+    let mut last = None;
     while items.len() > 1 {
         let size = items.len().div_ceil(parts);
         let mut found = None;
@@ -19,7 +20,8 @@ pub(crate) async fn shrink<T: Clone, F>(
             let end = (start + size).min(items.len());
             let rest = [&items[..start], &items[end..]].concat();
             if let Some(failure) = fails(&rest).await {
-                (found, last) = (Some(rest), Some(failure));
+                found = Some(rest);
+                last = Some(failure);
                 break;
             }
         }

@@ -146,15 +146,12 @@ impl Subject {
 
     /// Waits for the answer to a request on a watch stream.
     async fn answer(&mut self, stream: Stream, is_it: impl Fn(&Answer) -> bool) -> Result<Outcome> {
-        Ok(
-            match self.streams[stream as usize].answer(&self.ids, is_it).await? {
-                Answer::Created(response) | Answer::Progress(response) => {
-                    Outcome::answer(response, &self.ids)
-                }
-                // The contents of the response are among the watcher's events.
-                Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
-            },
-        )
+        let answer = self.streams[stream as usize].answer(&self.ids, is_it).await?;
+        Ok(match answer {
+            Answer::Created(response) | Answer::Progress(response) => Outcome::answer(response, &self.ids),
+            // The contents of the response are among the watcher's events.
+            Answer::Canceled(id) => Outcome::note(format!("watcher {id} was canceled")),
+        })
     }
 }
 

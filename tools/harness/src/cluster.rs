@@ -22,8 +22,6 @@ pub use super::network::{Cut, Network, loopback_network};
 /// A cluster; its processes and its directory go when this is dropped.
 pub struct Cluster {
     binary: PathBuf,
-    /// The command of the program that runs a node. etcd has none.
-    subcommand: Option<&'static str>,
     network: Network,
     flags: Vec<String>,
     limits: Option<Limits>,
@@ -51,16 +49,7 @@ impl Cluster {
     ///
     /// If the network cannot be made or a process cannot be run.
     pub fn start(binary: &Path, size: u8, network: Network, flags: &[&str]) -> anyhow::Result<Self> {
-        Self::launch(binary, Some("start"), size, network, flags, None)
-    }
-
-    /// Like [`Cluster::start`], on loopback, for a real etcd.
-    ///
-    /// # Errors
-    ///
-    /// If a process cannot be run.
-    pub fn start_etcd(binary: &Path, size: u8, flags: &[&str]) -> anyhow::Result<Self> {
-        Self::launch(binary, None, size, Network::Loopback, flags, None)
+        Self::launch(binary, size, network, flags, None)
     }
 
     /// Like [`Cluster::start`], on loopback, with limits for each node.
@@ -69,12 +58,11 @@ impl Cluster {
     ///
     /// If a process cannot be run.
     pub fn start_within(binary: &Path, size: u8, limits: Limits) -> anyhow::Result<Self> {
-        Self::launch(binary, Some("start"), size, Network::Loopback, &[], Some(limits))
+        Self::launch(binary, size, Network::Loopback, &[], Some(limits))
     }
 
     fn launch(
         binary: &Path,
-        subcommand: Option<&'static str>,
         size: u8,
         network: Network,
         flags: &[&str],
@@ -82,7 +70,6 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             binary: binary.to_path_buf(),
-            subcommand,
             network,
             flags: flags.iter().map(ToString::to_string).collect(),
             limits,
@@ -523,8 +510,7 @@ impl Cluster {
         if self.network == Network::Namespaces {
             words.extend(["ip", "netns", "exec", &node.name].map(String::from));
         }
-        words.push(self.binary.display().to_string());
-        words.extend(self.subcommand.map(String::from));
+        words.extend([self.binary.display().to_string(), "start".to_string()]);
         let client = format!("http://{}:{CLIENT_PORT}", node.address);
         let settings = [
             ("--name", node.name.clone()),

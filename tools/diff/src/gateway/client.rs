@@ -28,9 +28,10 @@ pub(super) async fn send(
         head = head.header("authorization", token);
     }
     let sent = head.body(Full::from(body.to_owned()))?;
+    let described = format!("{sent:?}");
     match tokio::time::timeout(TIMEOUT, exchange(server, sent)).await {
         Ok(Err(error)) if is_cut(&error) => Ok(Answer::new(0, "", CLOSED.as_bytes())),
-        Ok(answer) => answer.with_context(|| format!("{request:?}")),
+        Ok(answer) => answer.context(described),
         Err(_) => Ok(Answer::new(0, "", UNANSWERED.as_bytes())),
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
 async fn run(options: &Options, requests: &[Request], version: &mut String) -> Result<Report> {
     let (servers, pair) = start(options).await?;
     pair.etcd_version().clone_into(version);
-    let mut gateways = Pair::connect(servers[0].endpoint(0), servers[1].endpoint(0)).await?;
+    let mut gateways = Pair::connect(servers[0].address, servers[1].address).await?;
     gateways.run(requests, version).await
 }
 

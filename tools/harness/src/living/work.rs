@@ -136,6 +136,7 @@ async fn lease(shared: Arc<Shared>, home: usize) {
                 tokio::time::sleep(PACE).await;
             }
         }
+        // The stream ends before its lease does.
         drop(requests);
         let revoked = answer(DEADLINE, client.lease_revoke(LeaseRevokeRequest { id }));
         visit.call("lease revoke", revoked).await;
