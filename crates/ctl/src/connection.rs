@@ -9,7 +9,7 @@
 use super::failure::{self, Failure, code};
 use super::flags::Global;
 use crate::endpoint::{Target, Tls, cause, staggered, target, wait_until_served, without_user};
-use crate::login::{AuthenticatedChannel, Token, authenticate};
+use crate::login::{AuthenticatedChannel, Token};
 use crate::{output, terminal};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -22,7 +22,7 @@ use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    AuthenticateRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -369,19 +369,31 @@ impl Client {
     /// Logs in, and adds the token to the channel. The inner error says that the server is unavailable:
     /// another may do.
     async fn log_in(&self, channel: Channel) -> Result<Result<Service, Status>, Failure> {
+        let bare = Token::default().on(channel.clone());
         let (name, password) = match self.settings.credentials.clone() {
-            None => return Ok(Ok(Token::default().on(channel))),
-            Some(Credentials::Token(token)) => return Ok(Ok(Token::from(token).on(channel))),
+            None => return Ok(Ok(bare)),
+            Some(Credentials::Token(token)) => {
+                return Ok(Ok(Token::from(token).on(channel)));
+            }
             Some(Credentials::Password { name, password }) => (name, password),
         };
         if let Some(token) = &self.state().token {
             return Ok(Ok(token.on(channel)));
         }
-        match authenticate(channel.clone(), name, password).await {
-            Ok(token) => {
-                self.state().token = token.clone().filter(|_| self.keeps_token);
-                Ok(Ok(token.unwrap_or_default().on(channel)))
-            }
+        let request = AuthenticateRequest { name, password };
+        match AuthClient::new(bare.clone()).authenticate(request).await {
+            Ok(answer) => match AsciiMetadataValue::try_from(answer.into_inner().token) {
+                Ok(token) => {
+                    let token = Token::from(token);
+                    self.state().token = self.keeps_token.then(|| token.clone());
+                    Ok(Ok(token.on(channel)))
+                }
+                Err(_) => Err(Failure::with(
+                    code::BAD_CONNECTION,
+                    "the server's token is not text",
+                )),
+            },
+            Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Ok(bare)),
             Err(status) if status.code() == Code::Unavailable => Ok(Err(status)),
             Err(status) => Err(Failure::from(status).exits_with(code::BAD_CONNECTION)),
         }

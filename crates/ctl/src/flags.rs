@@ -191,7 +191,8 @@ impl Global {
     /// The flags by which another command reaches the same cluster as the same user, from any directory. They hold no
     /// secret: the password is left out, and is asked for.
     pub(super) fn without_secrets(&self) -> Vec<(&'static str, String)> {
-        let scheme = if self.is_tls_default() { "https" } else { "http" };
+        let has_tls = self.transport().is_tls_default();
+        let scheme = if has_tls { "https" } else { "http" };
         let endpoints = self.endpoints.iter().map(|text| match text.contains("://") {
             true => without_user(text),
             false => format!("{scheme}://{}", without_user(text)),
@@ -218,7 +219,8 @@ impl Global {
     ///
     /// If there is no such format.
     pub(super) fn printer(&self) -> Result<Printer, Failure> {
-        let format = Format::from_str(&self.write_out, false);
+        let ignore_case = false;
+        let format = Format::from_str(&self.write_out, ignore_case);
         let format = format.map_err(|_| Failure::with(code::BAD_FEATURE, "unsupported output format"))?;
         Ok(Printer {
             format,
@@ -251,7 +253,7 @@ impl Global {
         let is_of_domain = !self.discovery_srv.is_empty() && !self.insecure_discovery;
         Ok(Tls {
             name: is_of_domain.then(|| self.discovery_srv.clone()),
-            ..etcdctl_tls(&self.tls_flags(), self.is_tls_default(), &self.endpoints)?
+            ..self.transport().tls_for(&self.endpoints)?
         })
     }
 
@@ -263,48 +265,61 @@ impl Global {
     pub(super) fn web_connector(&self, endpoint: &str) -> Result<Option<Arc<Connector>>, Failure> {
         let is_secure = match endpoint.split_once("://") {
             Some((scheme, _)) => scheme == "https",
-            None => self.is_tls_default(),
+            None => self.transport().is_tls_default(),
         };
         match is_secure {
-            true => connector(&self.tls_flags(), b"http/1.1"),
+            true => self.transport().connector(b"http/1.1"),
             false => Ok(None),
         }
     }
 
-    /// True if endpoints without a scheme use TLS.
-    fn is_tls_default(&self) -> bool {
-        self.tls_flags().has_files() || !self.insecure_transport
-    }
-
-    fn tls_flags(&self) -> TlsFlags {
-        TlsFlags {
-            cacert: self.cacert.clone(),
-            cert: self.cert.clone(),
-            key: self.key.clone(),
-            insecure_skip_tls_verify: self.insecure_skip_tls_verify,
+    fn transport(&self) -> TransportFlags {
+        TransportFlags {
+            tls: TlsFlags {
+                cacert: self.cacert.clone(),
+                cert: self.cert.clone(),
+                key: self.key.clone(),
+                insecure_skip_tls_verify: self.insecure_skip_tls_verify,
+            },
+            insecure_transport: self.insecure_transport,
         }
     }
 }
 
-/// The TLS settings for gRPC to `endpoints`. Those without a scheme use TLS if `is_default`.
-pub(super) fn etcdctl_tls(flags: &TlsFlags, is_default: bool, endpoints: &[String]) -> Result<Tls, Failure> {
-    let is_needed = is_default || endpoints.iter().any(|text| text.starts_with("https://"));
-    Ok(Tls {
-        connector: if is_needed { connector(flags, b"h2")? } else { None },
-        is_default,
-        name: None,
-    })
+/// The flags of etcdctl that decide whether and how a cluster is reached with TLS.
+pub(super) struct TransportFlags {
+    pub(super) tls: TlsFlags,
+    pub(super) insecure_transport: bool,
 }
 
-/// Like [`TlsFlags::connector`], with etcdctl's words and exit code.
-fn connector(flags: &TlsFlags, protocol: &[u8]) -> Result<Option<Arc<Connector>>, Failure> {
-    if flags.cert.is_some() != flags.key.is_some() {
-        let [key, cert] = [&flags.key, &flags.cert].map(|file| file.as_deref().map_or(String::new(), show));
-        let message = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
-        return Err(Failure::arguments(message));
+impl TransportFlags {
+    /// The TLS settings for gRPC to `endpoints`. It fails if a file cannot be used.
+    pub(super) fn tls_for(&self, endpoints: &[String]) -> Result<Tls, Failure> {
+        let is_default = self.is_tls_default();
+        let is_needed = is_default || endpoints.iter().any(|text| text.starts_with("https://"));
+        Ok(Tls {
+            connector: if is_needed { self.connector(b"h2")? } else { None },
+            is_default,
+            name: None,
+        })
     }
-    let connector = flags.connector(protocol);
-    connector.map_err(|error| Failure::arguments(error.to_string()))
+
+    /// True if endpoints without a scheme use TLS.
+    fn is_tls_default(&self) -> bool {
+        self.tls.has_files() || !self.insecure_transport
+    }
+
+    /// Like [`TlsFlags::connector`], with etcdctl's words and exit code.
+    fn connector(&self, protocol: &[u8]) -> Result<Option<Arc<Connector>>, Failure> {
+        if self.tls.cert.is_some() != self.tls.key.is_some() {
+            let shown = |file: &Option<PathBuf>| file.as_deref().map_or(String::new(), show);
+            let (key, cert) = (shown(&self.tls.key), shown(&self.tls.cert));
+            let message = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
+            return Err(Failure::arguments(message));
+        }
+        let connector = self.tls.connector(protocol);
+        connector.map_err(|error| Failure::arguments(error.to_string()))
+    }
 }
 
 /// Parses a time limit. One that is turned off is longer than any command runs.

@@ -90,8 +90,19 @@ impl LoginFlags {
                 None => (user.as_str(), asked_password()),
             },
         };
-        let token = authenticate(channel, name.to_owned(), password.to_owned()).await?;
-        Ok(token.unwrap_or_default())
+        let request = AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
+        match AuthClient::new(channel).authenticate(request).await {
+            Ok(answer) => {
+                let token = answer.into_inner().token.parse();
+                let token = token.map_err(|_| Status::internal("the token of the login is not text"))?;
+                Ok(Token(Some(token)))
+            }
+            Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Token::default()),
+            Err(status) => Err(status),
+        }
     }
 
     /// Like [`Self::log_in`], with an error to show to the user.
@@ -104,23 +115,6 @@ impl LoginFlags {
         outcome
             .map_err(|status| anyhow!("{}", reason(&status)))
             .context("cannot log in")
-    }
-}
-
-/// Exchanges a password for a token. `None` if authentication is off.
-pub(crate) async fn authenticate(
-    to: Channel,
-    name: String,
-    password: String,
-) -> Result<Option<Token>, Status> {
-    let request = AuthenticateRequest { name, password };
-    match AuthClient::new(to).authenticate(request).await {
-        Ok(answer) => match AsciiMetadataValue::try_from(answer.into_inner().token) {
-            Ok(token) => Ok(Some(token.into())),
-            Err(_) => Err(Status::internal("the token of the login is not text")),
-        },
-        Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(None),
-        Err(status) => Err(status),
     }
 }
 

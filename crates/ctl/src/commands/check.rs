@@ -311,8 +311,9 @@ PASS
 
     #[test]
     fn each_shortcoming_fails_by_itself() {
-        let (mut slow, mut uneven) = (vec![0.01; 600], vec![0.0; 600]);
+        let mut slow = vec![0.01; 600];
         slow[0] = 0.6;
+        let mut uneven = vec![0.0; 600];
         uneven[..300].fill(0.4);
         for (seconds, line) in [
             (vec![0.01; 500], "FAIL: Throughput too low: 8 writes/s"),

@@ -63,7 +63,10 @@ impl Endpoints {
             EndpointCommand::Status(_) => {
                 let (answers, failure) = each(&client, endpoints, "status", Client::status).await?;
                 printer.print(&Statuses(answers))?;
-                failure.map_or(Ok(()), |_| Err(Failure::Silent(code::ERROR)))
+                match failure {
+                    None => Ok(()),
+                    Some(_) => Err(Failure::Silent(code::ERROR)),
+                }
             }
             EndpointCommand::Hashkv { rev, .. } => {
                 let request = HashKvRequest { revision: *rev };

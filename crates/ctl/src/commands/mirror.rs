@@ -5,7 +5,7 @@ use crate::args::{self, Keys};
 use crate::connection::{Client, Credentials, Idempotency, kv as kv_client};
 use crate::endpoint::TlsFlags;
 use crate::failure::Failure;
-use crate::flags::etcdctl_tls;
+use crate::flags::TransportFlags;
 use crate::output;
 use bytes::Bytes;
 use clap::Args;
@@ -63,14 +63,16 @@ impl MakeMirror {
                 "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one.",
             ));
         }
-        let flags = TlsFlags {
-            cacert: self.dest_cacert.clone(),
-            cert: self.dest_cert.clone(),
-            key: self.dest_key.clone(),
-            insecure_skip_tls_verify: false,
+        let transport = TransportFlags {
+            tls: TlsFlags {
+                cacert: self.dest_cacert.clone(),
+                cert: self.dest_cert.clone(),
+                key: self.dest_key.clone(),
+                insecure_skip_tls_verify: false,
+            },
+            insecure_transport: self.dest_insecure_transport,
         };
-        let is_default = flags.has_files() || !self.dest_insecure_transport;
-        let tls = etcdctl_tls(&flags, is_default, std::slice::from_ref(&destination))?;
+        let tls = transport.tls_for(std::slice::from_ref(&destination))?;
         let credentials =
             Credentials::of_user(&self.dest_user, &self.dest_password, "Destination Password: ")?;
         let mirror = Mirror {

@@ -40,27 +40,42 @@ impl Object {
 
     /// A number, left out if it is zero.
     pub(crate) fn number<N: Display + Default + PartialEq>(self, name: &str, value: N) -> Self {
-        self.maybe(name, (value != N::default()).then_some(value))
+        match value == N::default() {
+            true => self,
+            false => self.always(name, value),
+        }
     }
 
     /// A boolean, left out if it is false.
     pub(crate) fn flag(self, name: &str, value: bool) -> Self {
-        self.maybe(name, value.then_some(true))
+        match value {
+            true => self.always(name, true),
+            false => self,
+        }
     }
 
     /// A text, left out if it is empty.
     pub(crate) fn text(self, name: &str, value: &str) -> Self {
-        self.maybe(name, (!value.is_empty()).then(|| text(value)))
+        match value {
+            "" => self,
+            value => self.always(name, text(value)),
+        }
     }
 
     /// Bytes in base64, left out if there are none.
     pub(crate) fn bytes(self, name: &str, value: &[u8]) -> Self {
-        self.maybe(name, (!value.is_empty()).then(|| base64(value)))
+        match value {
+            [] => self,
+            value => self.always(name, base64(value)),
+        }
     }
 
     /// A list, left out if it is empty; its elements are JSON.
     pub(crate) fn list<T: Display>(self, name: &str, elements: impl IntoIterator<Item = T>) -> Self {
-        self.maybe(name, Some(list(elements)).filter(|list| list != "[]"))
+        match list(elements).as_str() {
+            "[]" => self,
+            some => self.always(name, some),
+        }
     }
 
     /// A member that is left out if it has no value.
