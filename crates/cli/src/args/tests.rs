@@ -25,7 +25,9 @@ fn parse_flags(flags: &[impl AsRef<str>]) -> Result<Command, String> {
 /// Checks that something was refused, with a message that contains each of these parts.
 #[track_caller]
 fn assert_refused<T>(outcome: Result<T, String>, parts: &[&str]) {
-    let message = outcome.err().expect("it was not refused");
+    let Err(message) = outcome else {
+        panic!("it was not refused with {parts:?}");
+    };
     for part in parts {
         assert!(message.contains(part), "{part:?} is missing in {message:?}");
     }

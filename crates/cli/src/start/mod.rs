@@ -112,7 +112,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(note) = rotation.and_then(|rotation| rotation.note()) {
         tracing::warn!("{note}");
     }
-    for note in options.notes.iter().cloned().chain(options.corruption.notes()) {
+    for note in &options.notes {
+        tracing::warn!("{note}");
+    }
+    for note in options.corruption.notes() {
         tracing::warn!("{note}");
     }
     warn_of_unread_variables();
