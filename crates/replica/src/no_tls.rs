@@ -61,14 +61,6 @@ impl NoTls {
         match *self {}
     }
 
-    pub(crate) fn connect_blocking(
-        &self,
-        _: &str,
-        _: std::net::TcpStream,
-    ) -> io::Result<std::net::TcpStream> {
-        match *self {}
-    }
-
     pub(crate) fn admit(&self, _: Option<&Self>) -> Result<(), Refusal> {
         match *self {}
     }

@@ -13,7 +13,7 @@ pub use quorate_tls::{KeyPairFiles, Policy as TlsPolicy, Protocol as TlsProtocol
 pub(crate) use security::Security;
 
 use crate::config::Config;
-use crate::transport::inquiry::{InquiryError, Introduced, inquire_of};
+use crate::transport::inquiry::{InquiryError, Introduced};
 
 /// TLS 1.2 or 1.3 between peers, for accepted and for dialed connections alike.
 ///
@@ -86,7 +86,7 @@ pub fn inquire_securely(
     address: &str,
     tls: &PeerTls,
 ) -> Result<Introduced, InquiryError> {
-    inquire_of(members, address, Some(&Security::open(tls, None)?))
+    crate::PeerCredentials::from(Some(tls.clone())).inquire(members, address)
 }
 
 /// The socket of a stream.

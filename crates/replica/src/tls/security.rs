@@ -6,13 +6,12 @@
 //! - The handshake checks that an authority issued the certificate, before any frame is exchanged.
 //! - When files change, each open connection is checked again, and closed if it would be refused now.
 
-use std::io;
 use std::time::Duration;
 
 use quorate_raft::NodeId;
 use quorate_tls::{
-    Acceptor, Allowed, BlockingStream, CertificateWatch, Clients, Connector, HandshakeError, PeerCertificate,
-    Stream, TlsError, Trust,
+    Acceptor, Allowed, CertificateWatch, Clients, Connector, HandshakeError, PeerCertificate, Stream,
+    TlsError, Trust,
 };
 use tokio::net::TcpStream;
 
@@ -78,19 +77,6 @@ impl Security {
         timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         self.connector.connect_watched(host, socket, timeout).await
-    }
-
-    /// As [`Self::connect`], for a thread that may block. Fails also if the certificate cannot be a peer's.
-    pub(crate) fn connect_blocking(
-        &self,
-        host: &str,
-        socket: std::net::TcpStream,
-    ) -> io::Result<BlockingStream> {
-        let connected = self.connector.connect_blocking(host, socket);
-        let stream = connected.map_err(io::Error::other)?;
-        let admitted = self.admit(PeerCertificate::shown_on(&stream).as_ref());
-        admitted.map_err(|Refusal { reason, .. }| io::Error::other(reason))?;
-        Ok(stream)
     }
 
     /// Checks whether this certificate can be a peer's, before it is known which peer it is.

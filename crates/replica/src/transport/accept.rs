@@ -127,8 +127,7 @@ async fn listen_to(
     let mut from = None;
     let ended = async {
         let mut connection = Connection::accept(shared, stream).await?;
-        let hello = timeout(INTRODUCTION, connection.hello(shared)).await;
-        let hello = hello.map_err(|_elapsed| ConnectionError::TimedOut)??;
+        let hello = timeout(INTRODUCTION, connection.hello(shared)).await??;
         // Before the answer, so that a refusal is logged with the name of the peer.
         from = Some(hello.from);
         match connection.answer(shared, &hello, address.ip()).await {

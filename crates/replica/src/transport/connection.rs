@@ -1,4 +1,7 @@
 //! A TCP connection, plain or with TLS: frames in both directions, and the handshake of either end.
+//!
+//! Before the handshake, a dialer may [ask](Connection::ask) who is there. The protocol has two such questions: one for
+//! the members (`inquiry`), and one for the status of a managed process (`process_status`).
 
 use std::future::poll_fn;
 use std::io;
@@ -14,16 +17,16 @@ use quorate_raft::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::TransportContext;
 use super::links::Step;
-use super::reach::Unreached;
+use super::reach::{Hosts, Unreached};
 use super::roster::host_of;
 use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
-use crate::codec::{DecodeError, Frame, Hello, Inquiry, Refusal, StreamKind};
-use crate::storage::AtAddress;
-use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Stream, socket_of};
+use crate::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
+use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Security, Stream, socket_of};
 
 /// The reason why a connection was not established, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +149,12 @@ impl From<DecodeError> for ConnectionError {
     }
 }
 
+impl From<Elapsed> for ConnectionError {
+    fn from(_: Elapsed) -> Self {
+        Self::TimedOut
+    }
+}
+
 /// The result of [`Connection::exchange`].
 pub(super) enum Exchanged {
     /// All frames that were queued have been written.
@@ -187,11 +196,18 @@ impl Connection {
         socket: TcpStream,
     ) -> Result<Self, ConnectionError> {
         set_up(&socket, shared.timeout)?;
-        let stream = match &shared.security {
+        Self::incoming(socket, shared.security.as_deref()).await
+    }
+
+    /// As [`Self::accept`], for a process that may run no node.
+    pub(super) async fn incoming(
+        socket: TcpStream,
+        security: Option<&Security>,
+    ) -> Result<Self, ConnectionError> {
+        Ok(Self::new(match security {
             None => (Stream::from(socket), None),
             Some(security) => security.accept(socket, HANDSHAKE).await?,
-        };
-        Ok(Self::new(stream))
+        }))
     }
 
     /// Connects to a peer, and completes the handshake.
@@ -202,62 +218,69 @@ impl Connection {
         kind: StreamKind,
     ) -> Result<Self, ConnectionError> {
         let mut connection = Self::connect(shared, address).await?;
-        let hello = shared.admission().hello(to, kind);
-        connection.write(&Frame::Hello(hello)).await?;
-        let answer = timeout(HANDSHAKE, connection.read(MAX_HANDSHAKE_BYTES)).await;
+        let hello = Frame::Hello(shared.admission().hello(to, kind));
+        let answer = timeout(HANDSHAKE, connection.ask(&hello, MAX_HANDSHAKE_BYTES)).await;
         match answer.map_err(|_elapsed| ConnectionError::NoWelcome)?? {
             Frame::Welcome(welcome) => {
                 shared.check_welcome(to, &welcome).await?;
                 connection.version = welcome.version;
                 shared.links.note_version(to, welcome.version);
             }
-            Frame::Refusal(refusal) => return Err(refusal.into()),
             other => return Err(ConnectionError::Unexpected(other.name())),
         }
         connection.fit_to(kind)?;
         Ok(connection)
     }
 
-    /// Asks the process at the address of `peer` for the name of its start.
-    pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address: &str) -> AtAddress {
-        let asking = async {
-            let mut connection = Self::connect(shared, address).await?;
-            let inquiry = Inquiry {
-                version: frame::VERSION,
-                oldest_version: frame::OLDEST_VERSION,
-                address: String::new(),
-            };
-            connection.write(&Frame::Inquiry(inquiry)).await?;
-            connection.read(MAX_FETCHED_BYTES).await
-        };
-        match timeout(CALL_BACK, asking).await {
-            Ok(Ok(Frame::Introduction(it))) if it.cluster == shared.identity.cluster => match it.start {
-                Some((node, name)) if node == peer => AtAddress::Start(name),
-                Some(_) => AtAddress::Nobody,
-                None => AtAddress::Unknown,
-            },
-            _ => AtAddress::Nobody,
-        }
-    }
-
-    async fn connect(shared: &TransportContext, address: &str) -> Result<Self, ConnectionError> {
+    /// Connects this node to a peer port, without the handshake.
+    pub(super) async fn connect(shared: &TransportContext, address: &str) -> Result<Self, ConnectionError> {
         let socket = shared.hosts.connect(address, shared.timeout).await?;
         set_up(&socket, shared.timeout)?;
-        let stream = match &shared.security {
+        Self::outgoing(socket, address, shared.security.as_deref()).await
+    }
+
+    /// As [`Self::connect`], for one question of a process that may run no node.
+    pub(super) async fn connect_once(
+        address: &str,
+        security: Option<&Security>,
+    ) -> Result<Self, ConnectionError> {
+        // A name may lead to a new process, so no earlier address is remembered.
+        let socket = Hosts::default().connect(address, HANDSHAKE).await?;
+        Self::outgoing(socket, address, security).await
+    }
+
+    async fn outgoing(
+        socket: TcpStream,
+        address: &str,
+        security: Option<&Security>,
+    ) -> Result<Self, ConnectionError> {
+        let connection = Self::new(match security {
             None => (Stream::from(socket), None),
             Some(security) => security.connect(host_of(address), socket, HANDSHAKE).await?,
-        };
-        let connection = Self::new(stream);
-        let admitted = shared.check_stranger(connection.certificate());
+        });
+        let admitted = connection.check_stranger(security);
         admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
         Ok(connection)
+    }
+
+    /// Checks whether the owner of the other end's certificate may ask or say who is there.
+    pub(super) fn check_stranger(&self, security: Option<&Security>) -> Result<(), Refusal> {
+        security.map_or(Ok(()), |security| security.admit(self.certificate()))
+    }
+
+    /// Writes a frame, and waits for its answer. A refusal is an error.
+    pub(super) async fn ask(&mut self, question: &Frame, max_body: usize) -> Result<Frame, ConnectionError> {
+        self.write(question).await?;
+        match self.read(max_body).await? {
+            Frame::Refusal(refusal) => Err(refusal.into()),
+            answer => Ok(answer),
+        }
     }
 
     /// Waits for the dialer's [`Hello`]. Answers its questions before that.
     pub(super) async fn hello(&mut self, shared: &TransportContext) -> Result<Hello, ConnectionError> {
         loop {
-            let frame = timeout(HANDSHAKE, self.read(MAX_HANDSHAKE_BYTES)).await;
-            let frame = frame.map_err(|_elapsed| ConnectionError::TimedOut)?;
+            let frame = timeout(HANDSHAKE, self.read(MAX_HANDSHAKE_BYTES)).await?;
             if let Err(ConnectionError::UnexpectedHttp) = frame {
                 let answer = format!("{WRONG_PORT}{}.\n", shared.host.client_port_for_strangers());
                 self.stream.write_all(answer.as_bytes()).await?;
@@ -267,13 +290,13 @@ impl Connection {
             match frame? {
                 Frame::Hello(hello) => return Ok(hello),
                 Frame::Inquiry(inquiry) => {
-                    let admitted = shared.check_stranger(self.certificate());
+                    let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
                     let answer = Frame::Introduction(shared.introduce(&inquiry));
                     self.write(&answer).await?;
                 }
                 Frame::Request(body) if body == QUESTION => {
-                    let admitted = shared.check_stranger(self.certificate());
+                    let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
                     self.write(&shared.requests.process_status()).await?;
                 }
@@ -290,8 +313,10 @@ impl Connection {
         ip: IpAddr,
     ) -> Result<(), ConnectionError> {
         // The certificate comes first: `check_hello` records the directory of whoever claims to be that node.
-        let checked = shared.check_certificate(hello.from, self.certificate());
-        self.refuse_unless(checked).await?;
+        if let Some(security) = &shared.security {
+            let checked = security.admit_as(hello.from, self.certificate(), &shared.roster());
+            self.refuse_unless(checked).await?;
+        }
         if let Some(contact) = shared.roster().contacts().get(&hello.from)
             && hello.cluster == shared.identity.cluster
         {
@@ -349,9 +374,7 @@ impl Connection {
                 let bytes = self.inbound.len() as u64;
                 self.write(&Frame::Receipt { bytes }).await?;
             }
-            timeout(silence, self.fill())
-                .await
-                .map_err(|_elapsed| ConnectionError::TimedOut)??;
+            timeout(silence, self.fill()).await??;
         }
     }
 
@@ -507,27 +530,8 @@ fn set_up(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
     )
 }
 
-impl TransportContext {
-    /// Checks whether the owner of this certificate may speak for `node`.
-    fn check_certificate(&self, node: NodeId, certificate: Option<&PeerCertificate>) -> Result<(), Refusal> {
-        match &self.security {
-            None => Ok(()),
-            Some(security) => security.admit_as(node, certificate, &self.roster()),
-        }
-    }
-
-    /// Checks whether the owner of this certificate may ask for the members.
-    fn check_stranger(&self, certificate: Option<&PeerCertificate>) -> Result<(), Refusal> {
-        match &self.security {
-            None => Ok(()),
-            Some(security) => security.admit(certificate),
-        }
-    }
-}
-
-const HANDSHAKE: Duration = Duration::from_secs(5);
-/// The time for asking a caller's address who is there. The caller waits for [`HANDSHAKE`] meanwhile.
-const CALL_BACK: Duration = Duration::from_secs(4);
+/// The time for each step before a connection is established, such as TLS or the answer to a question.
+pub(super) const HANDSHAKE: Duration = Duration::from_secs(5);
 /// The first bytes of a TLS connection: the kind of the record, and then its version.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;

@@ -1,6 +1,7 @@
 //! All that a node needs to secure its connections to peers.
 
-use super::inquiry::{InquiryError, Introduced, Recognition, ask_each, inquire_of, recognition};
+use std::sync::Arc;
+
 use crate::config::Config;
 use crate::tls::{KeyPairFiles, PeerTls, Security, TlsError};
 
@@ -20,25 +21,9 @@ impl PeerCredentials {
     }
 
     /// Reads the files. `None` without TLS.
-    pub(crate) fn open(&self) -> Result<Option<Security>, TlsError> {
-        let open = |tls| Security::open(tls, self.client_pair.as_ref());
+    pub(crate) fn open(&self) -> Result<Option<Arc<Security>>, TlsError> {
+        let open = |tls| Security::open(tls, self.client_pair.as_ref()).map(Arc::new);
         self.tls.as_ref().map(open).transpose()
-    }
-
-    /// As [`crate::inquire`].
-    ///
-    /// # Errors
-    /// If no member knows the address, or the certificates cannot be used.
-    pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
-        inquire_of(members, address, self.open()?.as_ref())
-    }
-
-    /// As [`crate::recognize`].
-    ///
-    /// # Errors
-    /// If the certificates cannot be used.
-    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
-        Ok(recognition(ask_each(members, address, self.open()?.as_ref())))
     }
 }
 

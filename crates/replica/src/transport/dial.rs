@@ -9,6 +9,7 @@ use quorate_raft::NodeId;
 use tokio::sync::Notify;
 
 use super::connection::{Connection, ConnectionError};
+use super::inquiry::find_start;
 use super::links::Step;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
@@ -89,7 +90,7 @@ async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
     loop {
         let contact = rosters.borrow_and_update().contacts().get(&to).cloned();
         match contact.filter(|it| it.address != connected) {
-            Some(new) if Some(Connection::find_start(shared, to, &new.address).await) == same => {
+            Some(new) if Some(find_start(shared, to, &new.address).await) == same => {
                 return;
             }
             None if rosters.changed().await.is_ok() => {}

@@ -6,20 +6,23 @@
 //! - A node that is to begin a new cluster asks too. If a member remembers it, it has lost its data, and must not
 //!   begin another cluster in place of the existing one. If a running group expects it, it is a new member of that.
 
-use std::io::{self, Read, Write};
-use std::sync::{Arc, mpsc};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use quorate_raft::{Configuration, MemberKind, NodeId};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use super::connection::ConnectionError;
-use super::roster::host_of;
-use super::{TransportContext, reach};
+use super::TransportContext;
+use super::connection::{Connection, ConnectionError, HANDSHAKE};
+use super::off_loop::block_on;
+use super::reach::Unreached;
 use crate::PeerCredentials;
 use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
-use crate::codec::{DecodeError, Frame, Inquiry, Introduction, MemberContext, Refusal};
+use crate::codec::{Frame, Inquiry, Introduction, MemberContext, Refusal};
 use crate::config::Config;
+use crate::storage::AtAddress;
 use crate::tls::{PeerTls, Security, TlsError};
 
 /// The identity of a node that is to join, and the group that it joins.
@@ -79,7 +82,7 @@ pub enum InquiryError {
 /// # Errors
 /// If none of them knows it.
 pub fn inquire(members: &[String], address: &str) -> Result<Introduced, InquiryError> {
-    inquire_of(members, address, None)
+    PeerCredentials::default().inquire(members, address)
 }
 
 /// Returns a member that remembers contact with a node at `address`, if there is one among `members`. If that
@@ -93,9 +96,8 @@ pub fn find_previous_contact(
     address: &str,
     tls: Option<&PeerTls>,
 ) -> Result<Option<String>, InquiryError> {
-    let answers = ask_all(members, address, tls)?;
-    let mut remembering = answers.into_iter().filter(|(_, answer)| answer.was_here);
-    Ok(remembering.next().map(|(member, _)| member))
+    let answers = PeerCredentials::from(tls.cloned()).answers(members, address)?;
+    Ok(first_to_remember(answers))
 }
 
 /// Asks all `members` at the same time what they know of the node at `address`, whose data directory is empty.
@@ -108,10 +110,53 @@ pub fn recognize(
     address: &str,
     tls: Option<&PeerTls>,
 ) -> Result<Recognition, InquiryError> {
-    Ok(recognition(ask_all(members, address, tls)?))
+    PeerCredentials::from(tls.cloned()).recognize(members, address)
 }
 
-pub(super) fn recognition(answers: Vec<(String, Introduction)>) -> Recognition {
+impl PeerCredentials {
+    /// As [`crate::inquire`].
+    ///
+    /// # Errors
+    /// If no member knows the address, or the certificates cannot be used.
+    pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
+        let security = self.open()?;
+        let mut error = InquiryError::Nobody;
+        for member in members {
+            let answer = block_on(ask(member, address, security.as_deref()));
+            match answer.and_then(|answer| answer.map(introduced).map_err(into_io)) {
+                Ok(Some(introduced)) => return Ok(introduced),
+                Ok(None) => {
+                    let address = address.to_owned();
+                    error = InquiryError::NotExpected { address };
+                }
+                // An answer that the node is not expected says more than a missing answer, so it is kept.
+                Err(_) if matches!(error, InquiryError::NotExpected { .. }) => {}
+                Err(source) => {
+                    let member = member.clone();
+                    error = InquiryError::Unreachable { member, source };
+                }
+            }
+        }
+        Err(error)
+    }
+
+    /// As [`crate::recognize`].
+    ///
+    /// # Errors
+    /// If the certificates cannot be used.
+    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
+        self.answers(members, address).map(recognition)
+    }
+
+    fn answers(&self, members: &[String], address: &str) -> Result<Answers, InquiryError> {
+        Ok(block_on(ask_all(members, address, self.open()?)).unwrap_or_default())
+    }
+}
+
+/// The members that have answered, each with its answer.
+type Answers = Vec<(String, Introduction)>;
+
+fn recognition(answers: Answers) -> Recognition {
     // A member that lags behind may still have the former node at this address, under another id.
     let is_remembered = |node| {
         let mut remembering = answers.iter().filter(|(_, answer)| answer.was_here);
@@ -125,89 +170,45 @@ pub(super) fn recognition(answers: Vec<(String, Introduction)>) -> Recognition {
     if let Some(introduced) = expecting.and_then(|(_, answer)| introduced(answer.clone())) {
         return Recognition::Expected(Box::new(introduced));
     }
-    let mut remembering = answers.into_iter().filter(|(_, answer)| answer.was_here);
-    match remembering.next() {
-        Some((member, _)) => Recognition::Remembered(member),
-        None => Recognition::Unknown,
-    }
+    first_to_remember(answers).map_or(Recognition::Unknown, Recognition::Remembered)
 }
 
-/// The answers of those members that answer.
-fn ask_all(
-    members: &[String],
-    address: &str,
-    tls: Option<&PeerTls>,
-) -> Result<Vec<(String, Introduction)>, InquiryError> {
-    let security = PeerCredentials::from(tls.cloned()).open()?;
-    Ok(ask_each(members, address, security.as_ref()))
-}
-
-/// As [`ask_all`], with certificates that are loaded.
-pub(super) fn ask_each(
-    members: &[String],
-    address: &str,
-    security: Option<&Security>,
-) -> Vec<(String, Introduction)> {
-    std::thread::scope(|scope| {
-        let asking = members
-            .iter()
-            .map(|member| (member, scope.spawn(move || ask(member, address, security))));
-        let asking: Vec<_> = asking.collect();
-        let answers = asking.into_iter().filter_map(|(member, asked)| {
-            let answer = asked.join().ok()?.ok()?;
-            Some((member.clone(), answer))
-        });
-        answers.collect()
-    })
+fn first_to_remember(answers: Answers) -> Option<String> {
+    let remembering = answers.into_iter().find(|(_, answer)| answer.was_here);
+    remembering.map(|(member, _)| member)
 }
 
 /// The id of the cluster according to the first of the other nodes in `config` that answers.
 pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
-    let security = Arc::new(PeerCredentials::of(config).open().ok()?);
-    let (answers, first) = mpsc::channel();
-    for (_, member) in config.peers.iter().filter(|(node, _)| **node != config.node) {
-        let (member, security, answers) = (member.clone(), Arc::clone(&security), answers.clone());
-        // Nobody waits for the slower ones, which end at their own time limits.
-        let _ = std::thread::Builder::new().spawn(move || {
+    let security = PeerCredentials::of(config).open().ok()?;
+    let others = config.peers.iter().filter(|(node, _)| **node != config.node);
+    let others = Vec::from_iter(others.map(|(_, member)| member.clone()));
+    let first = async {
+        // Nobody waits for the slower ones.
+        let mut asking = begin_asking(&others, "", security);
+        loop {
             // A node that is joining too may not know the id yet.
-            if let Ok(answer) = ask(&member, "", Option::as_ref(&security))
+            if let Ok(Some((_, answer))) = asking.join_next().await?
                 && !answer.members.is_unknown()
             {
-                let _ = answers.send(answer.cluster);
-            }
-        });
-    }
-    drop(answers);
-    first.recv_timeout(TIMEOUT).ok()
-}
-
-/// As [`inquire`], with TLS if `security` is given.
-pub(crate) fn inquire_of(
-    members: &[String],
-    address: &str,
-    security: Option<&Security>,
-) -> Result<Introduced, InquiryError> {
-    let mut error = InquiryError::Nobody;
-    for member in members {
-        let expected = match ask(member, address, security) {
-            Ok(introduction) => introduced(introduction),
-            // An answer that the node is not expected says more than a missing answer, so it is kept.
-            Err(_) if matches!(error, InquiryError::NotExpected { .. }) => None,
-            Err(source) => {
-                let member = member.clone();
-                error = InquiryError::Unreachable { member, source };
-                continue;
-            }
-        };
-        match expected {
-            Some(introduced) => return Ok(introduced),
-            None => {
-                let address = address.to_owned();
-                error = InquiryError::NotExpected { address };
+                return Some(answer.cluster);
             }
         }
+    };
+    block_on(async { timeout(HANDSHAKE, first).await.ok()? }).ok()?
+}
+
+/// Asks the process at the address of `peer` for the name of its start.
+pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address: &str) -> AtAddress {
+    let asking = async { ask_on(Connection::connect(shared, address).await?, "").await };
+    match timeout(CALL_BACK, asking).await {
+        Ok(Ok(answer)) if answer.cluster == shared.identity.cluster => match answer.start {
+            Some((node, name)) if node == peer => AtAddress::Start(name),
+            Some(_) => AtAddress::Nobody,
+            None => AtAddress::Unknown,
+        },
+        _ => AtAddress::Nobody,
     }
-    Err(error)
 }
 
 fn introduced(introduction: Introduction) -> Option<Introduced> {
@@ -220,44 +221,66 @@ fn introduced(introduction: Introduction) -> Option<Introduced> {
     })
 }
 
-fn ask(member: &str, address: &str, security: Option<&Security>) -> io::Result<Introduction> {
-    let stream = reach::connect_blocking(member, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    match security {
-        None => ask_on(stream, address),
-        Some(security) => ask_on(security.connect_blocking(host_of(member), stream)?, address),
-    }
+/// Asks all `members` at the same time. The answers are in their order.
+pub(super) async fn ask_all(members: &[String], address: &str, security: Option<Arc<Security>>) -> Answers {
+    let answers = begin_asking(members, address, security).join_all().await;
+    let mut answers: Answers = answers.into_iter().flatten().collect();
+    answers.sort_by_key(|(member, _)| members.iter().position(|it| it == member));
+    answers
 }
 
-fn ask_on(mut stream: impl Read + Write, address: &str) -> io::Result<Introduction> {
-    let mut bytes = BytesMut::new();
-    let inquiry = Inquiry {
+fn begin_asking(
+    members: &[String],
+    address: &str,
+    security: Option<Arc<Security>>,
+) -> JoinSet<Option<(String, Introduction)>> {
+    let mut asking = JoinSet::new();
+    for member in members {
+        let (member, address, security) = (member.clone(), address.to_owned(), security.clone());
+        asking.spawn(async move {
+            let answer = ask(&member, &address, security.as_deref()).await.ok()?;
+            Some((member, answer))
+        });
+    }
+    asking
+}
+
+async fn ask(
+    member: &str,
+    address: &str,
+    security: Option<&Security>,
+) -> Result<Introduction, ConnectionError> {
+    ask_on(Connection::connect_once(member, security).await?, address).await
+}
+
+async fn ask_on(mut connection: Connection, address: &str) -> Result<Introduction, ConnectionError> {
+    let inquiry = Frame::Inquiry(Inquiry {
         version: frame::VERSION,
         oldest_version: frame::OLDEST_VERSION,
         address: address.to_owned(),
-    };
-    frame::encode(&Frame::Inquiry(inquiry), &mut bytes);
-    stream.write_all(&bytes)?;
-    stream.flush()?;
-    bytes.clear();
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        match frame::decode(&mut bytes, MAX_BODY_BYTES).map_err(unreadable)? {
-            Some(Frame::Introduction(introduction)) => return Ok(introduction),
-            Some(Frame::Refusal(Refusal { reason, .. })) => return Err(io::Error::other(reason)),
-            Some(other) => return Err(io::Error::other(format!("unexpected {} frame", other.name()))),
-            None => {}
-        }
-        match stream.read(&mut chunk)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            length => bytes.extend_from_slice(&chunk[..length]),
-        }
+    });
+    match timeout(HANDSHAKE, connection.ask(&inquiry, MAX_BODY_BYTES)).await?? {
+        Frame::Introduction(introduction) => Ok(introduction),
+        other => Err(ConnectionError::Unexpected(other.name())),
     }
 }
 
-fn unreadable(error: DecodeError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, ConnectionError::from(error))
+/// The source of [`InquiryError::Unreachable`].
+fn into_io(error: ConnectionError) -> io::Error {
+    use ConnectionError::{AnswersHttp, Decode, UnexpectedHttp, UnexpectedTls};
+    match error {
+        ConnectionError::Io(error) | ConnectionError::Unreached(Unreached::Connect { error, .. }) => error,
+        ConnectionError::Unreached(lookup) => io::Error::new(ErrorKind::NotFound, lookup),
+        ConnectionError::Refused(Refusal { reason, .. }) | ConnectionError::Untrusted(reason) => {
+            io::Error::other(reason)
+        }
+        ConnectionError::Closed => ErrorKind::UnexpectedEof.into(),
+        ConnectionError::TimedOut => ErrorKind::TimedOut.into(),
+        Decode(_) | AnswersHttp | UnexpectedHttp | UnexpectedTls => {
+            io::Error::new(ErrorKind::InvalidData, error)
+        }
+        _ => io::Error::other(error),
+    }
 }
 
 impl TransportContext {
@@ -283,8 +306,8 @@ impl TransportContext {
     }
 }
 
-const TIMEOUT: Duration = Duration::from_secs(5);
-const CHUNK_BYTES: usize = 16 << 10;
+/// The time for asking a caller's address who is there. The caller waits for [`HANDSHAKE`] meanwhile.
+const CALL_BACK: Duration = HANDSHAKE.saturating_sub(Duration::from_secs(1));
 
 #[cfg(test)]
 mod tests {

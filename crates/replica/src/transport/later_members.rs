@@ -59,11 +59,7 @@ async fn ask(shared: &TransportContext) -> Vec<Configuration> {
     // All that the log knows may have lost their data since.
     addresses.extend(shared.requests.listed_addresses());
     let addresses = Vec::from_iter(addresses);
-    // A thread of its own, because the end of the node would wait for a task of the runtime.
-    let (sender, answers) = tokio::sync::oneshot::channel();
-    let asking = move || drop(sender.send(inquiry::ask_each(&addresses, "", security.as_deref())));
-    let _ = std::thread::Builder::new().spawn(asking);
-    let answers = answers.await.unwrap_or_default().into_iter();
+    let answers = inquiry::ask_all(&addresses, "", security).await.into_iter();
     let of_peers = answers.filter(|(_, answer)| answer.cluster == shared.identity.cluster);
     of_peers.map(|(_, answer)| answer.members).collect()
 }

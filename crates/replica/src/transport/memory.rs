@@ -20,7 +20,7 @@ use quorate_raft::{Envelope, Message, NodeId};
 use tokio::sync::{Notify, Semaphore};
 
 use super::TransportContext;
-use super::connection::Connection;
+use super::inquiry::find_start;
 use super::roster::Roster;
 use crate::codec::{Hello, Incarnation, Refusal, StartRecord, Welcome};
 use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError};
@@ -179,7 +179,7 @@ impl TransportContext {
             match checked {
                 Ok(admitted) => break admitted,
                 Err(Objection::Need(Need::CallBack(address))) => {
-                    found = Some(Connection::find_start(self, peer, &address).await);
+                    found = Some(find_start(self, peer, &address).await);
                 }
                 Err(Objection::Need(Need::Record(seen))) => self.record(peer, seen).await?,
                 Err(Objection::Misdirected(refusal)) => return Err(refusal),

@@ -353,7 +353,7 @@ pub(crate) fn listen(config: &Config) -> Result<PeerListener, StartError> {
     let listening: Result<_, std::io::Error> = listening.collect();
     Ok(PeerListener {
         listeners: listening.map_err(|source| StartError::Listen { address, source })?,
-        security: security.map(Arc::new),
+        security,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -47,6 +47,14 @@ pub(super) async fn blocking<T: Send + 'static>(
     spawn_blocking(work)
         .await
         .map_err(|error| ConnectionError::Io(error.into()))
+}
+
+/// Runs `work` and the tasks that it spawns on a runtime of their own, for a caller that blocks.
+pub(super) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> std::io::Result<T> {
+    let run = || Ok(Builder::new_current_thread().enable_all().build()?.block_on(work));
+    // The caller may be in a runtime, where no other one can be run.
+    let done = std::thread::scope(|scope| scope.spawn(run).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// The time for which earlier work is waited for. The connections that wait must not pile up.

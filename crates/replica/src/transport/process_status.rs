@@ -6,23 +6,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::managed::{Answers, ProcessStatus, QUESTION};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::PeerListener;
-use super::connection::ConnectionError;
-use super::reach::Hosts;
-use super::roster::host_of;
+use super::connection::{Connection, ConnectionError};
 use crate::PeerCredentials;
-use crate::codec::frame::{self, ClusterId, MAX_HANDSHAKE_BYTES};
+use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
-use crate::tls::{CertificateWatch, Security, Stream};
+use crate::tls::Security;
 use quorate_connections::LogThrottle;
 
 /// Asks other processes for their status.
@@ -54,7 +51,7 @@ impl Questioner {
         }
         // Read anew for each round, because the files may have changed.
         let security = match self.tls.open() {
-            Ok(security) => Arc::new(security),
+            Ok(security) => security,
             Err(error) => {
                 self.complain("the other members", &error);
                 return answers;
@@ -62,9 +59,9 @@ impl Questioner {
         };
         let mut asking = JoinSet::new();
         for address in addresses {
-            let security = Arc::clone(&security);
+            let security = security.clone();
             asking.spawn(async move {
-                let answer = timeout(TIMEOUT, ask_one(&address, Option::as_ref(&security))).await;
+                let answer = timeout(TIMEOUT, ask_one(&address, security.as_deref())).await;
                 (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))
             });
         }
@@ -87,19 +84,10 @@ impl Questioner {
 }
 
 async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessStatus, ConnectionError> {
-    // A name may lead to a new process, so no earlier address is remembered.
-    let socket = Hosts::default().connect(address, TIMEOUT).await?;
-    let mut stream = match security {
-        None => Stream::from(socket),
-        Some(security) => admitted(
-            security,
-            security.connect(host_of(address), socket, TIMEOUT).await?,
-        )?,
-    };
-    write(&mut stream, &Frame::Request(Bytes::from_static(QUESTION))).await?;
-    match read(&mut stream, MAX_ANSWER_BYTES).await? {
+    let mut connection = Connection::connect_once(address, security).await?;
+    let question = Frame::Request(Bytes::from_static(QUESTION));
+    match connection.ask(&question, MAX_ANSWER_BYTES).await? {
         Frame::Response(body) => Ok(ProcessStatus::decode(&body)?),
-        Frame::Refusal(refusal) => Err(refusal.into()),
         other => Err(ConnectionError::Unexpected(other.name())),
     }
 }
@@ -150,11 +138,9 @@ async fn answer_one(
     security: Option<&Security>,
     waiting: &Arc<Waiting>,
 ) -> Result<(), ConnectionError> {
-    let mut stream = match security {
-        None => Stream::from(socket),
-        Some(security) => admitted(security, security.accept(socket, TIMEOUT).await?)?,
-    };
-    let frame = read(&mut stream, MAX_HANDSHAKE_BYTES).await?;
+    let mut connection = Connection::incoming(socket, security).await?;
+    connection.check_stranger(security)?;
+    let frame = connection.read(MAX_HANDSHAKE_BYTES).await?;
     let process_status = waiting.process_status.lock().clone();
     let answer = match frame {
         Frame::Request(body) if body == QUESTION => {
@@ -168,35 +154,7 @@ async fn answer_one(
             Frame::Refusal(Refusal::because("it has no usable data, and waits for a new id"))
         }
     };
-    write(&mut stream, &answer).await
-}
-
-fn admitted(
-    security: &Security,
-    (stream, shown): (Stream, Option<CertificateWatch>),
-) -> Result<Stream, ConnectionError> {
-    let admitted = security.admit(shown.as_ref().map(CertificateWatch::certificate));
-    admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
-    Ok(stream)
-}
-
-async fn write(stream: &mut Stream, frame: &Frame) -> Result<(), ConnectionError> {
-    let mut bytes = BytesMut::new();
-    frame::encode(frame, &mut bytes);
-    stream.write_all(&bytes).await?;
-    Ok(stream.flush().await?)
-}
-
-async fn read(stream: &mut Stream, max_body: usize) -> Result<Frame, ConnectionError> {
-    let mut bytes = BytesMut::with_capacity(MAX_HANDSHAKE_BYTES);
-    loop {
-        if let Some(frame) = frame::decode(&mut bytes, max_body)? {
-            return Ok(frame);
-        }
-        if stream.read_buf(&mut bytes).await? == 0 {
-            return Err(ConnectionError::Closed);
-        }
-    }
+    connection.write(&answer).await
 }
 
 /// The time for one question: the lookup, the handshakes and the answer.

@@ -181,25 +181,6 @@ impl Host {
     }
 }
 
-/// As [`Hosts::connect`], for a caller that blocks and dials once.
-pub(super) fn connect_blocking(address: &str, timeout: Duration) -> io::Result<std::net::TcpStream> {
-    let connect = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let stream = match runtime.block_on(Hosts::default().connect(address, timeout)) {
-            Ok(stream) => stream.into_std()?,
-            Err(Unreached::Connect { error, .. }) => return Err(error),
-            Err(unreached) => return Err(io::Error::new(io::ErrorKind::NotFound, unreached)),
-        };
-        stream.set_nonblocking(false)?;
-        Ok(stream)
-    };
-    // The caller may be in a runtime, where no other one can be run.
-    let connected = std::thread::scope(|scope| scope.spawn(connect).join());
-    connected.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
 /// Connects to the first of `addresses` that answers. If none does, the error is that of the first.
 async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> Result<TcpStream, Unreached> {
     let (mut waiting, mut attempts) = (addresses.iter().copied().enumerate(), JoinSet::new());

@@ -161,19 +161,12 @@ pub(super) async fn send(shared: Arc<TransportContext>, mut requests: mpsc::Rece
             let (permits, idle) = (Arc::new(Semaphore::new(MAX_PENDING)), Mutex::default());
             Arc::new(Pool { permits, idle })
         });
-        match Arc::clone(&pool.permits).try_acquire_owned() {
-            Ok(permit) => drop(tokio::spawn(carry(
-                Arc::clone(&shared),
-                Arc::clone(pool),
-                request,
-                permit,
-            ))),
-            Err(_) => drop(
-                request
-                    .respond
-                    .send(Err("it has not answered earlier requests yet".to_owned())),
-            ),
-        }
+        let Ok(permit) = Arc::clone(&pool.permits).try_acquire_owned() else {
+            let why = "it has not answered earlier requests yet";
+            let _ = request.respond.send(Err(why.to_owned()));
+            continue;
+        };
+        tokio::spawn(carry(Arc::clone(&shared), Arc::clone(pool), request, permit));
     }
 }
 
@@ -183,13 +176,9 @@ async fn carry(
     request: Outgoing,
     _permit: OwnedSemaphorePermit,
 ) {
-    let Outgoing {
-        peer,
-        body,
-        mut respond,
-    } = request;
+    let mut respond = request.respond;
     tokio::select! {
-        response = exchange(&shared, &pool, peer, body) => drop(respond.send(response)),
+        response = exchange(&shared, &pool, request.peer, request.body) => drop(respond.send(response)),
         () = respond.closed() => {}
     }
 }
@@ -229,13 +218,11 @@ async fn exchange_on(
     pool: &Pool,
     request: &Frame,
 ) -> Result<Bytes, ConnectionError> {
-    connection.write(request).await?;
-    match connection.read(MAX_BODY_BYTES).await? {
+    match connection.ask(request, MAX_BODY_BYTES).await? {
         Frame::Response(response) => {
             pool.idle.lock().push((connection, Instant::now()));
             Ok(response)
         }
-        Frame::Refusal(refusal) => Err(refusal.into()),
         other => Err(ConnectionError::Unexpected(other.name())),
     }
 }

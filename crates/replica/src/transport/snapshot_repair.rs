@@ -20,6 +20,7 @@ use quorate_wal::Disk;
 use tokio::sync::mpsc;
 
 use super::connection::ConnectionError;
+use super::off_loop::block_on;
 use super::{Deliver, Memory, PeerListener, Transport, TransportContext, bulk};
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::config::Config;
@@ -58,20 +59,11 @@ pub(crate) fn fetch(
         failure.clone(),
     )?;
     transport.shared.is_repairing.store(true, Ordering::Relaxed);
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        runtime.block_on(async {
-            transport.accept()?;
-            search(&transport.shared, repair.least, &failure).await
-        })
-    };
-    // The caller may be in a runtime, where no other one can be run.
-    let fetched = std::thread::scope(|scope| scope.spawn(run).join());
-    fetched
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        .map_err(StartError::System)
+    let fetched = block_on(async {
+        transport.accept()?;
+        search(&transport.shared, repair.least, &failure).await
+    });
+    fetched.flatten().map_err(StartError::System)
 }
 
 async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> io::Result<()> {
