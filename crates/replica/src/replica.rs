@@ -453,7 +453,7 @@ impl<M: Machine> Replica<M> {
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
         self.flush_archive().await;
-        self.shared.stop_in_good_order();
+        self.shared.stop_signal.stop_in_good_order();
         self.closed().await
     }
 

@@ -3,20 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_node::admission::Admission;
-use quorate_node::transfer::Receiver;
-use quorate_raft::{Configuration, Node, NodeId};
-
-use super::delivery::InboxDelivery;
 use super::ports::PeerOutbox;
 use super::{PeerNetwork, random};
 use crate::config::Config;
 use crate::error::StartError;
 use crate::health::{Certificates, Peers};
-use crate::local::{LocalCourier, LocalNetwork, LocalStopper};
-use crate::machine::Machine;
-use crate::storage::{Identity, Snapshots, Storage};
-use crate::transport::{Memory, PeerListener, Requests, Transport};
+use crate::local::{LocalCourier, LocalStopper};
+use crate::transport::{Deliver, Requests, Transport, TransportParts};
 
 /// The ends of a node's connection to its peers.
 pub(super) struct Connection {
@@ -35,87 +28,34 @@ pub(super) enum PeerWork {
     Local(LocalCourier, LocalStopper),
 }
 
-/// The parts of a node that its transport needs.
-pub(super) struct TransportParts {
-    identity: Identity,
-    members: Arc<Configuration>,
-    snapshots: Snapshots,
-    memory: Memory,
-}
-
-impl TransportParts {
-    pub(super) fn of(
-        identity: Identity,
-        node: &Node,
-        storage: &Storage,
-        admission: Admission,
-        receiver: Receiver,
-    ) -> Self {
-        let progress = storage.progress_file();
-        Self {
-            identity,
-            members: node.status().configuration,
-            snapshots: storage.snapshots(),
-            memory: Memory {
-                admission,
-                receiver,
-                progress,
-            },
-        }
-    }
-}
-
 impl Connection {
-    pub(super) fn open<M: Machine>(
+    pub(super) fn open(
         config: &Config,
         network: PeerNetwork,
         parts: TransportParts,
-        delivery: InboxDelivery<M>,
+        deliver: Arc<dyn Deliver>,
     ) -> Result<Self, StartError> {
-        match network {
-            PeerNetwork::Sockets(listener) => Self::by_sockets(config, parts, listener, delivery),
-            PeerNetwork::Local(network) => Ok(Self::local(&network, config.node, parts.snapshots, delivery)),
-        }
-    }
-
-    fn by_sockets<M: Machine>(
-        config: &Config,
-        own: TransportParts,
-        door: PeerListener,
-        mailroom: InboxDelivery<M>,
-    ) -> Result<Self, StartError> {
-        let storage = (own.snapshots, own.memory);
-        let (transport, outbox) = Transport::new(
-            config,
-            own.identity,
-            random()?,
-            door,
-            storage,
-            own.members,
-            Arc::new(mailroom),
-        )?;
-        Ok(Self {
-            post: PeerOutbox::Sockets(outbox),
-            address: Some(transport.address()),
-            requests: Some(transport.requests()),
-            reports: (Peers::Sockets(transport.links()), transport.certificates()),
-            carrier: PeerWork::Sockets(Box::new(transport)),
+        Ok(match network {
+            PeerNetwork::Sockets(listener) => {
+                let (transport, outbox) = Transport::new(config, random()?, listener, parts, deliver)?;
+                Self {
+                    post: PeerOutbox::Sockets(outbox),
+                    address: Some(transport.address()),
+                    requests: Some(transport.requests()),
+                    reports: (Peers::Sockets(transport.links()), transport.certificates()),
+                    carrier: PeerWork::Sockets(Box::new(transport)),
+                }
+            }
+            PeerNetwork::Local(network) => {
+                let (outbox, courier, stopper) = network.join(config.node, deliver, parts.snapshots);
+                Self {
+                    post: PeerOutbox::Local(outbox),
+                    carrier: PeerWork::Local(courier, stopper),
+                    reports: (Peers::Local(network), Box::new(Vec::new)),
+                    address: None,
+                    requests: None,
+                }
+            }
         })
-    }
-
-    fn local<M: Machine>(
-        network: &LocalNetwork,
-        node: NodeId,
-        snapshots: Snapshots,
-        mailroom: InboxDelivery<M>,
-    ) -> Self {
-        let (outbox, courier, stopper) = network.join(node, Arc::new(mailroom), snapshots);
-        Self {
-            post: PeerOutbox::Local(outbox),
-            carrier: PeerWork::Local(courier, stopper),
-            reports: (Peers::Local(network.clone()), Box::new(Vec::new)),
-            address: None,
-            requests: None,
-        }
     }
 }

@@ -13,7 +13,7 @@ use quorate_wal::{DirId, Disk, OpenMode, OsDisk};
 
 use super::caretaker::Caretaker;
 use super::ports::ApplyWork;
-use super::{PanicGuard, StopSignal, spawn};
+use super::{StopSignal, spawn_guarded};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
@@ -105,11 +105,9 @@ impl HealthThreads {
         stop_signal: &Arc<StopSignal<M>>,
         body: impl FnOnce(&Queue<()>) + Send + 'static,
     ) -> Result<(), StartError> {
-        let (stop, stop_signal) = (Arc::clone(&self.stop), Arc::clone(stop_signal));
-        self.threads.push(spawn(config, thread, move || {
-            let _sentinel = PanicGuard { thread, stop_signal };
-            body(&stop);
-        })?);
+        let stop = Arc::clone(&self.stop);
+        let handle = spawn_guarded(config, thread, stop_signal, move || body(&stop))?;
+        self.threads.push(handle);
         Ok(())
     }
 }

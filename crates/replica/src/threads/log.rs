@@ -11,29 +11,23 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::inbox::Inbox;
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
-use super::stop_signal::StopSignal;
+use super::queues::Queues;
 use crate::config::Observer;
 use crate::driver::DriverInput;
 use crate::machine::Machine;
-use crate::queue::{Queue, Taken};
+use crate::queue::Taken;
 use crate::storage::{Backlog, Storage, StorageError};
 
 /// Owns the log.
 pub(super) struct LogLoop<M: Machine> {
     pub(super) storage: Storage,
-    pub(super) work: Arc<Queue<LogWork>>,
-    pub(super) apply: Arc<Queue<ApplyWork<M>>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
+    pub(super) queues: Arc<Queues<M>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     /// True if the log has its reserve. Shared with the node's handles.
     pub(super) has_reserve: Arc<AtomicBool>,
     pub(super) backlog: Backlog,
     pub(super) schedule: Schedule,
-    /// The queue of the thread that writes the progress file.
-    pub(super) writer: Arc<Queue<SnapshotWork>>,
     /// The time at which the progress was last written.
     pub(super) noted: Instant,
 }
@@ -51,11 +45,11 @@ pub(super) struct Schedule {
 impl<M: Machine> LogLoop<M> {
     pub(super) fn run(&mut self) {
         let mut batch = Vec::new();
-        while self.work.take(&mut batch, self.schedule.deadline()) == Taken::Open {
+        while self.queues.log.take(&mut batch, self.schedule.deadline()) == Taken::Open {
             if let Err(error) = self.carry_out(&mut batch) {
                 // Nothing in this batch is acknowledged, and nothing after it is written.
-                self.stop_signal.fail_on_disk(&error);
-                self.work.abandon();
+                self.queues.stop_signal.fail_on_disk(&error);
+                self.queues.log.abandon();
                 return;
             }
         }
@@ -98,11 +92,12 @@ impl<M: Machine> LogLoop<M> {
             if let Some(observer) = &self.observer {
                 observer.synced(started.elapsed());
             }
-            self.inbox.complete(DriverInput::Persisted(seq));
+            self.queues.inbox.complete(DriverInput::Persisted(seq));
             if self.noted.elapsed() >= NOTE_EVERY {
                 self.noted = Instant::now();
+                let progress = SnapshotWork::Progress(self.storage.progress());
                 // The queue is closed only when the node ends.
-                let _ = self.writer.push(SnapshotWork::Progress(self.storage.progress()));
+                let _ = self.queues.snapshots.push(progress);
             }
         }
         let (was_held, is_held) = (self.schedule.next_try.is_some(), self.backlog.has_writes());
@@ -133,7 +128,7 @@ impl<M: Machine> LogLoop<M> {
             self.schedule.asked_at = Some(left);
             let (nobody, _) = oneshot::channel();
             // The queue is closed only when the node ends.
-            let _ = self.apply.push(ApplyWork::BeginSnapshot(nobody));
+            let _ = self.queues.apply.push(ApplyWork::BeginSnapshot(nobody));
         }
         Ok(())
     }

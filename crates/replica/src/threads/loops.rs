@@ -6,30 +6,26 @@ use std::time::{Duration, Instant};
 
 use quorate_node::saver::{SaveReply, SaveStep, Saver, SaverOutput};
 use quorate_node::tuning::{CHUNK_BYTES, KEEP_HOUSE_EVERY};
-use quorate_raft::{EntryId, Index, ReadLog};
+use quorate_raft::{EntryId, Index};
 use tokio::sync::oneshot;
 
-use super::inbox::Inbox;
 use super::ports::{ApplyWork, LogWork, SnapshotWork};
+use super::queues::Queues;
 use super::requests::Asker;
-use super::stop_signal::StopSignal;
 use super::supervising::Supervising;
 use crate::apply::{Applier, ApplyFailure};
 use crate::archive::Archiving;
 use crate::config::Observer;
 use crate::driver::DriverInput;
 use crate::machine::{Machine, SnapshotError};
-use crate::queue::{Queue, Taken};
+use crate::queue::Taken;
 use crate::storage::{LogReader, Snapshots, StorageError};
 
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {
     pub(super) applier: Applier<M, Asker<M>>,
-    pub(super) work: Arc<Queue<ApplyWork<M>>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) writer: Arc<Queue<SnapshotWork>>,
+    pub(super) queues: Arc<Queues<M>>,
     pub(super) snapshots: Snapshots,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
     /// `None` if the machine has no supervisor.
     pub(super) supervising: Option<Supervising>,
     /// `None` without a continuous backup.
@@ -47,18 +43,18 @@ pub(super) struct ApplyLoop<M: Machine> {
 impl<M: Machine> ApplyLoop<M> {
     pub(super) fn run(&mut self) {
         if let Err(error) = self.serve() {
-            self.stop_signal.fail_on_disk(&error);
+            self.queues.stop_signal.fail_on_disk(&error);
             // Callers that wait for this work learn that the node has stopped.
-            self.work.abandon();
+            self.queues.apply.abandon();
         }
     }
 
     fn serve(&mut self) -> Result<(), ApplyFailure> {
         let mut batch = Vec::new();
-        while self.work.take(&mut batch, self.next_wake()) == Taken::Open {
+        while self.queues.apply.take(&mut batch, self.next_wake()) == Taken::Open {
             batch.drain(..).try_for_each(|work| self.carry_out(work))?;
             if let Some(supervising) = &mut self.supervising {
-                supervising.after_batch(&mut self.applier, &self.inbox);
+                supervising.after_batch(&mut self.applier, &self.queues.inbox);
                 self.applier.check_store()?;
             }
             // Asked first, so that most batches need no look at the clock.
@@ -78,7 +74,7 @@ impl<M: Machine> ApplyLoop<M> {
 
     /// Saves the state after a stop in good order. The thread of the [`SnapshotLoop`] must have ended.
     pub(super) fn save_at_stop(&mut self) {
-        if self.stop_signal.is_in_good_order()
+        if self.queues.stop_signal.is_in_good_order()
             && let Err(error) = self
                 .applier
                 .save_now(&mut Saver::new(self.snapshots.clone(), None))
@@ -94,7 +90,7 @@ impl<M: Machine> ApplyLoop<M> {
                 let progress = self.applier.process(task)?;
                 if let Some(id) = progress.restored {
                     // Before `Applied`, which the core ignores until it knows that the snapshot was restored.
-                    self.inbox.complete(DriverInput::Restored(id));
+                    self.queues.inbox.complete(DriverInput::Restored(id));
                     self.snapshots.prune()?;
                 }
                 self.applied.store(progress.applied.0, Ordering::Relaxed);
@@ -133,7 +129,7 @@ impl<M: Machine> ApplyLoop<M> {
         for command in self.applier.machine_mut().upkeep(passed) {
             match M::encode(command) {
                 // Nobody waits for it: if it is lost, the next upkeep proposes it again.
-                Ok(command) => drop(self.inbox.propose(command)),
+                Ok(command) => drop(self.queues.inbox.propose(command)),
                 Err(error) => tracing::warn!(%error, "the machine's upkeep was not proposed"),
             }
         }
@@ -142,10 +138,10 @@ impl<M: Machine> ApplyLoop<M> {
     /// Reports progress. The core needs it only for its bounds, so small progress does not wake the main loop.
     fn report(&mut self, applied: super::requests::Request<M>) {
         match self.unreported < QUIET_BYTES {
-            true => self.inbox.complete_quietly(applied),
+            true => self.queues.inbox.complete_quietly(applied),
             false => {
                 self.unreported = 0;
-                self.inbox.complete(applied);
+                self.queues.inbox.complete(applied);
             }
         }
     }
@@ -170,18 +166,14 @@ impl<M: Machine> ApplyLoop<M> {
             archiving.note_snapshot(meta.id, self.revision());
         }
         // The writer is closed only when the node ends.
-        let _ = self.writer.push(SnapshotWork::Save(step));
+        let _ = self.queues.snapshots.push(SnapshotWork::Save(step));
     }
 }
 
 /// The loop that runs the [`Saver`], so that the state machine never waits for the files of snapshots.
 pub(super) struct SnapshotLoop<M: Machine> {
     pub(super) saver: Saver,
-    pub(super) work: Arc<Queue<SnapshotWork>>,
-    pub(super) apply: Arc<Queue<ApplyWork<M>>>,
-    pub(super) log: Arc<Queue<LogWork>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
+    pub(super) queues: Arc<Queues<M>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     /// The index of the last entry applied.
     pub(super) applied: Arc<AtomicU64>,
@@ -192,15 +184,15 @@ pub(super) struct SnapshotLoop<M: Machine> {
 impl<M: Machine> SnapshotLoop<M> {
     pub(super) fn run(&mut self) {
         if let Err(error) = self.serve() {
-            self.stop_signal.fail_on_disk(&error);
-            self.work.abandon();
+            self.queues.stop_signal.fail_on_disk(&error);
+            self.queues.snapshots.abandon();
         }
     }
 
     fn serve(&mut self) -> Result<(), StorageError> {
         let mut batch = Vec::new();
         let mut next_look = Instant::now() + KEEP_HOUSE_EVERY;
-        while self.work.take(&mut batch, Some(next_look)) == Taken::Open {
+        while self.queues.snapshots.take(&mut batch, Some(next_look)) == Taken::Open {
             for work in batch.drain(..) {
                 match work {
                     SnapshotWork::Save(step) => {
@@ -232,16 +224,18 @@ impl<M: Machine> SnapshotLoop<M> {
                         let (id, needs_more_than) = (retry.id, retry.too_little);
                         tracing::warn!(%id, needs_more_than, "the disk has no space for a snapshot: it is saved when space is free");
                     }
-                    let _ = self.apply.push(ApplyWork::Saver(reply));
+                    let _ = self.queues.apply.push(ApplyWork::Saver(reply));
                 }
-                SaverOutput::BoundLog(bounds) => self.inbox.complete_quietly(DriverInput::BoundLog(bounds)),
-                SaverOutput::ReleaseSpares => drop(self.log.push(LogWork::ReleaseSpares)),
+                SaverOutput::BoundLog(bounds) => {
+                    self.queues.inbox.complete_quietly(DriverInput::BoundLog(bounds))
+                }
+                SaverOutput::ReleaseSpares => drop(self.queues.log.push(LogWork::ReleaseSpares)),
                 SaverOutput::Saved { meta, begun } => {
                     tracing::info!(id = %meta.id, "a snapshot was saved");
                     if let Some(observer) = &self.observer {
                         observer.snapshot_saved(self.epoch.elapsed().saturating_sub(begun));
                     }
-                    self.inbox.complete(DriverInput::SnapshotSaved(meta));
+                    self.queues.inbox.complete(DriverInput::SnapshotSaved(meta));
                 }
             }
         }
@@ -249,25 +243,16 @@ impl<M: Machine> SnapshotLoop<M> {
 }
 
 /// The loop that reads old entries of the log, so that a follower far behind costs the main loop no disk access.
-pub(super) struct ReadLoop<M: Machine> {
-    pub(super) reader: LogReader,
-    pub(super) work: Arc<Queue<ReadLog>>,
-    pub(super) inbox: Arc<Inbox<M>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
-}
-
-impl<M: Machine> ReadLoop<M> {
-    pub(super) fn run(&mut self) {
-        let mut batch = Vec::new();
-        while self.work.take(&mut batch, None) == Taken::Open {
-            for request in batch.drain(..) {
-                match self.reader.read(&request) {
-                    Ok(entries) => self.inbox.complete(DriverInput::LogRead { request, entries }),
-                    Err(error) => {
-                        self.stop_signal.fail_on_disk(&error);
-                        self.work.abandon();
-                        return;
-                    }
+pub(super) fn read_log<M: Machine>(reader: &LogReader, queues: &Queues<M>) {
+    let mut batch = Vec::new();
+    while queues.reads.take(&mut batch, None) == Taken::Open {
+        for request in batch.drain(..) {
+            match reader.read(&request) {
+                Ok(entries) => queues.inbox.complete(DriverInput::LogRead { request, entries }),
+                Err(error) => {
+                    queues.stop_signal.fail_on_disk(&error);
+                    queues.reads.abandon();
+                    return;
                 }
             }
         }

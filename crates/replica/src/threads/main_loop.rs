@@ -9,20 +9,20 @@ use quorate_raft::{RoleKind, Status};
 use tokio::sync::watch;
 
 use super::batching::{Batching, Turn};
-use super::inbox::{Inbox, LoopInput};
+use super::inbox::LoopInput;
 use super::ports::{ApplyWork, ThreadPorts};
+use super::queues::Queues;
 use super::reactor::{Reactor, Wait};
 use super::settings::SettingsCheck;
 use crate::clock::read_clocks;
 use crate::config::Config;
 use crate::driver::{Driver, DriverInput};
 use crate::machine::Machine;
-use crate::queue::Queue;
 
 /// The loop that owns the driver, and with it the consensus core.
 pub(super) struct MainLoop<M: Machine> {
     pub(super) driver: Driver<ThreadPorts<M>>,
-    pub(super) inbox: Arc<Inbox<M>>,
+    pub(super) queues: Arc<Queues<M>>,
     status: watch::Sender<Arc<Status>>,
     ticker: Ticker,
     /// Grows while the loop runs, which shows that it is not stuck.
@@ -32,7 +32,6 @@ pub(super) struct MainLoop<M: Machine> {
     upkeep: UpkeepTimer,
     /// `None` once it is done.
     settings_check: Option<SettingsCheck>,
-    apply: Arc<Queue<ApplyWork<M>>>,
     /// The start of the node, if leaders hold leases. The core then needs the time.
     leases_since: Option<Instant>,
 }
@@ -42,20 +41,18 @@ impl<M: Machine> MainLoop<M> {
     pub(super) fn new(
         config: &Config,
         driver: Driver<ThreadPorts<M>>,
-        inbox: Arc<Inbox<M>>,
-        apply: &Arc<Queue<ApplyWork<M>>>,
+        queues: Arc<Queues<M>>,
         status: watch::Sender<Arc<Status>>,
     ) -> Self {
         Self {
             head_start: head_start(config, &driver.status()),
             ticker: Ticker::new(config.tick, driver.ports().origin(), Instant::now()),
             driver,
-            inbox,
+            queues,
             status,
             ticks: Arc::default(),
             upkeep: UpkeepTimer::new(M::UPKEEP_EVERY),
             settings_check: SettingsCheck::new(config, Instant::now()),
-            apply: Arc::clone(apply),
             leases_since: config.leases.map(|_| Instant::now()),
         }
     }
@@ -72,8 +69,8 @@ impl<M: Machine> MainLoop<M> {
                 delayed_until,
                 batch: batching.next(),
             };
-            reactor.wait(&self.inbox, wait);
-            let left = self.inbox.take(&mut others, &mut requests);
+            reactor.wait(&self.queues.inbox, wait);
+            let left = self.queues.inbox.take(&mut others, &mut requests);
             let turn = Turn {
                 under_way: self.driver.under_way(),
                 taken: requests.len(),
@@ -151,7 +148,7 @@ impl<M: Machine> MainLoop<M> {
         let role = self.status.borrow().role;
         if let Some(passed) = self.upkeep.due(role, Instant::now()) {
             // The queue is closed only when the node ends.
-            let _ = self.apply.push(ApplyWork::Upkeep(passed));
+            let _ = self.queues.apply.push(ApplyWork::Upkeep(passed));
         }
     }
 

@@ -23,7 +23,6 @@ mod batching;
 mod caretaker;
 mod commit_delay;
 mod connection;
-mod delivery;
 mod health;
 mod inbox;
 mod log;
@@ -32,6 +31,7 @@ mod mailbox;
 mod main_loop;
 mod open;
 mod ports;
+mod queues;
 mod reactor;
 mod requests;
 mod segments;
@@ -77,12 +77,12 @@ use crate::storage::{
     StorageError,
 };
 use crate::supervision::Supervision;
-use crate::transport::{self, PeerListener, Requests, Transport};
-use connection::{Connection, PeerWork, TransportParts};
-use delivery::InboxDelivery;
+use crate::transport::{self, PeerListener, Requests, Transport, TransportParts};
+use connection::{Connection, PeerWork};
 use health::HealthThreads;
-use mailbox::Amount;
 use main_loop::MainLoop;
+use ports::ThreadPorts;
+use queues::Queues;
 use reactor::Reactor;
 use supervising::Supervising;
 use workers::Workers;
@@ -128,10 +128,6 @@ struct DiskWatch {
 }
 
 impl<M: Machine> Running<M> {
-    pub(crate) fn stop_in_good_order(&self) {
-        self.stop_signal.stop_in_good_order();
-    }
-
     /// The room on the disk.
     pub(crate) fn disk_room(&self) -> Result<DiskRoom, StorageError> {
         let mut room = self.disk.snapshots.disk_room()?;
@@ -297,24 +293,27 @@ pub(crate) fn start<M: Machine>(
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
     let (node, storage, mut applier) = (member.node, member.storage, member.applier);
 
-    let inbox = new_inbox(&config);
-    let stop_signal = Arc::new(StopSignal::new(Arc::clone(&inbox), &config.data_dir));
-    let mut workers = Workers::new(lock, archiving);
-    let delivery = InboxDelivery::new(&inbox, &workers.queues.apply, &stop_signal);
-    let parts = TransportParts::of(identity, &node, &storage, member.admission, member.receiver);
-    let connection = Connection::open(&config, network, parts, delivery)?;
-    let ports = workers
-        .queues
-        .ports(connection.post, config.observer.clone(), &stop_signal);
+    let queues = Queues::new(&config);
+    let mut workers = Workers::new(&queues, lock, archiving);
+    let parts = TransportParts {
+        identity,
+        members: node.status().configuration,
+        snapshots: storage.snapshots(),
+        admission: member.admission,
+        receiver: member.receiver,
+        progress: storage.progress_file(),
+    };
+    let connection = Connection::open(&config, network, parts, queues.clone())?;
+    let ports = ThreadPorts::new(connection.post, &queues, config.observer.clone());
     let driver = Driver::new(node, ports);
     let (status_sender, status) = watch::channel(Arc::new(driver.status()));
     let (ended_sender, ended) = watch::channel(false);
 
     let running = Running {
-        inbox: Arc::clone(&inbox),
-        apply: Arc::clone(&workers.queues.apply),
+        inbox: Arc::clone(&queues.inbox),
+        apply: Arc::clone(&queues.apply),
         status,
-        stop_signal: Arc::clone(&stop_signal),
+        stop_signal: Arc::clone(&queues.stop_signal),
         health: Arc::new(Board::new(config.node)),
         supervision: applier.notices().map(Supervision::new),
         archiving: workers.archiving.clone(),
@@ -334,32 +333,19 @@ pub(crate) fn start<M: Machine>(
         ended,
     };
     workers.supervising = running.supervising(&config);
-    let transport = workers.start(
-        &config,
-        (storage, applier, member.saver),
-        connection.carrier,
-        &inbox,
-        &stop_signal,
-    )?;
-    let main = MainLoop::new(&config, driver, inbox, &workers.queues.apply, status_sender);
+    let transport = workers.start(&config, (storage, applier, member.saver), connection.carrier)?;
+    let main = MainLoop::new(&config, driver, queues, status_sender);
     let sources = running.sources(connection.reports, activity, &main);
     let thread = NodeThread {
         health: HealthThreads::start(&config, sources, disk, &running)?,
         transport,
         main,
         workers,
-        stop_signal,
+        stop_signal: Arc::clone(&running.stop_signal),
         ended: ended_sender,
     };
     spawn(&config, "loop", move || thread.run())?;
     Ok(running)
-}
-
-fn new_inbox<M: Machine>(config: &Config) -> Arc<Inbox<M>> {
-    Arc::new(Inbox::new(Amount {
-        items: config.max_waiting,
-        bytes: config.max_waiting_bytes,
-    }))
 }
 
 fn start_member<M: Machine>(
@@ -410,7 +396,7 @@ impl<M: Machine> NodeThread<M> {
             Err(error) => self.stop_signal.fail(error),
         }
         // First, so that no caller waits while the threads finish their work.
-        self.main.inbox.abandon();
+        self.main.queues.inbox.abandon();
         if let Ok(reactor) = reactor {
             reactor.end();
         }
@@ -537,6 +523,20 @@ fn spawn(
         .name(name)
         .spawn(body)
         .map_err(StartError::System)
+}
+
+/// As [`spawn`], for a thread whose panic ends the node.
+fn spawn_guarded<M: Machine>(
+    config: &Config,
+    thread: &'static str,
+    stop_signal: &Arc<StopSignal<M>>,
+    body: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, StartError> {
+    let stop_signal = Arc::clone(stop_signal);
+    spawn(config, thread, move || {
+        let _guard = PanicGuard { thread, stop_signal };
+        body();
+    })
 }
 
 pub(crate) fn random() -> Result<u64, StartError> {

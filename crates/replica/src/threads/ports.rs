@@ -11,14 +11,13 @@ use quorate_raft::{
 use tokio::sync::oneshot;
 
 use super::commit_delay::CommitDelay;
+use super::queues::Queues;
 use super::requests::{Operator, Proposer, Read, Reader, Request, refuse};
-use super::stop_signal::StopSignal;
 use crate::apply::ApplyTask;
 use crate::config::Observer;
 use crate::driver::{DriverInput, Failure, Ports};
 use crate::local::{LocalOutbox, MemoryLog};
 use crate::machine::Machine;
-use crate::queue::Queue;
 use crate::storage::ProgressNote;
 use crate::transport::Outbox;
 
@@ -67,31 +66,48 @@ pub(super) enum PeerOutbox {
 /// The place of the log.
 pub(super) enum Log {
     /// On a disk, with one thread for writes and one for reads.
-    Disk {
-        writes: Arc<Queue<LogWork>>,
-        reads: Arc<Queue<ReadLog>>,
-    },
+    Disk,
     /// In memory.
     Memory(MemoryLog),
 }
 
 /// The ports that the loop uses.
 pub(crate) struct ThreadPorts<M: Machine> {
-    pub(super) post: PeerOutbox,
-    pub(super) log: Log,
+    post: PeerOutbox,
+    log: Log,
     /// Completions of a log in memory, which finishes each write at once.
     pub(super) done: Vec<Request<M>>,
-    pub(super) apply: Arc<Queue<ApplyWork<M>>>,
-    pub(super) observer: Option<Arc<dyn Observer>>,
-    pub(super) stop_signal: Arc<StopSignal<M>>,
-    pub(super) commit_delay: CommitDelay,
+    queues: Arc<Queues<M>>,
+    observer: Option<Arc<dyn Observer>>,
+    commit_delay: CommitDelay,
     /// True if the log has a commit index in its queue, and was not woken for it.
-    pub(super) must_wake_log: bool,
+    must_wake_log: bool,
     /// True if the status must be published before the next tick.
     pub(super) role_changed: bool,
 }
 
 impl<M: Machine> ThreadPorts<M> {
+    pub(super) fn new(
+        post: PeerOutbox,
+        queues: &Arc<Queues<M>>,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> Self {
+        let log = match &post {
+            PeerOutbox::Sockets(_) => Log::Disk,
+            PeerOutbox::Local(outbox) => Log::Memory(outbox.log()),
+        };
+        Self {
+            post,
+            log,
+            done: Vec::new(),
+            queues: Arc::clone(queues),
+            observer,
+            commit_delay: CommitDelay::default(),
+            must_wake_log: false,
+            role_changed: false,
+        }
+    }
+
     /// Wakes the log for a commit index, and sends delayed messages. Returns the time at which the next is due.
     pub(super) fn end_turn(&mut self, now: Instant) -> Option<Instant> {
         self.wake_log();
@@ -103,9 +119,9 @@ impl<M: Machine> ThreadPorts<M> {
 
     fn wake_log(&mut self) {
         if std::mem::take(&mut self.must_wake_log)
-            && let Log::Disk { writes, .. } = &self.log
+            && let Log::Disk = &self.log
         {
-            writes.wake();
+            self.queues.log.wake();
         }
     }
 
@@ -159,7 +175,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         // A write often follows. A log that is woken now would write twice.
         self.must_wake_log = true;
         match &self.log {
-            Log::Disk { writes, .. } => drop(writes.push_quietly(LogWork::Committed(index))),
+            Log::Disk => drop(self.queues.log.push_quietly(LogWork::Committed(index))),
             Log::Memory(log) => log.keep_committed(index),
         }
     }
@@ -167,7 +183,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
     fn write(&mut self, write: Write) {
         self.must_wake_log = false;
         match &mut self.log {
-            Log::Disk { writes, .. } => drop(writes.push(LogWork::Write(write))),
+            Log::Disk => drop(self.queues.log.push(LogWork::Write(write))),
             Log::Memory(log) => self.done.push(DriverInput::Persisted(log.write(write))),
         }
     }
@@ -182,7 +198,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
                 None
             }
         });
-        let _ = self.apply.push(ApplyWork::Task(ApplyTask {
+        let _ = self.queues.apply.push(ApplyWork::Task(ApplyTask {
             reads: queries.collect(),
             events: task.events,
             restore: task.restore,
@@ -194,7 +210,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
 
     fn read_log(&mut self, request: ReadLog) {
         match &self.log {
-            Log::Disk { reads, .. } => drop(reads.push(request)),
+            Log::Disk => drop(self.queues.reads.push(request)),
             Log::Memory(log) => {
                 let entries = log.read(&request);
                 self.done.push(DriverInput::LogRead { request, entries });
@@ -211,7 +227,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
 
     fn compact(&mut self, upto: EntryId) {
         match &mut self.log {
-            Log::Disk { writes, .. } => drop(writes.push(LogWork::Compact(upto))),
+            Log::Disk => drop(self.queues.log.push(LogWork::Compact(upto))),
             Log::Memory(log) => log.compact(upto),
         }
     }
@@ -240,7 +256,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
             // Paper §5.2 rules this out, so a member has forgotten its vote: nothing that either leader says is
             // safe.
             let event = self.with_name(event, *other);
-            self.stop_signal.fail(&format!(
+            self.queues.stop_signal.fail(&format!(
                 "it {event}: some member lost its data. Stop that member before starting this one again: the others go on without it, and it can be replaced by a new one"
             ));
         }
@@ -249,7 +265,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         }
         if let Event::EntriesLost { leader, .. } = event {
             let why = format!("it {}", self.with_name(event, *leader));
-            self.stop_signal.fail(&match &self.post {
+            self.queues.stop_signal.fail(&match &self.post {
                 PeerOutbox::Sockets(outbox) => outbox.retire(&why),
                 PeerOutbox::Local(_) => why,
             });

@@ -7,70 +7,28 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::saver::Saver;
-use quorate_raft::ReadLog;
 use quorate_wal::DirLock;
 
-use super::commit_delay::CommitDelay;
-use super::inbox::Inbox;
 use super::log::{LogLoop, Schedule};
-use super::loops::{ApplyLoop, ReadLoop, SnapshotLoop};
-use super::ports::{ApplyWork, Log, LogWork, PeerOutbox, SnapshotWork, ThreadPorts};
+use super::loops::{ApplyLoop, SnapshotLoop, read_log};
+use super::ports::ApplyWork;
+use super::queues::Queues;
 use super::requests::Asker;
 use super::segments::{self, SegmentLoop};
-use super::stop_signal::StopSignal;
 use super::supervising::Supervising;
-use super::{DiskWatch, PanicGuard, PeerWork, spawn};
+use super::{DiskWatch, PeerWork, spawn_guarded};
 use crate::apply::Applier;
 use crate::archive::Archiving;
-use crate::config::{Config, Observer};
+use crate::config::Config;
 use crate::error::StartError;
 use crate::local::LocalStopper;
 use crate::machine::Machine;
-use crate::queue::Queue;
 use crate::storage::{Backlog, Snapshots, Storage};
 use crate::transport::Transport;
 
-/// The queues between the node's threads, except for the loop's inbox.
-pub(super) struct Queues<M: Machine> {
-    pub(super) log: Arc<Queue<LogWork>>,
-    pub(super) apply: Arc<Queue<ApplyWork<M>>>,
-    reads: Arc<Queue<ReadLog>>,
-    snapshots: Arc<Queue<SnapshotWork>>,
-    segments: Arc<Queue<()>>,
-    repairs: Arc<Queue<()>>,
-}
-
-impl<M: Machine> Queues<M> {
-    pub(super) fn ports(
-        &self,
-        post: PeerOutbox,
-        observer: Option<Arc<dyn Observer>>,
-        stop_signal: &Arc<StopSignal<M>>,
-    ) -> ThreadPorts<M> {
-        let log = match &post {
-            PeerOutbox::Sockets(_) => Log::Disk {
-                writes: Arc::clone(&self.log),
-                reads: Arc::clone(&self.reads),
-            },
-            PeerOutbox::Local(outbox) => Log::Memory(outbox.log()),
-        };
-        ThreadPorts {
-            post,
-            log,
-            done: Vec::new(),
-            apply: Arc::clone(&self.apply),
-            observer,
-            stop_signal: Arc::clone(stop_signal),
-            commit_delay: CommitDelay::default(),
-            must_wake_log: false,
-            role_changed: false,
-        }
-    }
-}
-
 /// All threads of a node but its loop, and the resources that must outlive them.
 pub(super) struct Workers<M: Machine> {
-    pub(super) queues: Queues<M>,
+    queues: Arc<Queues<M>>,
     courier: Option<LocalStopper>,
     threads: Vec<JoinHandle<()>>,
     /// The apply loop, once its thread has ended.
@@ -84,16 +42,13 @@ pub(super) struct Workers<M: Machine> {
 }
 
 impl<M: Machine> Workers<M> {
-    pub(super) fn new(lock: Option<DirLock>, archiving: Option<Arc<Archiving>>) -> Self {
+    pub(super) fn new(
+        queues: &Arc<Queues<M>>,
+        lock: Option<DirLock>,
+        archiving: Option<Arc<Archiving>>,
+    ) -> Self {
         Self {
-            queues: Queues {
-                log: Arc::new(Queue::new()),
-                apply: Arc::new(Queue::new()),
-                reads: Arc::new(Queue::new()),
-                snapshots: Arc::new(Queue::new()),
-                segments: Arc::new(Queue::new()),
-                repairs: Arc::new(Queue::new()),
-            },
+            queues: Arc::clone(queues),
             courier: None,
             threads: Vec::new(),
             applied: Arc::default(),
@@ -118,41 +73,27 @@ impl<M: Machine> Workers<M> {
         config: &Config,
         (storage, applier, saver): (Storage, Applier<M, Asker<M>>, Saver),
         carrier: PeerWork,
-        inbox: &Arc<Inbox<M>>,
-        stop_signal: &Arc<StopSignal<M>>,
     ) -> Result<Option<Transport>, StartError> {
         let snapshots = storage.snapshots();
         // First, so that the first command can have a damaged record fetched.
-        self.start_segments(config, &snapshots, &carrier, stop_signal)?;
+        self.start_segments(config, &snapshots, &carrier)?;
         let (applied, epoch) = (Arc::default(), Instant::now());
-        let mut reads = ReadLoop {
-            reader: storage.reader(),
-            work: Arc::clone(&self.queues.reads),
-            inbox: Arc::clone(inbox),
-            stop_signal: Arc::clone(stop_signal),
-        };
+        let (reader, queues) = (storage.reader(), Arc::clone(&self.queues));
         let mut log = LogLoop {
             storage,
-            work: Arc::clone(&self.queues.log),
-            apply: Arc::clone(&self.queues.apply),
-            inbox: Arc::clone(inbox),
-            stop_signal: Arc::clone(stop_signal),
+            queues: Arc::clone(&queues),
             observer: config.observer.clone(),
             has_reserve: Arc::clone(&self.has_log_reserve),
             backlog: Backlog::default(),
             schedule: Schedule::new(),
-            writer: Arc::clone(&self.queues.snapshots),
             noted: Instant::now(),
         };
         let apply = ApplyLoop {
             applier,
             supervising: self.supervising.take(),
             archiving: self.archiving.clone(),
-            work: Arc::clone(&self.queues.apply),
-            inbox: Arc::clone(inbox),
-            writer: Arc::clone(&self.queues.snapshots),
+            queues: Arc::clone(&queues),
             snapshots,
-            stop_signal: Arc::clone(stop_signal),
             askers: Vec::new(),
             unreported: 0,
             applied: Arc::clone(&applied),
@@ -160,38 +101,34 @@ impl<M: Machine> Workers<M> {
         };
         let mut writer = SnapshotLoop {
             saver,
-            work: Arc::clone(&self.queues.snapshots),
-            apply: Arc::clone(&self.queues.apply),
-            log: Arc::clone(&self.queues.log),
-            inbox: Arc::clone(inbox),
-            stop_signal: Arc::clone(stop_signal),
+            queues: Arc::clone(&queues),
             observer: config.observer.clone(),
             epoch,
             applied,
         };
         self.start_applying(config, apply)?;
-        self.watched(config, "snapshot", stop_signal, move || writer.run())?;
+        self.watched(config, "snapshot", move || writer.run())?;
         match carrier {
             PeerWork::Sockets(transport) => {
-                self.watched(config, "log", stop_signal, move || log.run())?;
-                self.watched(config, "read", stop_signal, move || reads.run())?;
+                self.watched(config, "log", move || log.run())?;
+                self.watched(config, "read", move || read_log(&reader, &queues))?;
                 Ok(Some(*transport))
             }
             // The log of such a node is in memory, and needs no threads.
             PeerWork::Local(courier, stopper) => {
                 self.courier = Some(stopper);
-                self.watched(config, "peers", stop_signal, move || courier.run())?;
+                self.watched(config, "peers", move || courier.run())?;
                 Ok(None)
             }
         }
     }
 
     fn start_applying(&mut self, config: &Config, mut apply: ApplyLoop<M>) -> Result<(), StartError> {
-        let (stop_signal, ended) = (Arc::clone(&apply.stop_signal), Arc::clone(&self.applied));
-        self.watched(config, "apply", &stop_signal, move || {
+        let ended = Arc::clone(&self.applied);
+        self.watched(config, "apply", move || {
             apply.run();
             // Otherwise it is dropped here, and with it the queries that wait in it.
-            if apply.supervising.is_some() && apply.stop_signal.is_in_good_order() {
+            if apply.supervising.is_some() && apply.queues.stop_signal.is_in_good_order() {
                 *ended.lock() = Some(apply);
             }
         })
@@ -202,7 +139,6 @@ impl<M: Machine> Workers<M> {
         config: &Config,
         snapshots: &Snapshots,
         carrier: &PeerWork,
-        stop_signal: &Arc<StopSignal<M>>,
     ) -> Result<(), StartError> {
         let Some(records) = snapshots.records() else {
             return Ok(());
@@ -212,16 +148,16 @@ impl<M: Machine> Workers<M> {
             PeerWork::Local(courier, _) => courier.fetcher(),
         };
         let background = SegmentLoop::new(&records, snapshots, Arc::clone(&self.queues.segments), fetcher);
-        let (apply, signal) = (Arc::clone(&self.queues.apply), Arc::clone(stop_signal));
-        self.watched(config, "segments", stop_signal, move || {
+        let queues = Arc::clone(&self.queues);
+        self.watched(config, "segments", move || {
             // The queue is closed only when the node ends.
-            if let Err(error) = background.run(&|| drop(apply.push(ApplyWork::RequestSnapshot))) {
-                signal.fail_on_disk(&error);
+            if let Err(error) = background.run(&|| drop(queues.apply.push(ApplyWork::RequestSnapshot))) {
+                queues.stop_signal.fail_on_disk(&error);
             }
         })?;
-        let stop = Arc::clone(&self.queues.repairs);
-        self.watched(config, "repair", stop_signal, move || {
-            segments::repair(&records, &stop)
+        let queues = Arc::clone(&self.queues);
+        self.watched(config, "repair", move || {
+            segments::repair(&records, &queues.repairs)
         })
     }
 
@@ -229,14 +165,9 @@ impl<M: Machine> Workers<M> {
         &mut self,
         config: &Config,
         thread: &'static str,
-        stop_signal: &Arc<StopSignal<M>>,
         body: impl FnOnce() + Send + 'static,
     ) -> Result<(), StartError> {
-        let stop_signal = Arc::clone(stop_signal);
-        let handle = spawn(config, thread, move || {
-            let _sentinel = PanicGuard { thread, stop_signal };
-            body();
-        })?;
+        let handle = spawn_guarded(config, thread, &self.queues.stop_signal, body)?;
         self.threads.push(handle);
         Ok(())
     }

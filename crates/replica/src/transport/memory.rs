@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_node::admission::{Admission, Need, Objection};
-use quorate_node::transfer::Receiver;
 use quorate_raft::{Envelope, Message, NodeId};
 use tokio::sync::{Notify, Semaphore};
 
@@ -24,14 +23,6 @@ use super::inquiry::find_start;
 use super::roster::Roster;
 use crate::codec::{Hello, Incarnation, Refusal, StartRecord, Welcome};
 use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError};
-
-/// The parts of a node that read and write its data directory for the transport.
-pub(crate) struct Memory {
-    pub(crate) admission: Admission,
-    pub(crate) receiver: Receiver,
-    /// The progress of this node, which includes its own start.
-    pub(crate) progress: ProgressFile,
-}
 
 /// The starts that nodes report to each other.
 pub(super) struct StartChecks {

@@ -61,11 +61,10 @@ use tokio::time::{Interval, MissedTickBehavior, interval_at};
 use crate::codec::{Incarnation, Refusal};
 use crate::config::{Config, Host, Observer};
 use crate::error::{StartError, Stopped};
-use crate::storage::{Identity, KnownPeers, Snapshots};
+use crate::storage::{Identity, KnownPeers, ProgressFile, Snapshots};
 use crate::tls::Security;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
 pub(crate) use links::{Link, LinkState, Links, Step};
-pub(crate) use memory::Memory;
 use memory::StartChecks;
 use off_loop::OffLoop;
 use peer_streams::SendQueues;
@@ -293,6 +292,17 @@ fn lost_directory(node: NodeId, own: NodeId, known: Incarnation, host: Host) -> 
     ))
 }
 
+/// The parts of a node that its transport needs, among them those that read and write its data directory.
+pub(crate) struct TransportParts {
+    pub(crate) identity: Identity,
+    pub(crate) members: Arc<Configuration>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) admission: Admission,
+    pub(crate) receiver: Receiver,
+    /// The progress of this node, which includes its own start.
+    pub(crate) progress: ProgressFile,
+}
+
 /// The transport, before its tasks run.
 pub(crate) struct Transport {
     roster: watch::Sender<Arc<Roster>>,
@@ -360,26 +370,23 @@ pub(crate) fn listen(config: &Config) -> Result<PeerListener, StartError> {
 impl Transport {
     pub(crate) fn new(
         config: &Config,
-        identity: Identity,
         life: u64,
-        door: PeerListener,
-        storage: (Snapshots, Memory),
-        members: Arc<Configuration>,
+        listener: PeerListener,
+        parts: TransportParts,
         deliver: Arc<dyn Deliver>,
     ) -> Result<(Self, Outbox), StartError> {
-        let PeerListener { listeners, security } = door;
+        let PeerListener { listeners, security } = listener;
         let address = listeners[0].local_addr().map_err(StartError::System)?;
-        let (snapshots, memory) = storage;
-        let known = memory.admission.known.clone();
+        let known = parts.admission.known.clone();
         let start_checks = Arc::new(StartChecks::new(
-            memory.admission,
-            memory.progress,
+            parts.admission,
+            parts.progress,
             config.tick * config.election_ticks,
             (!config.is_managed).then(|| config.host.replace_member()),
         ));
         let lanes = Arc::new(SendQueues::new(config.max_unsent_bytes, config.observer.clone()));
         let settings = roster::settings(config);
-        let first = Roster::new(config.node, members, &settings);
+        let first = Roster::new(config.node, parts.members, &settings);
         let (roster_sender, roster) = watch::channel(Arc::new(first));
         let (snapshot_sender, snapshot_receiver) = mpsc::unbounded_channel();
         let links = Arc::new(Links::new(roster.clone()));
@@ -394,7 +401,7 @@ impl Transport {
         let (requests, outgoing) = Requests::new(roster_sender.clone());
         let shared = TransportContext {
             origin: outbox.origin,
-            identity,
+            identity: parts.identity,
             host: config.host,
             is_managed: config.is_managed,
             is_repairing: AtomicBool::new(false),
@@ -408,8 +415,8 @@ impl Transport {
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
             timeout: (config.tick * config.election_ticks * 2).max(LEAST_TIMEOUT),
-            receiver: OffLoop::new(memory.receiver),
-            snapshots,
+            receiver: OffLoop::new(parts.receiver),
+            snapshots: parts.snapshots,
             deliver,
             observer: config.observer.clone(),
             streams: AtomicU64::new(0),

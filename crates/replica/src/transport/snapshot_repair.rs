@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::connection::ConnectionError;
 use super::off_loop::block_on;
-use super::{Deliver, Memory, PeerListener, Transport, TransportContext, bulk};
+use super::{Deliver, PeerListener, Transport, TransportContext, TransportParts, bulk};
 use crate::codec::{Fetch, Frame, Refusal};
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
@@ -35,7 +35,10 @@ pub(crate) fn fetch(
     repair: &SnapshotRepair,
 ) -> Result<(), StartError> {
     let directory = config.data_dir.display().to_string();
-    let memory = Memory {
+    let parts = TransportParts {
+        identity: repair.identity,
+        members: Arc::clone(&repair.members),
+        snapshots: repair.snapshots.clone(),
         admission: Admission::open(disk, &directory, repair.identity, &repair.progress)?,
         receiver: Receiver::new(repair.identity.node, repair.snapshots.clone())
             .with_progress(repair.progress.clone()),
@@ -46,18 +49,9 @@ pub(crate) fn fetch(
         listeners: listeners.map_err(StartError::System)?,
         security: listener.security.clone(),
     };
-    let (storage, members) = ((repair.snapshots.clone(), memory), Arc::clone(&repair.members));
     let failure = Arc::new(Failure::default());
     // It offers no snapshots, so it needs no number to tell them apart.
-    let (mut transport, _) = Transport::new(
-        config,
-        repair.identity,
-        0,
-        listener,
-        storage,
-        members,
-        failure.clone(),
-    )?;
+    let (mut transport, _) = Transport::new(config, 0, listener, parts, failure.clone())?;
     transport.shared.is_repairing.store(true, Ordering::Relaxed);
     let fetched = block_on(async {
         transport.accept()?;
