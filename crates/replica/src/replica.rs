@@ -29,7 +29,7 @@ use crate::health::{Cause, Effect, Finding, Verdict};
 use crate::local::LocalNetwork;
 use crate::machine::Machine;
 use crate::segments;
-use crate::storage::{self, DiskRoom, StateChunks, StorageError};
+use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Running};
 
 /// Prepares the data directory of a node whose cluster begins with a given state. All
@@ -49,9 +49,7 @@ pub fn bootstrap(
     files: &[(&str, &[u8])],
     state: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), StartError> {
-    threads::bootstrap(config, files, |disk, options| {
-        storage::bootstrap(disk, options, files, state)
-    })
+    threads::bootstrap(config, files, Beginning::restored(None), |_| Ok(Box::new(state)))
 }
 
 /// As [`bootstrap`], for a machine with segments. `fill` appends all records, and returns the machine's chunks. The
@@ -65,9 +63,7 @@ pub fn bootstrap_with_segments<'a>(
     options: segments::Options,
     fill: impl FnOnce(segments::Segments) -> io::Result<StateChunks<'a>>,
 ) -> Result<(), StartError> {
-    threads::bootstrap(config, files, |disk, settings| {
-        storage::bootstrap_with_segments(disk, settings, files, options, fill)
-    })
+    threads::bootstrap(config, files, Beginning::restored(Some(options)), fill)
 }
 
 /// Waits for SIGTERM or SIGINT. From this call on, these signals no longer end the process.

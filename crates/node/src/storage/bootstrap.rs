@@ -24,43 +24,8 @@ pub const RESTORED: EntryId = EntryId {
     term: Term(1),
 };
 
-/// Prepares the directory at the root of `disk`. `files` are written beside the data, by name.
-///
-/// # Errors
-/// If a node uses the directory already, the state cannot be read, or something cannot be written.
-pub fn bootstrap(
-    disk: &Arc<dyn Disk>,
-    options: Options,
-    files: &[(&str, &[u8])],
-    state: &mut dyn Iterator<Item = io::Result<Bytes>>,
-) -> Result<(), StorageError> {
-    let beginning = Beginning {
-        id: RESTORED,
-        segments: None,
-    };
-    bootstrap_at(disk, options, files, beginning, |_| Ok(Box::new(state)))
-}
-
 /// The chunks of a state.
 pub type StateChunks<'a> = Box<dyn Iterator<Item = io::Result<Bytes>> + 'a>;
-
-/// As [`bootstrap`], for a machine with segments. `fill` appends all records, and returns the machine's chunks.
-///
-/// # Errors
-/// As [`bootstrap`].
-pub fn bootstrap_with_segments<'a>(
-    disk: &Arc<dyn Disk>,
-    options: Options,
-    files: &[(&str, &[u8])],
-    sizes: quorate_segments::Options,
-    fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
-) -> Result<(), StorageError> {
-    let beginning = Beginning {
-        id: RESTORED,
-        segments: Some(sizes),
-    };
-    bootstrap_at(disk, options, files, beginning, fill)
-}
 
 /// The first snapshot of a group.
 #[derive(Clone, Copy, Debug)]
@@ -71,10 +36,20 @@ pub struct Beginning {
     pub segments: Option<quorate_segments::Options>,
 }
 
-/// As [`bootstrap_with_segments`], for any beginning. Without segments, what `fill` appends is not kept.
+impl Beginning {
+    /// The usual beginning, at [`RESTORED`].
+    #[must_use]
+    pub fn restored(segments: Option<quorate_segments::Options>) -> Self {
+        let id = RESTORED;
+        Self { id, segments }
+    }
+}
+
+/// Prepares the directory at the root of `disk`. `files` are written beside the data, by name. `fill` appends all
+/// records, and returns the machine's chunks. Without segments, what it appends is not kept.
 ///
 /// # Errors
-/// As [`bootstrap`].
+/// If a node uses the directory already, the state cannot be read, or something cannot be written.
 pub fn bootstrap_at<'a>(
     disk: &Arc<dyn Disk>,
     options: Options,
@@ -98,6 +73,20 @@ pub fn bootstrap_at<'a>(
     let mut state = fill(segments).map_err(|error| StorageError::io("the state", error))?;
     write_state(&snapshots, &options, beginning.id, &mut state)?;
     complete(disk, options, beginning.id, files)
+}
+
+/// As [`bootstrap_at`], at [`RESTORED`] and without segments.
+///
+/// # Errors
+/// As [`bootstrap_at`].
+pub fn bootstrap(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    files: &[(&str, &[u8])],
+    state: &mut dyn Iterator<Item = io::Result<Bytes>>,
+) -> Result<(), StorageError> {
+    let beginning = Beginning::restored(None);
+    bootstrap_at(disk, options, files, beginning, |_| Ok(Box::new(state)))
 }
 
 /// Writes the records on the thread that appends them. A full disk ends the work, because nothing will make room.

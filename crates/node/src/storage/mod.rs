@@ -54,7 +54,7 @@ use quorate_raft::{Configuration, Entry, EntryId, GroupId, Index, Stored, Write,
 use quorate_wal::{Cut, Disk, Record, Wal};
 
 pub use backlog::Backlog;
-pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at, bootstrap_with_segments};
+pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at};
 pub use damage::{Damage, Remedy};
 pub use error::{StorageError, disk_full_advice};
 pub use flipped::{correct_log, correct_small_files, salvaged};

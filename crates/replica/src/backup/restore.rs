@@ -15,7 +15,7 @@ use crate::config::{ClusterId, Config, Start};
 use crate::error::StartError;
 use crate::machine::Machine;
 use crate::storage::predecessor::{self, Predecessor};
-use crate::storage::{self, Beginning, RESTORED, StateChunks, kind};
+use crate::storage::{self, Beginning, StateChunks, kind};
 use crate::{Setup, cluster_id, threads};
 
 /// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
@@ -145,9 +145,7 @@ impl Config {
                 .chain(&predecessor)
                 .map(|(name, text)| (*name, text.as_bytes())),
         );
-        threads::bootstrap_at(self, &files, beginning.id, |disk, options| {
-            storage::bootstrap_at(disk, options, &files, beginning, fill)
-        })
+        threads::bootstrap(self, &files, beginning, fill)
     }
 }
 
@@ -169,10 +167,7 @@ impl<M: Machine> Setup<M> {
     /// As [`Self::bootstrap`], and the error of `fill`.
     pub fn bootstrap_with(self, fill: impl FnOnce(&mut M) -> io::Result<()>) -> Result<(), StartError> {
         let Self { config, mut machine } = self;
-        let beginning = Beginning {
-            id: RESTORED,
-            segments: machine.segment_options(),
-        };
+        let beginning = Beginning::restored(machine.segment_options());
         if beginning.segments.is_none() {
             // First, so that a state that cannot be encoded leaves the directory as it is.
             let kind = machine.kind();

@@ -71,10 +71,10 @@ use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
-use crate::segments::Load;
+use crate::segments::{Load, Segments};
 use crate::storage::{
-    self, Allowance, DiskRoom, Identity, LogHold, Opened, Options, ProgressFile, Snapshots, Storage,
-    StorageError,
+    self, Allowance, Beginning, DiskRoom, Identity, LogHold, Opened, Options, ProgressFile, Snapshots,
+    StateChunks, Storage, StorageError,
 };
 use crate::supervision::Supervision;
 use crate::transport::{self, PeerListener, Requests, Transport, TransportParts};
@@ -434,20 +434,11 @@ impl<M: Machine> Drop for PanicGuard<M> {
 }
 
 /// Prepares the data directory of a node whose group begins with a given state.
-pub(crate) fn bootstrap(
+pub(crate) fn bootstrap<'a>(
     config: &Config,
     files: &[(&str, &[u8])],
-    with_state: impl FnOnce(&Arc<dyn Disk>, Options) -> Result<(), StorageError>,
-) -> Result<(), StartError> {
-    bootstrap_at(config, files, storage::RESTORED, with_state)
-}
-
-/// As [`bootstrap`], for a state whose snapshot is `id`.
-pub(crate) fn bootstrap_at(
-    config: &Config,
-    files: &[(&str, &[u8])],
-    id: quorate_raft::EntryId,
-    with_state: impl FnOnce(&Arc<dyn Disk>, Options) -> Result<(), StorageError>,
+    mut beginning: Beginning,
+    fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
 ) -> Result<(), StartError> {
     config.check()?;
     let configuration = config.configuration()?;
@@ -455,16 +446,16 @@ pub(crate) fn bootstrap_at(
     let disk: Arc<dyn Disk> = disk;
     let options = storage_options(config, configuration)?;
     let directory = options.directory.clone();
-    let founded = match config.kind() {
-        MemberKind::Full => with_state(&disk, options),
+    let prepared = match config.kind() {
+        MemberKind::Full => storage::bootstrap_at(&disk, options, files, beginning, fill),
         MemberKind::Witness => {
-            let beginning = storage::Beginning { id, segments: None };
+            beginning.segments = None;
             storage::bootstrap_at(&disk, options, files, beginning, |_| {
                 Ok(Box::new(std::iter::empty()))
             })
         }
     };
-    Ok(founded.map_err(|error| error.within(&directory))?)
+    Ok(prepared.map_err(|error| error.within(&directory))?)
 }
 
 fn storage_options(config: &Config, configuration: Configuration) -> Result<Options, StartError> {
