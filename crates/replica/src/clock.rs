@@ -38,11 +38,7 @@ pub(crate) fn read_clocks(since: Instant) -> ClockReading {
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn boot_time() -> Option<Duration> {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let (seconds, nanos) = (
-        u64::try_from(time.tv_sec).ok()?,
-        u32::try_from(time.tv_nsec).ok()?,
-    );
-    Some(Duration::new(seconds, nanos))
+    Duration::try_from(time).ok()
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]

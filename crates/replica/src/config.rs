@@ -332,10 +332,8 @@ impl Config {
             return Ok(Configuration::unknown());
         }
         if !self.peers.contains_key(&self.node) {
-            return Err(StartError::Config {
-                setting: "peers",
-                problem: format!("this node, {}, is not among them; add its own address", self.node),
-            });
+            let problem = format!("this node, {}, is not among them; add its own address", self.node);
+            return Err(StartError::config("peers", problem));
         }
         let info = self.peers.iter().map(|(node, address)| {
             let name = self.names.get(node).cloned().unwrap_or_default();
@@ -347,18 +345,13 @@ impl Config {
         });
         Configuration::new(self.peers.keys().copied(), [])
             .and_then(|members| members.with_info(info))
-            .map_err(|error| StartError::Config {
-                setting: "peers",
-                problem: error.to_string(),
-            })
+            .map_err(|error| StartError::config("peers", error))
     }
 
     pub(crate) fn check(&self) -> Result<(), StartError> {
         if self.data_dir.as_os_str().is_empty() {
-            return Err(StartError::Config {
-                setting: "data_dir",
-                problem: "it is not set; name a directory of this node's own".to_owned(),
-            });
+            let problem = "it is not set; name a directory of this node's own";
+            return Err(StartError::config("data_dir", problem));
         }
         self.check_limits()
     }
@@ -382,29 +375,22 @@ impl Config {
             ("max_pending_peer_connections", self.max_pending_peer_connections),
         ] {
             if number == 0 {
-                let problem = "it is 0: no peer could connect".to_owned();
-                return Err(StartError::Config { setting, problem });
+                return Err(StartError::config(setting, "it is 0: no peer could connect"));
             }
         }
         if self.tick < MIN_TICK {
-            return Err(StartError::Config {
-                setting: "tick",
-                problem: format!("{:?} is shorter than {MIN_TICK:?}", self.tick),
-            });
+            let problem = format!("{:?} is shorter than {MIN_TICK:?}", self.tick);
+            return Err(StartError::config("tick", problem));
         }
         let election_timeout = self.tick.checked_mul(self.election_ticks.max(1));
         if election_timeout.is_none_or(|timeout| timeout > LONGEST_TIMEOUT) {
             let (ticks, tick) = (self.election_ticks, self.tick);
-            return Err(StartError::Config {
-                setting: "election_ticks",
-                problem: format!("{ticks} times a tick of {tick:?} is longer than {LONGEST_TIMEOUT:?}"),
-            });
+            let problem = format!("{ticks} times a tick of {tick:?} is longer than {LONGEST_TIMEOUT:?}");
+            return Err(StartError::config("election_ticks", problem));
         }
         if self.request_timeout > LONGEST_TIMEOUT {
-            return Err(StartError::Config {
-                setting: "request_timeout",
-                problem: format!("{:?} is longer than {LONGEST_TIMEOUT:?}", self.request_timeout),
-            });
+            let problem = format!("{:?} is longer than {LONGEST_TIMEOUT:?}", self.request_timeout);
+            return Err(StartError::config("request_timeout", problem));
         }
         self.check_sizes()
     }
@@ -418,36 +404,24 @@ impl Config {
     /// Checks that every accepted command fits into a file of the log and into a frame. One that does not would
     /// stop every node, or never reach a peer.
     fn check_sizes(&self) -> Result<(), StartError> {
-        let (command, message) = (self.limits.max_command_bytes, self.limits.max_message_bytes);
+        let command = ("limits.max_command_bytes", self.limits.max_command_bytes);
+        let message = ("limits.max_message_bytes", self.limits.max_message_bytes);
         let frame = frame::MAX_BODY_BYTES as u64;
-        bounded(
-            "limits.max_command_bytes",
-            command,
-            "a frame",
-            frame - FRAME_OVERHEAD_BYTES,
-        )?;
-        bounded(
-            "limits.max_message_bytes",
-            message,
-            "a frame",
-            frame / FRAME_EXPANSION,
-        )?;
-        let room = self.segment_bytes.saturating_sub(SEGMENT_OVERHEAD_BYTES);
-        let holder = "a file of segment_bytes";
-        bounded("limits.max_command_bytes", command, holder, room)?;
-        // A leader takes a command forwarded by a peer with other limits up to this size.
-        bounded("limits.max_message_bytes", message, holder, room)
+        let file = self.segment_bytes.saturating_sub(SEGMENT_OVERHEAD_BYTES);
+        for ((setting, bytes), holder, room) in [
+            (command, "a frame", frame - FRAME_OVERHEAD_BYTES),
+            (message, "a frame", frame / FRAME_EXPANSION),
+            (command, "a file of segment_bytes", file),
+            // A leader takes a command forwarded by a peer with other limits up to this size.
+            (message, "a file of segment_bytes", file),
+        ] {
+            if bytes > room {
+                let problem = format!("{bytes} is more than the {room} bytes that {holder} has room for");
+                return Err(StartError::config(setting, problem));
+            }
+        }
+        Ok(())
     }
-}
-
-fn bounded(setting: &'static str, bytes: u64, holder: &str, room: u64) -> Result<(), StartError> {
-    if bytes <= room {
-        return Ok(());
-    }
-    Err(StartError::Config {
-        setting,
-        problem: format!("{bytes} is more than the {room} bytes that {holder} has room for"),
-    })
 }
 
 /// The only group that a replica runs. Frames and records have room for more.

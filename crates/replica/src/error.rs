@@ -218,10 +218,14 @@ pub enum StartError {
 }
 
 impl StartError {
+    pub(crate) fn config(setting: &'static str, problem: impl ToString) -> Self {
+        let problem = problem.to_string();
+        Self::Config { setting, problem }
+    }
+
     /// The error for settings of the continuous backup that cannot be used.
     pub(crate) fn of_archive(problem: impl ToString) -> Self {
-        let (setting, problem) = ("the backup", problem.to_string());
-        Self::Config { setting, problem }
+        Self::config("the backup", problem)
     }
 
     /// The damage that keeps the node from starting, if that is the reason.

@@ -142,12 +142,9 @@ impl LocalNetwork {
         self.ended.wait_while_for(&mut all, is_in_use, LONGEST_END);
         let data = all.entry(node).or_default();
         if data.is_in_use {
-            return Err(StartError::Config {
-                setting: "node",
-                problem: format!(
-                    "{node} still runs on this network: call its `shutdown`, or drop all its handles"
-                ),
-            });
+            let problem =
+                format!("{node} still runs on this network: call its `shutdown`, or drop all its handles");
+            return Err(StartError::config("node", problem));
         }
         // A copy, because threads of the earlier replica may still be writing a snapshot.
         data.disk = data.disk.fork();

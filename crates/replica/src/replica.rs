@@ -298,22 +298,26 @@ impl<M: Machine> Replica<M> {
                 Ok(Ok(Err(NoAnswer::Panicked))) => return Err(ReadError::Panicked),
                 Ok(Ok(Err(NoAnswer::Refused { query, failure }))) => (query, failure),
             };
-            let error = match failure {
-                Failure::Stopped => return Err(self.stopped().await.into()),
-                Failure::Rejected(rejection) => ReadError::Rejected(rejection),
-                Failure::Unknown => ReadError::TimedOut,
-            };
-            // A query changes nothing, so it may be repeated whatever became of it.
-            let may_pass = match failure {
-                Failure::Rejected(rejection) => is_retryable(rejection),
-                Failure::Unknown | Failure::Stopped => true,
-            };
             let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
-            if !may_pass || !retry.wait().await {
-                return Err(error);
-            }
+            self.wait_to_read_again(failure, retry).await?;
             query = returned;
         }
+    }
+
+    /// Waits until a read that has failed is due again. Returns its error if it is not to be repeated.
+    pub(crate) async fn wait_to_read_again(
+        &self,
+        failure: Failure,
+        retry: &mut Retry,
+    ) -> Result<(), ReadError> {
+        let error = match failure {
+            Failure::Stopped => return Err(self.stopped().await.into()),
+            Failure::Rejected(why) if !is_retryable(why) => return Err(ReadError::Rejected(why)),
+            Failure::Rejected(why) => ReadError::Rejected(why),
+            // A query changes nothing, so it may be repeated whatever became of it.
+            Failure::Unknown => ReadError::TimedOut,
+        };
+        retry.wait().await.then_some(()).ok_or(error)
     }
 
     /// Answers a query from this node's state, however old that is. After a start it waits until the node has applied

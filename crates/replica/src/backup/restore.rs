@@ -132,11 +132,8 @@ impl Config {
         fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
     ) -> Result<(), StartError> {
         if self.start == Start::Join {
-            return Err(StartError::Config {
-                setting: "start",
-                problem: "a node that joins gets its state from the members; prepare only the first members"
-                    .to_owned(),
-            });
+            let problem = "a node that joins gets its state from the members; prepare only the first members";
+            return Err(StartError::config("start", problem));
         }
         let kind = kind.map(|kind| (kind::FILE, kind::format(&kind)));
         let predecessor = predecessor.map(|predecessor| (predecessor::FILE, predecessor.format()));
@@ -172,10 +169,7 @@ impl<M: Machine> Setup<M> {
             // First, so that a state that cannot be encoded leaves the directory as it is.
             let kind = machine.kind();
             let chunks = fill(&mut machine).and_then(|()| chunks_of(&mut machine));
-            let chunks = chunks.map_err(|error| StartError::Config {
-                setting: "state",
-                problem: error.to_string(),
-            })?;
+            let chunks = chunks.map_err(|error| StartError::config("state", error))?;
             return config.prepare(kind, None, beginning, |_| Ok(chunks));
         }
         config.prepare(machine.kind(), None, beginning, |segments| {

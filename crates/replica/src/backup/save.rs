@@ -17,7 +17,7 @@ use super::{Backup, BackupError};
 use crate::driver::{DriverInput, Failure};
 use crate::error::ReadError;
 use crate::machine::Machine;
-use crate::replica::{Replica, Retry, is_retryable};
+use crate::replica::{Replica, Retry};
 use crate::storage::{Outgoing, StorageError};
 use crate::threads::Read;
 
@@ -64,15 +64,9 @@ impl<M: Machine> Replica<M> {
             let index = timeout_at(deadline, index)
                 .await
                 .map_err(|_elapsed| ReadError::TimedOut)?;
-            let error = match index.unwrap_or(Err(Failure::Stopped)) {
+            match index.unwrap_or(Err(Failure::Stopped)) {
                 Ok(index) => return Ok(index),
-                Err(Failure::Stopped) => return Err(self.stopped().await.into()),
-                Err(Failure::Rejected(why)) if !is_retryable(why) => return Err(ReadError::Rejected(why)),
-                Err(Failure::Rejected(why)) => ReadError::Rejected(why),
-                Err(Failure::Unknown) => ReadError::TimedOut,
-            };
-            if !retry.wait().await {
-                return Err(error);
+                Err(failure) => self.wait_to_read_again(failure, &mut retry).await?,
             }
         }
     }

@@ -75,8 +75,7 @@ impl ClientPort {
         } else {
             return Ok(());
         };
-        let problem = problem.to_owned();
-        Err(StartError::Config { setting, problem })
+        Err(StartError::config(setting, problem))
     }
 }
 
@@ -98,15 +97,11 @@ where
     /// If a setting is wrong, the certificates cannot be used, or the address is taken.
     pub async fn serve_clients(&self, settings: ClientPort) -> Result<SocketAddr, StartError> {
         settings.check()?;
-        let unusable = |setting, problem| StartError::Config { setting, problem };
         let security = settings.tls.as_ref().map(PortSecurity::of_port).transpose();
-        let security = security.map_err(|error| unusable("tls", error.to_string()))?;
+        let security = security.map_err(|error| StartError::config("tls", error))?;
         let listener = TcpListener::bind(&settings.listen).await.map_err(|error| {
-            let address = &settings.listen;
-            unusable(
-                "listen",
-                format!("cannot listen for clients on {address}: {error}"),
-            )
+            let problem = format!("cannot listen for clients on {}: {error}", settings.listen);
+            StartError::config("listen", problem)
         })?;
         let address = listener.local_addr().map_err(StartError::System)?;
         let port = Arc::new(Port {

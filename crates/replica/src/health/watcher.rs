@@ -150,17 +150,11 @@ impl<W> Watcher<W> {
             Peers::Local(network) => {
                 for peer in status.configuration.members() {
                     let report = network.report_for(status.id, peer);
-                    let is_gone = report.is_none();
-                    take(
-                        peer,
-                        None,
-                        report,
-                        if is_gone {
-                            Connection::Refused
-                        } else {
-                            Connection::Ordinary
-                        },
-                    );
+                    let connection = match report {
+                        Some(_) => Connection::Ordinary,
+                        None => Connection::Refused,
+                    };
+                    take(peer, None, report, connection);
                 }
             }
         }

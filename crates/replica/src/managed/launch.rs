@@ -266,11 +266,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
     }
 
     fn recovery_failed(problem: String) -> StartError {
-        let (setting, problem) = (
-            "the survivor",
-            format!("no cluster can be made of its data: {problem}"),
-        );
-        StartError::Config { setting, problem }
+        let problem = format!("no cluster can be made of its data: {problem}");
+        StartError::config("the survivor", problem)
     }
 }
 

@@ -72,10 +72,7 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
         return Err(StorageError::NotEmpty { directory, found });
     }
     let names = names(path).map_err(|error| failed(&directory, error))?;
-    match identity::used_by(names, &directory) {
-        Some(refusal) => Err(refusal),
-        None => Ok(()),
-    }
+    identity::used_by(names, &directory).map_or(Ok(()), Err)
 }
 
 pub(crate) fn failed(directory: &str, source: io::Error) -> StorageError {
