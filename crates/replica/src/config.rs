@@ -401,6 +401,10 @@ impl Config {
             .unwrap_or((self.tick, self.election_ticks, self.heartbeat_ticks) == defaults)
     }
 
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+
     /// Checks that every accepted command fits into a file of the log and into a frame. One that does not would
     /// stop every node, or never reach a peer.
     fn check_sizes(&self) -> Result<(), StartError> {

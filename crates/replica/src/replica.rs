@@ -597,5 +597,6 @@ impl<M: Machine> Clone for Replica<M> {
     }
 }
 
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+/// The bounds of the pause before a request is repeated, with or without a session.
+pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(200);

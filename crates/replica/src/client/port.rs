@@ -29,6 +29,7 @@ use crate::sessions::Sessions;
 use crate::sessions::retrying::WINDOW;
 use crate::threads::Running;
 use crate::tls::{PortSecurity, PortTls, Stream};
+use crate::transport::{ACCEPT_PAUSE, LOG_PERIOD};
 
 /// The settings of a member's port for clients. See [`Replica::serve_clients`].
 #[derive(Clone, Debug)]
@@ -409,7 +410,5 @@ const FRAME_OVERHEAD_BYTES: u32 = 64;
 const STALL: Duration = Duration::from_secs(10);
 /// The time after which a connection without requests is closed. Its client connects again when it needs to.
 const SILENCE: Duration = Duration::from_secs(120);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const LOG_PERIOD: Duration = Duration::from_secs(60);
 const NOT_READING: &str = "it does not read its answers";
 const NO_MEMORY: &str = "the memory of `ClientPort::max_buffered_bytes` is in use";

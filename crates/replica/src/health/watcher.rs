@@ -74,7 +74,7 @@ impl<W> Watcher<W> {
             sources,
             board,
             origin: Instant::now(),
-            monitor: Monitor::new(config.tick * config.election_ticks, Duration::ZERO),
+            monitor: Monitor::new(config.election_timeout(), Duration::ZERO),
             clock: ClusterClock::default(),
             journal: Journal::default(),
             apply: Unchanged::default(),

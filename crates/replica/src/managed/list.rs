@@ -5,13 +5,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_connections::LogThrottle;
 use quorate_node::managed::Wanted;
 
 use super::blocking;
+use crate::transport::LOG_PERIOD;
 
 pub(super) struct List {
     wanted: Mutex<Arc<Wanted>>,
@@ -32,7 +33,7 @@ impl List {
             last_read: Mutex::new(None),
             is_plain: AtomicBool::new(false),
             readings: LogThrottle::once_a_second(),
-            complaints: LogThrottle::once_in(Duration::from_secs(60)),
+            complaints: LogThrottle::once_in(LOG_PERIOD),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Care, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
@@ -20,7 +20,7 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::Snapshots;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::transport::{Listed, Questioner, Requests};
+use crate::transport::{LOG_PERIOD, Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
 struct Keeping<M: Machine> {
@@ -66,7 +66,7 @@ impl Managed {
             health: Arc::clone(&node.health),
             requests: node.requests.clone(),
             is_whole: Arc::default(),
-            said: LogThrottle::once_in(Duration::from_secs(60)),
+            said: LogThrottle::once_in(LOG_PERIOD),
         };
         let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
         let (status, is_whole) = (node.status.clone(), Arc::clone(&keeping.is_whole));

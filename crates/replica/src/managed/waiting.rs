@@ -14,7 +14,7 @@ use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::local::Answering;
 use crate::threads::random;
-use crate::transport::{self, Questioner, Waiting};
+use crate::transport::{self, LOG_PERIOD, Questioner, Waiting};
 
 impl Managed {
     /// Listens on the peer port of `config` until the next step is decided, unless it is already.
@@ -43,7 +43,7 @@ impl Managed {
                     transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
             }
         }
-        let said = LogThrottle::once_in(Duration::from_secs(60));
+        let said = LogThrottle::once_in(LOG_PERIOD);
         let next = loop {
             let inputs = Inputs {
                 wanted: shared.list.refreshed().await,

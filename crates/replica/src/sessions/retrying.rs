@@ -22,6 +22,7 @@ use super::command::{Command, Reply, Seq, SessionId};
 use super::outstanding::Outstanding;
 use super::table::{Refusal, TimeToLive};
 use crate::blocking::in_runtime;
+use crate::replica::{FIRST_PAUSE, LONGEST_PAUSE};
 
 /// The way by which the commands of a session reach the log.
 pub(crate) trait Link: Send + Sync + 'static {
@@ -387,8 +388,6 @@ pub(crate) const WINDOW: u64 = 128;
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of renewals within one time to live.
 const SIGNS_OF_LIFE: u32 = 3;
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests {

@@ -326,7 +326,7 @@ pub(crate) fn start<M: Machine>(
         peer_address: connection.address,
         requests: connection.requests,
         request_timeout: config.request_timeout,
-        election_timeout: config.tick * config.election_ticks,
+        election_timeout: config.election_timeout(),
         least_free: Allowance::of(config.segment_bytes).scarce_below,
         directory,
         disk: workers.watch_disk(&storage),
@@ -497,7 +497,7 @@ fn core_config(config: &Config) -> Result<quorate_raft::Config, StartError> {
         election_ticks: config.election_ticks,
         heartbeat_ticks: config.heartbeat_ticks,
         leases: config.leases.map(|drift| Leases {
-            promise: config.tick * config.election_ticks,
+            promise: config.election_timeout(),
             drift,
         }),
         limits: config.limits.clone(),

@@ -14,9 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
-use super::{bulk, receive};
+use super::{ACCEPT_PAUSE, TransportContext, bulk, receive};
 use crate::codec::StreamKind;
 
 /// The limits on connections, shared by all listening sockets.
@@ -160,4 +159,3 @@ async fn listen_to(
 const MAX_WELCOMED: usize = 256;
 /// The time within which a connection must identify itself, including its inquiries.
 const INTRODUCTION: Duration = Duration::from_secs(10);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

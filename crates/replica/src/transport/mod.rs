@@ -381,7 +381,7 @@ impl Transport {
         let start_checks = Arc::new(StartChecks::new(
             parts.admission,
             parts.progress,
-            config.tick * config.election_ticks,
+            config.election_timeout(),
             (!config.is_managed).then(|| config.host.replace_member()),
         ));
         let lanes = Arc::new(SendQueues::new(config.max_unsent_bytes, config.observer.clone()));
@@ -414,7 +414,7 @@ impl Transport {
             complaints: LogThrottle::once_in(LOG_PERIOD),
             strangers: LogThrottle::once_in(LOG_PERIOD),
             security,
-            timeout: (config.tick * config.election_ticks * 2).max(LEAST_TIMEOUT),
+            timeout: (config.election_timeout() * 2).max(LEAST_TIMEOUT),
             receiver: OffLoop::new(parts.receiver),
             snapshots: parts.snapshots,
             deliver,
@@ -512,6 +512,9 @@ impl Transport {
     }
 }
 
-/// The time during which the same reason is not logged again for the same peer.
-const LOG_PERIOD: Duration = Duration::from_secs(60);
+/// The time during which the same reason is not logged again for the same peer or client.
+pub(crate) const LOG_PERIOD: Duration = Duration::from_secs(60);
 const LEAST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after a port has failed to accept a connection.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

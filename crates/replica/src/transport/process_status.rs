@@ -13,8 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::PeerListener;
 use super::connection::{Connection, ConnectionError};
+use super::{LOG_PERIOD, PeerListener};
 use crate::PeerCredentials;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
@@ -32,7 +32,7 @@ pub(crate) struct Questioner {
 
 impl Questioner {
     pub(crate) fn new(tls: PeerCredentials, local: Option<LocalProcess>) -> Self {
-        let complaints = Arc::new(LogThrottle::once_in(Duration::from_secs(60)));
+        let complaints = Arc::new(LogThrottle::once_in(LOG_PERIOD));
         Self {
             tls,
             local,
