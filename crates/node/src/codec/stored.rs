@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use quorate_raft::{Configuration, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
 
@@ -49,12 +49,7 @@ pub fn encode_payload(payload: &Payload, out: &mut BytesMut) {
 /// # Errors
 /// If the kind is unknown, or the body is not a valid configuration although its kind says so.
 pub fn decode_payload(mut body: Bytes) -> Result<Payload, DecodeError> {
-    if body.is_empty() {
-        return Err(DecodeError::Empty);
-    }
-    let kind = body.split_to(1);
-    // There is a first byte, because the body is not empty.
-    match kind.first().copied().unwrap_or(NOOP) {
+    match body.try_get_u8().map_err(|_| DecodeError::Empty)? {
         NOOP => Ok(Payload::Noop),
         STRIPPED => Ok(Payload::Stripped),
         COMMAND => Ok(Payload::Command(body)),

@@ -383,8 +383,8 @@ impl From<&Message> for WireMessage {
                 last: Some(ask.last.into()),
                 transfer: ask.cause == Campaign::Transfer,
             }),
-            Message::VoteResponse(verdict) => Self::VoteResponse(is_granted(*verdict)),
-            Message::AppendEntries(append) => Self::AppendEntries(append.into()),
+            Message::VoteResponse(verdict) => Self::VoteResponse(*verdict == Verdict::Granted),
+            Message::AppendEntries(append) => Self::AppendEntries(wire_slice(&append.slice, append.commit)),
             Message::AppendEntriesResponse(answer) => Self::AppendEntriesResponse((*answer).into()),
             Message::Heartbeat(heartbeat) => Self::Heartbeat(WireHeartbeat {
                 commit: heartbeat.commit.0,
@@ -449,7 +449,8 @@ impl TryFrom<WireMessage> for Message {
                     false => Campaign::Timeout,
                 },
             }),
-            WireMessage::VoteResponse(granted) => Self::VoteResponse(verdict(granted)),
+            WireMessage::VoteResponse(true) => Self::VoteResponse(Verdict::Granted),
+            WireMessage::VoteResponse(false) => Self::VoteResponse(Verdict::Denied),
             WireMessage::Commit(index) => Self::Commit(Index(index)),
             WireMessage::InstallSnapshot(meta) => Self::InstallSnapshot(meta.try_into()?),
             WireMessage::TimeoutNow(Nothing {}) => Self::TimeoutNow,
@@ -457,12 +458,6 @@ impl TryFrom<WireMessage> for Message {
             WireMessage::Reconfigure(ask) => Self::Reconfigure(Box::new(ask.try_into()?)),
             WireMessage::ReconfigureResponse(answer) => Self::ReconfigureResponse(answer.try_into()?),
         })
-    }
-}
-
-impl From<&AppendEntries> for WireAppend {
-    fn from(append: &AppendEntries) -> Self {
-        wire_slice(&append.slice, append.commit)
     }
 }
 
@@ -656,17 +651,6 @@ impl TryFrom<WireReadIndexResponse> for ReadIndexResponse {
                 WireReadOutcome::Refused(Nothing {}) => ReadOutcome::Refused,
             },
         })
-    }
-}
-
-fn is_granted(verdict: Verdict) -> bool {
-    verdict == Verdict::Granted
-}
-
-fn verdict(granted: bool) -> Verdict {
-    match granted {
-        true => Verdict::Granted,
-        false => Verdict::Denied,
     }
 }
 

@@ -1,11 +1,13 @@
 //! The kind and the protobuf body of each frame.
+//!
+//! A body that is a plain number or plain bytes is a message with that value in field 1, as protobuf's wrapper types are.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quorate_raft::Envelope;
 
-use super::handshake::{WireHello, WireInquiry, WireIntroduction, WireRefusal, WireWelcome};
-use super::{Frame, SnapshotOffer, put};
+use super::handshake::{WireHello, WireIntroduction, WireWelcome};
+use super::{Frame, Inquiry, Refusal, SnapshotOffer, put};
 use crate::codec::DecodeError;
 use crate::codec::fetch::{WireFetch, WireFetched};
 use crate::codec::wire::WireEnvelope;
@@ -16,9 +18,9 @@ pub fn encode(frame: &Frame, out: &mut BytesMut) {
         Frame::Message(envelope) => encode_message(envelope, out),
         Frame::Hello(hello) => put(HELLO, &WireHello::from(hello), out),
         Frame::Welcome(welcome) => put(WELCOME, &WireWelcome::from(welcome), out),
-        Frame::Refusal(refusal) => put(REFUSAL, &WireRefusal::from(refusal), out),
+        Frame::Refusal(refusal) => put(REFUSAL, refusal, out),
         Frame::SnapshotOffer(offer) => put(SNAPSHOT_OFFER, &WireOffer::from(offer), out),
-        Frame::SnapshotResume { next } => put(SNAPSHOT_RESUME, &WireResume { next: *next }, out),
+        Frame::SnapshotResume { next } => put(SNAPSHOT_RESUME, next, out),
         Frame::SnapshotChunk { number, data } => {
             let chunk = WireChunk {
                 number: *number,
@@ -29,15 +31,15 @@ pub fn encode(frame: &Frame, out: &mut BytesMut) {
         Frame::ListOffer(offer) => put(LIST_OFFER, &WireOffer::from(offer), out),
         Frame::Fetch(fetch) => put(FETCH, &WireFetch::from(fetch), out),
         Frame::Fetched(parts) => put(FETCHED, &WireFetched::new(parts), out),
-        Frame::Report(bytes) => put(REPORT, &WireOpaque { bytes: bytes.clone() }, out),
-        Frame::Request(bytes) => put(REQUEST, &WireOpaque { bytes: bytes.clone() }, out),
-        Frame::Response(bytes) => put(RESPONSE, &WireOpaque { bytes: bytes.clone() }, out),
-        Frame::Receipt { bytes } => put(RECEIPT, &WireReceipt { bytes: *bytes }, out),
-        Frame::SnapshotDone => put(SNAPSHOT_DONE, &WireDone {}, out),
-        Frame::Inquiry(inquiry) => put(INQUIRY, &WireInquiry::from(inquiry), out),
+        Frame::Report(bytes) => put(REPORT, bytes, out),
+        Frame::Request(bytes) => put(REQUEST, bytes, out),
+        Frame::Response(bytes) => put(RESPONSE, bytes, out),
+        Frame::Receipt { bytes } => put(RECEIPT, bytes, out),
+        Frame::SnapshotDone => put(SNAPSHOT_DONE, &(), out),
+        Frame::Inquiry(inquiry) => put(INQUIRY, inquiry, out),
         Frame::Introduction(introduction) => put(INTRODUCTION, &WireIntroduction::from(introduction), out),
-        Frame::Ping { number } => put(PING, &WirePing { number: *number }, out),
-        Frame::Pong { number } => put(PONG, &WirePing { number: *number }, out),
+        Frame::Ping { number } => put(PING, number, out),
+        Frame::Pong { number } => put(PONG, number, out),
     }
 }
 
@@ -50,36 +52,36 @@ pub(super) fn decode_body(kind: u8, body: Bytes) -> Result<Frame, DecodeError> {
     Ok(match kind {
         HELLO => Frame::Hello(WireHello::decode(body)?.try_into()?),
         WELCOME => Frame::Welcome(WireWelcome::decode(body)?.try_into()?),
-        REFUSAL => Frame::Refusal(WireRefusal::decode(body)?.into()),
+        REFUSAL => Frame::Refusal(Refusal::decode(body)?),
         MESSAGE => Frame::Message(WireEnvelope::decode(body)?.try_into()?),
         SNAPSHOT_OFFER => Frame::SnapshotOffer(WireOffer::decode(body)?.try_into()?),
         SNAPSHOT_RESUME => Frame::SnapshotResume {
-            next: WireResume::decode(body)?.next,
+            next: u32::decode(body)?,
         },
         SNAPSHOT_CHUNK => {
             let WireChunk { number, data } = WireChunk::decode(body)?;
             Frame::SnapshotChunk { number, data }
         }
         SNAPSHOT_DONE => {
-            WireDone::decode(body)?;
+            <()>::decode(body)?;
             Frame::SnapshotDone
         }
-        INQUIRY => Frame::Inquiry(WireInquiry::decode(body)?.into()),
+        INQUIRY => Frame::Inquiry(Inquiry::decode(body)?),
         INTRODUCTION => Frame::Introduction(WireIntroduction::decode(body)?.try_into()?),
         PING => Frame::Ping {
-            number: WirePing::decode(body)?.number,
+            number: u64::decode(body)?,
         },
         PONG => Frame::Pong {
-            number: WirePing::decode(body)?.number,
+            number: u64::decode(body)?,
         },
         LIST_OFFER => Frame::ListOffer(WireOffer::decode(body)?.try_into()?),
         FETCH => Frame::Fetch(WireFetch::decode(body)?.try_into()?),
         FETCHED => Frame::Fetched(WireFetched::decode(body)?.into_parts()?),
-        REPORT => Frame::Report(WireOpaque::decode(body)?.bytes),
-        REQUEST => Frame::Request(WireOpaque::decode(body)?.bytes),
-        RESPONSE => Frame::Response(WireOpaque::decode(body)?.bytes),
+        REPORT => Frame::Report(Bytes::decode(body)?),
+        REQUEST => Frame::Request(Bytes::decode(body)?),
+        RESPONSE => Frame::Response(Bytes::decode(body)?),
         RECEIPT => Frame::Receipt {
-            bytes: WireReceipt::decode(body)?.bytes,
+            bytes: u64::decode(body)?,
         },
         unknown => return Err(DecodeError::Kind(unknown)),
     })
@@ -95,39 +97,12 @@ struct WireOffer {
     life: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct WireResume {
-    #[prost(uint32, tag = "1")]
-    next: u32,
-}
-
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireChunk {
     #[prost(uint32, tag = "1")]
     number: u32,
     #[prost(bytes = "bytes", tag = "2")]
     data: Bytes,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct WireDone {}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct WirePing {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct WireOpaque {
-    #[prost(bytes = "bytes", tag = "1")]
-    bytes: Bytes,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct WireReceipt {
-    #[prost(uint64, tag = "1")]
-    bytes: u64,
 }
 
 impl From<&SnapshotOffer> for WireOffer {

@@ -63,16 +63,20 @@ pub struct Welcome {
 }
 
 /// The answer to a [`Hello`] that is not accepted. The connection is then closed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
 #[error("{reason}")]
 pub struct Refusal {
     /// The reason, as a sentence for the dialer's log.
+    #[prost(string, tag = "1")]
     pub reason: String,
     /// True if the dialer was a member with its present directory, and was removed.
+    #[prost(bool, tag = "2")]
     pub removed: bool,
     /// True if the dialer's directory is an older copy, or has lost the end of its log.
+    #[prost(bool, tag = "3")]
     pub outdated: bool,
     /// True if a person has declared the dialer's cluster lost, and the refusing node is its survivor.
+    #[prost(bool, tag = "4")]
     pub recovered: bool,
 }
 
@@ -82,21 +86,22 @@ impl Refusal {
     pub fn because(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
-            removed: false,
-            outdated: false,
-            recovered: false,
+            ..Self::default()
         }
     }
 }
 
 /// A question to a member: which node belongs to this address?
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Inquiry {
     /// The newest version of the protocol that the dialer speaks.
+    #[prost(uint32, tag = "1")]
     pub version: u32,
     /// The oldest version that the dialer speaks.
+    #[prost(uint32, tag = "2")]
     pub oldest_version: u32,
     /// The address at which peers will reach the dialer, as `host:port`.
+    #[prost(string, tag = "3")]
     pub address: String,
 }
 
@@ -147,28 +152,6 @@ pub(super) struct WireWelcome {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct WireRefusal {
-    #[prost(string, tag = "1")]
-    reason: String,
-    #[prost(bool, tag = "2")]
-    removed: bool,
-    #[prost(bool, tag = "3")]
-    outdated: bool,
-    #[prost(bool, tag = "4")]
-    recovered: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct WireInquiry {
-    #[prost(uint32, tag = "1")]
-    version: u32,
-    #[prost(uint32, tag = "2")]
-    oldest_version: u32,
-    #[prost(string, tag = "3")]
-    address: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct WireIntroduction {
     #[prost(uint64, tag = "1")]
     cluster: u64,
@@ -183,48 +166,6 @@ pub(super) struct WireIntroduction {
     start: Option<u64>,
     #[prost(uint64, optional, tag = "6")]
     answering: Option<u64>,
-}
-
-impl From<&Refusal> for WireRefusal {
-    fn from(refusal: &Refusal) -> Self {
-        Self {
-            reason: refusal.reason.clone(),
-            removed: refusal.removed,
-            outdated: refusal.outdated,
-            recovered: refusal.recovered,
-        }
-    }
-}
-
-impl From<WireRefusal> for Refusal {
-    fn from(wire: WireRefusal) -> Self {
-        Self {
-            reason: wire.reason,
-            removed: wire.removed,
-            outdated: wire.outdated,
-            recovered: wire.recovered,
-        }
-    }
-}
-
-impl From<&Inquiry> for WireInquiry {
-    fn from(inquiry: &Inquiry) -> Self {
-        Self {
-            version: inquiry.version,
-            oldest_version: inquiry.oldest_version,
-            address: inquiry.address.clone(),
-        }
-    }
-}
-
-impl From<WireInquiry> for Inquiry {
-    fn from(wire: WireInquiry) -> Self {
-        Self {
-            version: wire.version,
-            oldest_version: wire.oldest_version,
-            address: wire.address,
-        }
-    }
 }
 
 impl From<&Introduction> for WireIntroduction {
