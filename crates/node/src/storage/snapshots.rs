@@ -21,7 +21,7 @@ use bytes::Bytes;
 use quorate_raft::{EntryId, Index, SnapshotMeta, Term};
 use quorate_wal::flipped::FlippedBit;
 use quorate_wal::locks::Mutex;
-use quorate_wal::{CheckpointWriter, Disk, OpenMode};
+use quorate_wal::{CheckpointError, CheckpointWriter, Disk, OpenMode};
 
 use file::SnapshotFile;
 use layers::Layer;
@@ -273,7 +273,7 @@ impl Snapshots {
         }
         SnapshotFile::open(self.disk(), &name_of(id))
             .map(Arc::new)
-            .map_err(|source| StorageError::Snapshot { id, source })
+            .map_err(error_of(id))
     }
 }
 
@@ -361,10 +361,7 @@ impl SnapshotWriter {
     /// # Errors
     /// If the file cannot be written.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
-        let id = self.claim.id;
-        self.writer
-            .write_chunk(chunk)
-            .map_err(|source| StorageError::Snapshot { id, source })?;
+        self.writer.write_chunk(chunk).map_err(error_of(self.claim.id))?;
         self.chunks += 1;
         self.bytes += chunk.len() as u64;
         Ok(())
@@ -392,10 +389,7 @@ impl SnapshotWriter {
         if let Some(records) = self.records.clone() {
             return self.finish_own(&records);
         }
-        let id = self.claim.id;
-        self.writer
-            .finish()
-            .map_err(|source| StorageError::Snapshot { id, source })
+        self.writer.finish().map_err(error_of(self.claim.id))
     }
 
     /// Removes the unfinished file.
@@ -403,10 +397,7 @@ impl SnapshotWriter {
     /// # Errors
     /// If the file cannot be removed.
     pub fn abandon(self) -> Result<(), StorageError> {
-        let id = self.claim.id;
-        self.writer
-            .abandon()
-            .map_err(|source| StorageError::Snapshot { id, source })
+        self.writer.abandon().map_err(error_of(self.claim.id))
     }
 }
 
@@ -436,8 +427,7 @@ struct Claim {
 impl Claim {
     fn create(&self, name: &str, header: &[u8]) -> Result<CheckpointWriter, StorageError> {
         let (id, disk) = (self.id, Arc::clone(&self.snapshots.shared.disk));
-        CheckpointWriter::create(disk, Path::new(DIR), name, header)
-            .map_err(|source| StorageError::Snapshot { id, source })
+        CheckpointWriter::create(disk, Path::new(DIR), name, header).map_err(error_of(id))
     }
 }
 
@@ -452,6 +442,11 @@ impl Drop for Claim {
 
 fn name_of(id: EntryId) -> String {
     format!("{:020}-{:020}", id.index.0, id.term.0)
+}
+
+/// Names the snapshot in an error of its file.
+fn error_of(id: EntryId) -> impl Fn(CheckpointError) -> StorageError {
+    move |source| StorageError::Snapshot { id, source }
 }
 
 fn id_of(name: &str) -> Option<EntryId> {

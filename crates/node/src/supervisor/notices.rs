@@ -1,12 +1,13 @@
 //! What a supervisor shows to the other threads of its member.
 
 use std::collections::BTreeMap;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::{Index, NodeId};
+use quorate_wal::locks::Mutex;
 
 use super::changes::{ChangeLog, Forgotten};
 use super::entries::{Own, Shift};
@@ -19,6 +20,7 @@ use crate::machine::Machine;
 pub struct Notices {
     program: Program,
     log_time: AtomicU64,
+    // No user's code runs under these locks, so a panic leaves nothing half done.
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
     troubles: Mutex<BTreeMap<Trouble, String>>,
@@ -169,7 +171,7 @@ impl Notices {
     /// member's name.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
-        let troubles = locked(&self.troubles);
+        let troubles = self.troubles.lock();
         Vec::from_iter(
             troubles
                 .range(..Trouble::NotCompared)
@@ -180,38 +182,40 @@ impl Notices {
     /// The part of the state that is not compared at present, in the same form.
     #[must_use]
     pub fn not_compared(&self) -> Option<String> {
-        locked(&self.troubles).get(&Trouble::NotCompared).cloned()
+        self.troubles.lock().get(&Trouble::NotCompared).cloned()
     }
 
     /// The pause of this member. It lasts until the entries that have waited meanwhile are applied.
     #[must_use]
     pub fn pause(&self) -> Option<Pause> {
-        locked(&self.pause).map(|(pause, _)| pause)
+        self.pause.lock().map(|(pause, _)| pause)
     }
 
     pub(crate) fn begin_pause(&self, pause: Pause) {
-        *locked(&self.pause) = Some((pause, None));
+        *self.pause.lock() = Some((pause, None));
     }
 
     pub(super) fn tick_pause(&self, tick: &Tick<'_>) {
-        locked(&self.pause).take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
+        self.pause
+            .lock()
+            .take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
     }
 
     /// The warnings for the log since the last call.
     #[must_use]
     pub fn take_news(&self) -> Vec<String> {
-        std::mem::take(&mut locked(&self.news))
+        std::mem::take(&mut self.news.lock())
     }
 
     pub(crate) fn tell(&self, warning: String) {
-        let mut news = locked(&self.news);
+        let mut news = self.news.lock();
         if news.len() < MOST_NEWS {
             news.push(warning);
         }
     }
 
     pub(super) fn set_trouble(&self, trouble: Trouble, detail: Option<String>) {
-        let mut troubles = locked(&self.troubles);
+        let mut troubles = self.troubles.lock();
         match detail {
             Some(detail) => troubles.insert(trouble, detail),
             None => troubles.remove(&trouble),
@@ -219,11 +223,11 @@ impl Notices {
     }
 
     pub(super) fn upgrade(&self) -> MutexGuard<'_, Upgrade> {
-        locked(&self.upgrade)
+        self.upgrade.lock()
     }
 
     pub(super) fn changes(&self) -> MutexGuard<'_, ChangeLog> {
-        locked(&self.changes)
+        self.changes.lock()
     }
 }
 
@@ -255,11 +259,6 @@ impl Upgrade {
             may_pass_soon: self.others.is_empty(),
         }
     }
-}
-
-/// No user's code runs under these locks, so a panic leaves nothing half done.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A long replay may meet a difference at every verdict.

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::{Buf, BufMut};
 
-use super::{DIR, Snapshots};
+use super::{DIR, Snapshots, error_of};
 use crate::storage::StorageError;
 
 /// A layer, as the header of a snapshot names it.
@@ -128,10 +128,9 @@ impl Snapshots {
             layers.checked
         };
         let (id, _) = *records.reached.lock();
-        let checked = self.file(id).and_then(|file| {
-            file.check(number)
-                .map_err(|source| StorageError::Snapshot { id, source })
-        });
+        let checked = self
+            .file(id)
+            .and_then(|file| file.check(number).map_err(error_of(id)));
         match checked {
             Err(error) if error.needs_other_snapshot() => {
                 records

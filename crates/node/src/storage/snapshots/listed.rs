@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quorate_raft::{EntryId, MemberKind, SnapshotMeta};
 use quorate_segments::{Hold, Load, OnDamage, Options, Position, SegmentList, Segments, Store};
 
-use super::{Chunks, Claim, DIR, SnapshotFile, SnapshotWriter, Snapshots, layers, name_of};
+use super::{Chunks, Claim, DIR, SnapshotFile, SnapshotWriter, Snapshots, error_of, layers, name_of};
 use crate::codec::DecodeError;
 use crate::storage::StorageError;
 use crate::storage::records::{self, Export, RecordStore};
@@ -117,9 +117,7 @@ impl Snapshots {
     /// Checks every byte of a snapshot's file, but not its segments.
     pub(crate) fn verify(&self, id: EntryId) -> Result<(), StorageError> {
         let reader = self.file(id)?;
-        reader
-            .verify()
-            .map_err(|source| StorageError::Snapshot { id, source })?;
+        reader.verify().map_err(error_of(id))?;
         read_list(id, &reader).map(drop)
     }
 
@@ -231,9 +229,7 @@ impl SnapshotWriter {
             return Ok(self);
         };
         (new.bytes, new.chunks, new.checksum) = (self.bytes, self.chunks, self.writer.checksum());
-        self.writer
-            .finish()
-            .map_err(|source| StorageError::Snapshot { id, source })?;
+        self.writer.finish().map_err(error_of(id))?;
         let header = [MARK, &layers::encode(&self.layers), &self.meta].concat();
         self.writer = self.claim.create(&name_of(id), &header)?;
         self.chunks = self.layers.iter().map(|layer| layer.chunks).sum();
@@ -278,9 +274,7 @@ pub(super) fn machine_chunks(id: EntryId, reader: &SnapshotFile) -> Result<u32, 
         return Ok(reader.chunks());
     }
     let last = reader.chunks().saturating_sub(1);
-    let count = reader
-        .chunk(last)
-        .map_err(|source| StorageError::Snapshot { id, source })?;
+    let count = reader.chunk(last).map_err(error_of(id))?;
     let count = count
         .first_chunk()
         .map(|bytes| u32::from_le_bytes(*bytes))
@@ -296,11 +290,7 @@ pub(super) fn read_list(id: EntryId, reader: &SnapshotFile) -> Result<Option<Seg
     }
     let mut bytes = Vec::new();
     for number in machine_chunks(id, reader)?..reader.chunks() - 1 {
-        bytes.extend_from_slice(
-            &reader
-                .chunk(number)
-                .map_err(|source| StorageError::Snapshot { id, source })?,
-        );
+        bytes.extend_from_slice(&reader.chunk(number).map_err(error_of(id))?);
     }
     SegmentList::decode(&bytes)
         .map(Some)
