@@ -143,7 +143,7 @@ impl Walk {
         #[inline(never)]
         fn in_new_frame<T: Serialize>(value: &T, walk: &mut Walk, spot: Spot) -> Outcome {
             let owned = Some(type_name::<T>());
-            Place { walk, owned, spot }.hash(value)
+            ValueHasher { walk, owned, spot }.hash(value)
         }
         let marker = 0_u8;
         self.stack = address(std::hint::black_box(&marker));
@@ -234,14 +234,14 @@ impl Hash {
 }
 
 /// The serializer of one value.
-struct Place<'a> {
+struct ValueHasher<'a> {
     walk: &'a mut Walk,
     /// The name of the value's type. `None` if the value is, or is within, a copy made for serde.
     owned: Option<&'static str>,
     spot: Spot,
 }
 
-impl<'a> Place<'a> {
+impl<'a> ValueHasher<'a> {
     fn hash<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
         self.walk.add_work(1)?;
         value.serialize(self)
@@ -261,7 +261,7 @@ impl<'a> Place<'a> {
     fn part<T: Serialize + ?Sized>(&mut self, value: &T, is_owned: bool, spot: Spot) -> Outcome {
         let owned = is_owned.then(type_name::<T>);
         let walk = &mut *self.walk;
-        Place { walk, owned, spot }.hash(value)
+        ValueHasher { walk, owned, spot }.hash(value)
     }
 
     fn is_one_of(&self, types: &[&str]) -> bool {
@@ -332,7 +332,7 @@ impl<'a> Place<'a> {
 
 /// The serializer of the parts of a value.
 struct Parts<'a> {
-    place: Place<'a>,
+    place: ValueHasher<'a>,
     /// The kind of the value, followed by the parts that have a fixed position.
     head: Hash,
     /// The parts whose order does not count.
@@ -378,7 +378,7 @@ impl Parts<'_> {
     /// Counts an element of a collection in the collection's own field, and returns the spot that all elements share.
     #[inline]
     fn next_element(&mut self, kind: u64, key: u64) -> Spot {
-        let Place { walk, spot, .. } = &mut self.place;
+        let ValueHasher { walk, spot, .. } = &mut self.place;
         self.count += 1;
         walk.fields.note(*spot, kind, key);
         (walk.fields).enter(
@@ -403,7 +403,7 @@ impl Parts<'_> {
 
     fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
         self.key = self.place.element(key, Spot::UNTRACKED)?;
-        let Place { walk, spot, .. } = &mut self.place;
+        let ValueHasher { walk, spot, .. } = &mut self.place;
         // Serde shows a struct with a flattened field as a map. The keys of real maps are never of this type.
         self.next = match type_name::<T>() == "str" {
             true => walk.fields.enter(*spot, self.key.content, || super::text_of(key)),
@@ -441,7 +441,7 @@ macro_rules! widen {
     )*};
 }
 
-impl<'a> Serializer for Place<'a> {
+impl<'a> Serializer for ValueHasher<'a> {
     type Ok = Hash;
     type Error = Failed;
     type SerializeSeq = Parts<'a>;

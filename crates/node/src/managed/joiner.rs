@@ -57,7 +57,7 @@ pub struct Place {
 
 /// What a joiner does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum JoinDecision {
     /// Ask again.
     Wait(Wait),
     /// Go on as a new joiner, with another id: the cluster that this one has agreed to cannot begin.
@@ -149,7 +149,7 @@ impl Joiner {
     }
 
     /// Decides from the answers of one round.
-    pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
+    pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
         if let Some(step) = self.offered(answers) {
             return step;
         }
@@ -171,7 +171,7 @@ impl Joiner {
         });
         let declared = unjoined_with(&|unjoined| unjoined.prior_data == PriorData::Declared);
         let differing = unjoined_with(&|unjoined| unjoined.wanted != wanted.digest());
-        Step::Wait(if wanted.named(&self.name).is_none() {
+        JoinDecision::Wait(if wanted.named(&self.name).is_none() {
             Wait::NotListed(names(&|_| true))
         } else if self.is_displaced(wanted, answers) {
             Wait::Displaced
@@ -202,11 +202,11 @@ impl Joiner {
     }
 
     /// The place that a running node has for this joiner.
-    fn offered(&self, answers: &Answers) -> Option<Step> {
+    fn offered(&self, answers: &Answers) -> Option<JoinDecision> {
         answers.members().find_map(|member| match &self.agreed {
-            Some((place, _)) if place.cluster == member.cluster => Some(Step::Begin(place.clone())),
+            Some((place, _)) if place.cluster == member.cluster => Some(JoinDecision::Begin(place.clone())),
             Some(_) | None => member.members.is_member(self.candidate).then(|| {
-                Step::Join(Place {
+                JoinDecision::Join(Place {
                     cluster: member.cluster,
                     node: self.candidate,
                     members: member.members.clone(),
@@ -221,7 +221,7 @@ impl Joiner {
     }
 
     /// Works towards an empty or a restored cluster. All wanted members are without data, and have the same list.
-    fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> Step {
+    fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
         let unjoined = |member| match self.state_of(member, wanted, answers)? {
             State::Unjoined(unjoined) => Some((unjoined.candidate, (member, unjoined.agreed))),
             State::Member(_) => None,
@@ -234,14 +234,14 @@ impl Joiner {
         let agreements = || all.values().map(|(_, agreed)| *agreed);
         match &self.agreed {
             Some((place, list)) if place.cluster != cluster || *list != wanted.digest() => {
-                return Step::Withdraw;
+                return JoinDecision::Withdraw;
             }
             Some((place, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
                 let mut members = wanted.members().iter();
                 return match members.find(|member| restores && member.kind == MemberKind::Full) {
-                    None => Step::Begin(place.clone()),
-                    Some(first) if first.name == self.name => Step::Restore,
-                    Some(first) => Step::Wait(Wait::ForRestore(first.name.clone())),
+                    None => JoinDecision::Begin(place.clone()),
+                    Some(first) if first.name == self.name => JoinDecision::Restore,
+                    Some(first) => JoinDecision::Wait(Wait::ForRestore(first.name.clone())),
                 };
             }
             // Whoever has agreed to another cluster is about to change its id.
@@ -265,7 +265,7 @@ impl Joiner {
             }
             Some(_) | None => {}
         }
-        Step::Wait(Wait::ForAgreement)
+        JoinDecision::Wait(Wait::ForAgreement)
     }
 
     fn state_of(&self, member: &WantedMember, wanted: &Wanted, answers: &Answers) -> Option<State> {

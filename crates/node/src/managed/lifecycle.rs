@@ -19,8 +19,8 @@ use quorate_raft::{NodeId, Status, Target};
 use super::old_data::{Examination, OldData};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
-    Action, Answers, Backup, Directory, Joiner, Place, PriorData, ProcessStatus, Reconciler, Recovery, Step,
-    Wait, Wanted,
+    Action, Answers, Backup, Directory, JoinDecision, Joiner, Place, PriorData, ProcessStatus, Reconciler,
+    Recovery, Wait, Wanted,
 };
 use crate::codec::frame::ClusterId;
 use crate::health::Finding;
@@ -259,7 +259,7 @@ impl Lifecycle {
             return Ok(Some(Next::Retry));
         }
         let next = match applying.joiner.decide(&inputs.wanted, answers) {
-            Step::Wait(wait) => {
+            JoinDecision::Wait(wait) => {
                 let has_waited = |time| wait != Wait::ForLeader && inputs.now >= applying.since + time;
                 let is_due = |unusable: &mut UnusableData| match *unusable == UnusableData::Damaged {
                     // Other members may have come that can repair it.
@@ -271,18 +271,18 @@ impl Lifecycle {
                 applying.wait = Some(wait);
                 return Ok(next);
             }
-            Step::Withdraw => {
+            JoinDecision::Withdraw => {
                 let found = applying.found;
                 self.apply(found, inputs);
                 return Ok(None);
             }
-            Step::Restore => {
+            JoinDecision::Restore => {
                 self.directory.clear_scratch()?;
                 self.state = State::Recovering(None);
                 return Ok(Some(Next::Restore));
             }
-            Step::Begin(place) => Next::Begin(place),
-            Step::Join(place) => {
+            JoinDecision::Begin(place) => Next::Begin(place),
+            JoinDecision::Join(place) => {
                 assert!(
                     place.members.is_member(place.node),
                     "{} has no place to join",

@@ -30,7 +30,7 @@ mod wanted;
 use std::time::Duration;
 
 pub use directory::{Directory, Lock};
-pub use joiner::{Backup, Joiner, Place, Step, Wait};
+pub use joiner::{Backup, JoinDecision, Joiner, Place, Wait};
 pub use lifecycle::{Care, Inputs, Lifecycle, Next, Stop};
 pub use old_data::{Examination, is_whole};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};

@@ -83,11 +83,19 @@ fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
             .map(|address| (address, found.process_status(&wanted)))
             .collect(),
     );
-    assert_eq!(other.decide(&wanted, &answers), Step::Wait(Wait::Displaced));
+    assert_eq!(
+        other.decide(&wanted, &answers),
+        JoinDecision::Wait(Wait::Displaced)
+    );
     for _ in 0..8 {
-        assert_eq!(found.decide(&wanted, &answers), Step::Wait(Wait::ForAgreement));
+        assert_eq!(
+            found.decide(&wanted, &answers),
+            JoinDecision::Wait(Wait::ForAgreement)
+        );
     }
-    assert!(matches!(found.decide(&wanted, &answers), Step::Begin(place) if place.cluster.0 != place.node.0));
+    assert!(
+        matches!(found.decide(&wanted, &answers), JoinDecision::Begin(place) if place.cluster.0 != place.node.0)
+    );
 }
 
 #[test]
@@ -100,10 +108,10 @@ fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dial
         }
         assert_eq!(
             alone.decide(&wanted, &answers),
-            Step::Wait(Wait::Expected(ClusterId(8)))
+            JoinDecision::Wait(Wait::Expected(ClusterId(8)))
         );
     }
-    assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), Step::Begin(_))));
+    assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), JoinDecision::Begin(_))));
 }
 
 /// The status of a member of three that has no leader.

@@ -146,7 +146,7 @@ impl Storage {
             directory: options.directory.clone(),
             source,
         })?;
-        if matches!(verdict, recovery::Verdict::Reset) {
+        if matches!(verdict, recovery::LogAction::Reset) {
             // The last process may have ended before the snapshot's name was durable. The log is about to rely on it.
             disk.sync_dir(Path::new(snapshots::DIR))
                 .map_err(|error| StorageError::io(snapshots::DIR, error))?;

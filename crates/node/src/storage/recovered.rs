@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, EntryId, GroupId, HardState, Index, Payload, SnapshotMeta, Stored};
 use quorate_wal::{RecoveredGroup, Wal};
 
-use super::recovery::{Verdict, entry_id, lacks_committed};
+use super::recovery::{LogAction, entry_id, lacks_committed};
 use super::{LogReader, Snapshots, StorageError, reset_to};
 use crate::codec::stored;
 
@@ -39,7 +39,7 @@ pub(super) fn recover(
     group: GroupId,
     log: Option<&RecoveredGroup>,
     snapshot: SnapshotMeta,
-    verdict: Verdict,
+    verdict: LogAction,
 ) -> Result<(Stored, Index), StorageError> {
     let (mut hard_state, committed) = state_of(log)?;
     if hard_state.term < snapshot.id.term {
@@ -50,18 +50,18 @@ pub(super) fn recover(
         };
     }
     let (base, terms, last) = match (log, verdict) {
-        (Some(log), Verdict::Keep) => {
+        (Some(log), LogAction::Keep) => {
             let terms = log.terms.iter().copied().map(entry_id).collect();
             (entry_id(log.base), terms, entry_id(log.last))
         }
-        (None, Verdict::Keep) => {
+        (None, LogAction::Keep) => {
             // A snapshot can become durable before the first write. A log without any record would count as lost then.
             let (group, body) = (group.0, stored::encode_hard_state(&hard_state));
             wal.append(&[quorate_wal::Record::State { group, body }])?;
             wal.sync()?;
             (EntryId::ZERO, Vec::new(), EntryId::ZERO)
         }
-        (_, Verdict::Reset) => {
+        (_, LogAction::Reset) => {
             wal.append(&[reset_to(group, snapshot.id)])?;
             wal.sync()?;
             (snapshot.id, Vec::new(), snapshot.id)

@@ -21,7 +21,7 @@ use quorate_wal::{LogId, RecoveredGroup};
 
 /// The decision about a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum LogAction {
     /// The entries of the log are used.
     Keep,
     /// The log begins anew after the snapshot.
@@ -65,10 +65,10 @@ pub enum Contradiction {
 }
 
 /// Applies the table above, row by row.
-pub(super) fn reconcile(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Result<Verdict, Contradiction> {
+pub(super) fn reconcile(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Result<LogAction, Contradiction> {
     let Some(log) = log else {
         return match snapshot.index {
-            Index::ZERO => Ok(Verdict::Keep),
+            Index::ZERO => Ok(LogAction::Keep),
             _ => Err(Contradiction::NoLog { snapshot }),
         };
     };
@@ -83,8 +83,8 @@ pub(super) fn reconcile(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Resu
         return Err(Contradiction::Terms { snapshot, base });
     }
     match term_at(log, snapshot.index) {
-        Some(term) if term == snapshot.term => Ok(Verdict::Keep),
-        Some(_) | None => Ok(Verdict::Reset),
+        Some(term) if term == snapshot.term => Ok(LogAction::Keep),
+        Some(_) | None => Ok(LogAction::Reset),
     }
 }
 
@@ -95,8 +95,8 @@ pub(super) fn reconcile(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Resu
 pub fn last_after(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Result<EntryId, Contradiction> {
     let verdict = reconcile(log, snapshot)?;
     Ok(match (log, verdict) {
-        (Some(log), Verdict::Keep) => entry_id(log.last),
-        (None, _) | (_, Verdict::Reset) => snapshot,
+        (Some(log), LogAction::Keep) => entry_id(log.last),
+        (None, _) | (_, LogAction::Reset) => snapshot,
     })
 }
 
@@ -152,8 +152,8 @@ mod tests {
             terms: vec![id(1, 1)],
             state: None,
         };
-        let keep = Ok(Verdict::Keep);
-        let reset = Ok(Verdict::Reset);
+        let keep = Ok(LogAction::Keep);
+        let reset = Ok(LogAction::Reset);
         assert_eq!(reconcile(None, EntryId::ZERO), keep);
         assert_eq!(reconcile(Some(&new), EntryId::ZERO), keep);
         let refused = reconcile(Some(&log()), EntryId::ZERO);

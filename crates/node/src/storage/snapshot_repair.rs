@@ -14,7 +14,7 @@ use quorate_raft::{Configuration, EntryId, Index, SnapshotMeta, Stored};
 use quorate_wal::{CheckpointError, Disk, RecoveredGroup, Wal};
 
 use super::recovered::recover;
-use super::recovery::{Verdict, entry_id, lacks_committed, reconcile};
+use super::recovery::{LogAction, entry_id, lacks_committed, reconcile};
 use super::{
     Contradiction, Identity, Options, ProgressFile, Snapshots, StorageError, WAL_DIR, identity,
     make_directories, name_of, refuse_without_log,
@@ -66,7 +66,7 @@ impl SnapshotRepair {
             id: entry_id(log.base),
             configuration: header.map_or_else(|| Arc::new(options.configuration), |meta| meta.configuration),
         };
-        let (stored, committed) = recover(&mut wal, group, Some(&log), base, Verdict::Keep)?;
+        let (stored, committed) = recover(&mut wal, group, Some(&log), base, LogAction::Keep)?;
         let name = name_of(options.identity.incarnation);
         let progress = ProgressFile::begin(disk, directory, name, (&stored, committed))?;
         let Stored {

@@ -11,7 +11,7 @@ use super::subject::{Order, Receipt, Subject, keep_alive, large_order, open, ord
 /// The next step of a naive client and its network. Sessions are identified by the order in which they were
 /// opened.
 #[derive(Clone, Debug)]
-enum Step {
+enum ClientAction {
     Open {
         ttl: u64,
     },
@@ -40,20 +40,20 @@ enum Step {
     },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ClientAction> {
     let session = || 0..6_usize;
     prop_oneof![
-        2 => (100..5000_u64).prop_map(|ttl| Step::Open { ttl }),
+        2 => (100..5000_u64).prop_map(|ttl| ClientAction::Open { ttl }),
         8 => (session(), 0..12_u64, 0..12_u64, 0..40_usize).prop_map(|(session, seq, acknowledged_below, bytes)| {
-            Step::Request { session, seq, acknowledged_below, bytes }
+            ClientAction::Request { session, seq, acknowledged_below, bytes }
         }),
-        6 => any::<prop::sample::Index>().prop_map(|index| Step::Repeat { earlier: index.index(1000) }),
+        6 => any::<prop::sample::Index>().prop_map(|index| ClientAction::Repeat { earlier: index.index(1000) }),
         1 => (session(), 0..12_u64).prop_map(|(session, acknowledged_below)| {
-            Step::KeepAlive { session, acknowledged_below }
+            ClientAction::KeepAlive { session, acknowledged_below }
         }),
-        1 => session().prop_map(|session| Step::Close { session }),
-        3 => (any::<bool>(), 0..1500_u64).prop_map(|(from_now, millis)| Step::Pass { from_now, millis }),
-        1 => (1..200_usize).prop_map(|max_bytes| Step::Snapshot { max_bytes }),
+        1 => session().prop_map(|session| ClientAction::Close { session }),
+        3 => (any::<bool>(), 0..1500_u64).prop_map(|(from_now, millis)| ClientAction::Pass { from_now, millis }),
+        1 => (1..200_usize).prop_map(|max_bytes| ClientAction::Snapshot { max_bytes }),
     ]
 }
 
@@ -220,32 +220,38 @@ impl Twin {
 }
 
 /// The command of a step that has one.
-fn said_by(step: Step, value: u64, ids: &[SessionId], said: &[Command<Order>], now: u64) -> Command<Order> {
+fn said_by(
+    step: ClientAction,
+    value: u64,
+    ids: &[SessionId],
+    said: &[Command<Order>],
+    now: u64,
+) -> Command<Order> {
     let id = |session: usize| ids.get(session).copied().unwrap_or(SessionId(999));
     match step {
-        Step::Open { ttl } => open(Duration::from_millis(ttl)),
-        Step::Request {
+        ClientAction::Open { ttl } => open(Duration::from_millis(ttl)),
+        ClientAction::Request {
             session,
             seq,
             acknowledged_below,
             bytes,
         } => request(id(session), seq, acknowledged_below, large_order(value, bytes)),
-        Step::KeepAlive {
+        ClientAction::KeepAlive {
             session,
             acknowledged_below,
         } => keep_alive(id(session), acknowledged_below),
-        Step::Close { session } => Command::Close { session: id(session) },
-        Step::Pass { from_now, millis } => Command::Advance {
+        ClientAction::Close { session } => Command::Close { session: id(session) },
+        ClientAction::Pass { from_now, millis } => Command::Advance {
             from: Moment(if from_now { now } else { millis }),
             by: Duration::from_millis(millis),
         },
-        Step::Repeat { earlier } if !said.is_empty() => said[earlier % said.len()].clone(),
-        Step::Repeat { .. } | Step::Snapshot { .. } => Command::Plain(order(value)),
+        ClientAction::Repeat { earlier } if !said.is_empty() => said[earlier % said.len()].clone(),
+        ClientAction::Repeat { .. } | ClientAction::Snapshot { .. } => Command::Plain(order(value)),
     }
 }
 
 /// Runs `steps` on replicas and on the twin; each snapshot adds a replica that goes on from it.
-fn compare(steps: Vec<Step>) {
+fn compare(steps: Vec<ClientAction>) {
     const MAX_TTL: u64 = 3000;
     let limits = SessionLimits {
         max_ttl: TimeToLive::new(Duration::from_millis(MAX_TTL)),
@@ -257,7 +263,7 @@ fn compare(steps: Vec<Step>) {
     let mut ids = Vec::new();
     let mut said = Vec::new();
     for (number, step) in steps.into_iter().enumerate() {
-        if let Step::Snapshot { max_bytes } = step {
+        if let ClientAction::Snapshot { max_bytes } = step {
             let restored = replicas[0].restored(max_bytes);
             replicas.insert(0, restored);
             continue;

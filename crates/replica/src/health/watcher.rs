@@ -25,7 +25,7 @@ use crate::local::LocalNetwork;
 use crate::queue::{Queue, Taken};
 use crate::storage::Snapshots;
 use crate::supervision::Supervision;
-use crate::transport::{Link, LinkState, Links, Step};
+use crate::transport::{Link, LinkState, LinkStep, Links};
 
 /// The way in which reports travel.
 pub(crate) enum Peers {
@@ -264,10 +264,11 @@ fn connection_of(link: &Link) -> Connection {
         LinkState::Connected if link.has_reports == Some(false) => Connection::WithoutReports,
         LinkState::Connected | LinkState::Connecting => Connection::Ordinary,
         LinkState::Down {
-            step: Step::Refused, ..
+            step: LinkStep::Refused,
+            ..
         } => Connection::Refused,
         LinkState::Down {
-            step: Step::Rejected,
+            step: LinkStep::Rejected,
             error,
             ..
         } => Connection::Rejected(error.clone()),

@@ -1,4 +1,4 @@
-//! The threads of health: one makes the verdict, one probes the disk, and one is the [`Caretaker`].
+//! The threads of health: one makes the verdict, one probes the disk, and one is the [`StatusPoller`].
 //! The threads of a continuous backup begin and end with them.
 
 use std::path::Path;
@@ -11,8 +11,8 @@ use quorate_node::storage::identity;
 use quorate_raft::NodeId;
 use quorate_wal::{DirId, Disk, OpenMode, OsDisk};
 
-use super::caretaker::Caretaker;
 use super::ports::ApplyWork;
+use super::status_poller::StatusPoller;
 use super::{StopSignal, spawn_guarded};
 use crate::archive::Archiving;
 use crate::config::Config;
@@ -69,8 +69,8 @@ impl HealthThreads {
         }
         let mut watcher = Watcher::new(config, sources, Arc::clone(&node.health));
         threads.add(config, "health", &node.stop_signal, move |stop| watcher.run(stop))?;
-        if let Some(caretaker) = Caretaker::of(node) {
-            threads.add(config, "care", &node.stop_signal, move |stop| caretaker.run(stop))?;
+        if let Some(poller) = StatusPoller::of(node) {
+            threads.add(config, "care", &node.stop_signal, move |stop| poller.run(stop))?;
         }
         if let Some(archiving) = &node.archiving {
             threads.start_archiving(config, archiving, node)?;

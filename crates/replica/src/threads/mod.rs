@@ -20,7 +20,6 @@
 //! - A panic in a thread ends the node the same way.
 
 mod batching;
-mod caretaker;
 mod commit_delay;
 mod connection;
 mod health;
@@ -36,6 +35,7 @@ mod reactor;
 mod requests;
 mod segments;
 mod settings;
+mod status_poller;
 mod stop_signal;
 mod supervising;
 mod workers;

@@ -21,7 +21,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::TransportContext;
-use super::links::Step;
+use super::links::LinkStep;
 use super::reach::{Hosts, Unreached};
 use super::roster::host_of;
 use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
@@ -83,15 +83,15 @@ pub(super) enum ConnectionError {
 impl ConnectionError {
     /// True if the host answers but nothing listens on the port: the peer's process is gone.
     pub(super) fn is_refused(&self) -> bool {
-        matches!(self, Self::Unreached(unreached) if unreached.step() == Step::Refused)
+        matches!(self, Self::Unreached(unreached) if unreached.step() == LinkStep::Refused)
     }
 
     /// The step at which an attempt to connect has failed with this error.
-    pub(super) fn step(&self) -> Step {
+    pub(super) fn step(&self) -> LinkStep {
         match self {
             Self::Unreached(unreached) => unreached.step(),
-            Self::Refused(_) => Step::Rejected,
-            _ => Step::Handshake,
+            Self::Refused(_) => LinkStep::Rejected,
+            _ => LinkStep::Handshake,
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::connection::{Connection, ConnectionError};
 use super::inquiry::find_start;
-use super::links::Step;
+use super::links::LinkStep;
 use super::roster::Contact;
 use super::send_queue::SendQueue;
 use super::{TransportContext, sending};
@@ -52,7 +52,7 @@ pub(super) async fn keep_sending(
                     () = has_moved(&shared, to, &contact.address) => ConnectionError::Moved,
                 };
                 down_since = Instant::now();
-                (Step::Stream, error)
+                (LinkStep::Stream, error)
             }
             Err(error) => (error.step(), error),
         };
@@ -101,11 +101,12 @@ async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
 
 /// True for the failures that follow the first one while a process restarts, or has its old and its new id at one
 /// address. Health reports those that last.
-fn is_part_of_healing(shared: &TransportContext, to: NodeId, step: Step, down_since: Instant) -> bool {
+fn is_part_of_healing(shared: &TransportContext, to: NodeId, step: LinkStep, down_since: Instant) -> bool {
     let roster = shared.roster();
     let members = roster.configuration();
     let changes_id = !members.is_member(to) || shares_address(members, to);
-    step != Step::Stream && down_since.elapsed() < shared.timeout || step == Step::Rejected && changes_id
+    step != LinkStep::Stream && down_since.elapsed() < shared.timeout
+        || step == LinkStep::Rejected && changes_id
 }
 
 /// Pauses between attempts. Each is about twice as long as the last, with a random part, so that nodes do not

@@ -50,7 +50,7 @@ pub(crate) enum LinkState {
     Connected,
     Down {
         /// The step at which the last attempt failed.
-        step: Step,
+        step: LinkStep,
         /// The reason, as a phrase that names the step.
         error: String,
     },
@@ -58,7 +58,7 @@ pub(crate) enum LinkState {
 
 /// The step at which a connection fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum LinkStep {
     /// The name of the host is not resolved.
     Lookup,
     /// The host does not answer.
@@ -162,7 +162,7 @@ impl Links {
         });
     }
 
-    pub(super) fn note_down(&self, peer: NodeId, step: Step, error: &dyn Display) {
+    pub(super) fn note_down(&self, peer: NodeId, step: LinkStep, error: &dyn Display) {
         let error = error.to_string();
         self.change(peer, |it| {
             (it.state, it.address) = (LinkState::Down { step, error }, None)

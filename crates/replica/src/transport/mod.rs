@@ -64,7 +64,7 @@ use crate::error::{StartError, Stopped};
 use crate::storage::{Identity, KnownPeers, ProgressFile, Snapshots};
 use crate::tls::Security;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
-pub(crate) use links::{Link, LinkState, Links, Step};
+pub(crate) use links::{Link, LinkState, LinkStep, Links};
 use memory::StartChecks;
 use off_loop::OffLoop;
 use peer_streams::SendQueues;

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{self, sleep};
 
-use super::links::Step;
+use super::links::LinkStep;
 use super::roster::host_of;
 
 /// The reason why no TCP connection was made.
@@ -37,11 +37,13 @@ pub(super) enum Unreached {
 }
 
 impl Unreached {
-    pub(super) fn step(&self) -> Step {
+    pub(super) fn step(&self) -> LinkStep {
         match self {
-            Self::Lookup { .. } | Self::SlowLookup { .. } => Step::Lookup,
-            Self::Connect { error, .. } if error.kind() == io::ErrorKind::ConnectionRefused => Step::Refused,
-            Self::Connect { .. } => Step::Connect,
+            Self::Lookup { .. } | Self::SlowLookup { .. } => LinkStep::Lookup,
+            Self::Connect { error, .. } if error.kind() == io::ErrorKind::ConnectionRefused => {
+                LinkStep::Refused
+            }
+            Self::Connect { .. } => LinkStep::Connect,
         }
     }
 }
@@ -302,7 +304,7 @@ mod tests {
         let error = hosts.connect(&name, HOUR).await.unwrap_err();
         assert_eq!(
             error.step(),
-            Step::Lookup,
+            LinkStep::Lookup,
             "the peer is not known to be down: {error}"
         );
     }
@@ -330,7 +332,7 @@ mod tests {
         let error = reached(&hosts, HOUR).await.unwrap_err();
         assert_eq!(error.to_string(), "the lookup of the name peer failed: unknown");
         answer.send(Ok(vec![closed])).unwrap();
-        assert_eq!(reached(&hosts, HOUR).await.unwrap_err().step(), Step::Refused);
+        assert_eq!(reached(&hosts, HOUR).await.unwrap_err().step(), LinkStep::Refused);
         answer.send(Ok(vec![good])).unwrap();
         let found = async { while reached(&hosts, HOUR).await.is_err() {} };
         time::timeout(Duration::from_secs(15), found).await.unwrap();

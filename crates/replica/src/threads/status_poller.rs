@@ -15,7 +15,7 @@ use crate::machine::Machine;
 use crate::metrics::Metrics;
 use crate::queue::{Queue, Taken};
 
-pub(super) struct Caretaker<M: Machine> {
+pub(super) struct StatusPoller<M: Machine> {
     status: watch::Receiver<Arc<Status>>,
     health: Arc<Board>,
     stop_signal: Arc<StopSignal<M>>,
@@ -24,7 +24,7 @@ pub(super) struct Caretaker<M: Machine> {
     farewell: Duration,
 }
 
-impl<M: Machine> Caretaker<M> {
+impl<M: Machine> StatusPoller<M> {
     pub(super) fn of(node: &Running<M>) -> Option<Self> {
         Some(Self {
             metrics: node.metrics.clone()?,
