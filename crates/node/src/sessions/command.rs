@@ -195,8 +195,7 @@ impl Command<Bytes> {
 
 impl<C> Command<C> {
     /// The same command, with the machine's command converted by `encode`.
-    #[doc(hidden)]
-    pub fn try_map<D, E>(self, encode: impl FnOnce(C) -> Result<D, E>) -> Result<Command<D>, E> {
+    pub(crate) fn try_map<D, E>(self, encode: impl FnOnce(C) -> Result<D, E>) -> Result<Command<D>, E> {
         Ok(match self {
             Self::Plain(command) => Command::Plain(encode(command)?),
             Self::Apply {

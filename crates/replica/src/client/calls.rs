@@ -72,14 +72,31 @@ pub(super) fn too_large(is_query: bool, bytes: usize) -> Answer {
 fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
     command: Command<Bytes>,
 ) -> Result<Command<M::Command>, String> {
-    match command {
-        Command::Open { .. } | Command::Apply { .. } | Command::KeepAlive { .. } | Command::Close { .. } => {
-            command.try_map(|bytes| decode("command", &bytes))
-        }
+    Ok(match command {
+        Command::Open { ttl } => Command::Open { ttl },
+        Command::Close { session } => Command::Close { session },
+        Command::KeepAlive {
+            session,
+            acknowledged_below,
+        } => Command::KeepAlive {
+            session,
+            acknowledged_below,
+        },
+        Command::Apply {
+            session,
+            seq,
+            acknowledged_below,
+            command,
+        } => Command::Apply {
+            session,
+            seq,
+            acknowledged_below,
+            command: decode("command", &command)?,
+        },
         Command::Plain(_) | Command::Advance { .. } | Command::Configure(_) => {
-            Err("a client may only open, use, renew and close sessions".to_owned())
+            return Err("a client may only open, use, renew and close sessions".to_owned());
         }
-    }
+    })
 }
 
 fn decode<T: Serialize + DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
