@@ -317,7 +317,10 @@ impl<M: Machine> Replica<M> {
             // A query changes nothing, so it may be repeated whatever became of it.
             Failure::Unknown => ReadError::TimedOut,
         };
-        retry.wait().await.then_some(()).ok_or(error)
+        match retry.wait().await {
+            true => Ok(()),
+            false => Err(error),
+        }
     }
 
     /// Answers a query from this node's state, however old that is. After a start it waits until the node has applied

@@ -72,7 +72,10 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
         return Err(StorageError::NotEmpty { directory, found });
     }
     let names = names(path).map_err(|error| failed(&directory, error))?;
-    identity::used_by(names, &directory).map_or(Ok(()), Err)
+    match identity::used_by(names, &directory) {
+        Some(refusal) => Err(refusal),
+        None => Ok(()),
+    }
 }
 
 pub(crate) fn failed(directory: &str, source: io::Error) -> StorageError {

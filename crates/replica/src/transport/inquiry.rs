@@ -122,8 +122,8 @@ impl PeerCredentials {
         let security = self.open()?;
         let mut error = InquiryError::Nobody;
         for member in members {
-            let answer = block_on(ask(member, address, security.as_deref()));
-            match answer.and_then(|answer| answer.map(introduced).map_err(into_io)) {
+            let asking = async { ask(member, address, security.as_deref()).await.map_err(into_io) };
+            match block_on(asking).flatten().map(introduced) {
                 Ok(Some(introduced)) => return Ok(introduced),
                 Ok(None) => {
                     let address = address.to_owned();
@@ -149,7 +149,9 @@ impl PeerCredentials {
     }
 
     fn answers(&self, members: &[String], address: &str) -> Result<Answers, InquiryError> {
-        Ok(block_on(ask_all(members, address, self.open()?)).unwrap_or_default())
+        let asking = ask_all(members, address, self.open()?);
+        // Without a runtime, no member can be reached.
+        Ok(block_on(asking).unwrap_or_default())
     }
 }
 

@@ -16,14 +16,22 @@ use crate::codec::{Fetch, Frame};
 use crate::segments::Wanted;
 use crate::threads::Fetcher;
 
-/// Records that a thread waits for, and the way back to that thread.
-pub(super) type Request = (Wanted, std::sync::mpsc::Sender<Wanted>);
+/// Records that a thread waits for.
+pub(super) struct Request {
+    wanted: Wanted,
+    answer: std::sync::mpsc::Sender<Wanted>,
+}
 
 /// The blocking end. It returns at once if the transport has ended.
 pub(super) fn fetcher(requests: mpsc::UnboundedSender<Request>) -> Fetcher {
     Box::new(move |wanted| {
         let (answer, answered) = std::sync::mpsc::channel();
-        if requests.send((wanted.clone(), answer)).is_ok()
+        if requests
+            .send(Request {
+                wanted: wanted.clone(),
+                answer,
+            })
+            .is_ok()
             && let Ok(found) = answered.recv_timeout(COPY_TIMEOUT + COPY_SILENCE)
         {
             *wanted = found;
@@ -33,7 +41,7 @@ pub(super) fn fetcher(requests: mpsc::UnboundedSender<Request>) -> Fetcher {
 
 pub(super) async fn serve(shared: Arc<TransportContext>, mut requests: mpsc::UnboundedReceiver<Request>) {
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    while let Some((mut wanted, answer)) = requests.recv().await {
+    while let Some(Request { mut wanted, answer }) = requests.recv().await {
         let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
         tokio::spawn(async move {
             // The copies that came in time are returned in any case, unless the caller has given up.
