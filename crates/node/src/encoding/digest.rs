@@ -314,7 +314,7 @@ impl<'a> ValueHasher<'a> {
             count: 0,
             labels: std::mem::take(&mut self.walk.parts),
             next: self.spot,
-            place: self,
+            hasher: self,
         })
     }
 
@@ -332,7 +332,7 @@ impl<'a> ValueHasher<'a> {
 
 /// The serializer of the parts of a value.
 struct Parts<'a> {
-    place: ValueHasher<'a>,
+    hasher: ValueHasher<'a>,
     /// The kind of the value, followed by the parts that have a fixed position.
     head: Hash,
     /// The parts whose order does not count.
@@ -352,23 +352,23 @@ impl Parts<'_> {
     fn positional<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
         self.count += 1;
         let spot = match self.labels.split_off_first() {
-            Some(label) => self.place.named(label),
-            None => self.place.spot.at(self.count),
+            Some(label) => self.hasher.named(label),
+            None => self.hasher.spot.at(self.count),
         };
-        self.head = self.head.then(self.place.field(value, spot)?);
+        self.head = self.head.then(self.hasher.field(value, spot)?);
         Ok(())
     }
 
     /// Inlined, so that the name is hashed when the program is built.
     #[inline(always)]
     fn named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Failed> {
-        let (spot, name) = (self.place.named(name), hash_bytes(name.as_bytes()));
-        self.place.walk.form = self.place.walk.form.wrapping_add(name);
-        if let Some(names) = &mut self.place.walk.names {
+        let (spot, name) = (self.hasher.named(name), hash_bytes(name.as_bytes()));
+        self.hasher.walk.form = self.hasher.walk.form.wrapping_add(name);
+        if let Some(names) = &mut self.hasher.walk.names {
             names.insert(name);
         }
         // An empty field counts as a missing one, because another program may have `skip_serializing_if` there.
-        let value = self.place.field(value, spot)?;
+        let value = self.hasher.field(value, spot)?;
         if !EMPTY.contains(&value.content) {
             self.sum = self.sum.plus(Hash::of(TEXT, name).then(value));
         }
@@ -378,7 +378,7 @@ impl Parts<'_> {
     /// Counts an element of a collection in the collection's own field, and returns the spot that all elements share.
     #[inline]
     fn next_element(&mut self, kind: u64, key: u64) -> Spot {
-        let ValueHasher { walk, spot, .. } = &mut self.place;
+        let ValueHasher { walk, spot, .. } = &mut self.hasher;
         self.count += 1;
         walk.fields.note(*spot, kind, key);
         (walk.fields).enter(
@@ -395,15 +395,15 @@ impl Parts<'_> {
         } else {
             spot
         };
-        let element = self.place.element(value, spot)?;
+        let element = self.hasher.element(value, spot)?;
         self.sum = self.sum.plus(element);
         self.sequence = self.sequence.map(|before| mix(before, element.order));
         Ok(())
     }
 
     fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
-        self.key = self.place.element(key, Spot::UNTRACKED)?;
-        let ValueHasher { walk, spot, .. } = &mut self.place;
+        self.key = self.hasher.element(key, Spot::UNTRACKED)?;
+        let ValueHasher { walk, spot, .. } = &mut self.hasher;
         // Serde shows a struct with a flattened field as a map. The keys of real maps are never of this type.
         self.next = match type_name::<T>() == "str" {
             true => walk.fields.enter(*spot, self.key.content, || super::text_of(key)),
@@ -544,8 +544,8 @@ impl<'a> Serializer for ValueHasher<'a> {
         variant: &'static str,
         value: &T,
     ) -> Outcome {
-        let mut place = self.variant(variant);
-        Ok(name_of(variant).then(place.field(value, place.spot)?))
+        let mut hasher = self.variant(variant);
+        Ok(name_of(variant).then(hasher.field(value, hasher.spot)?))
     }
 
     fn serialize_seq(self, _length: Option<usize>) -> Result<Parts<'a>, Failed> {
@@ -603,7 +603,7 @@ macro_rules! parts {
 
             // The program knows the field, so another member's content there is a difference.
             $(#[inline] fn $skip(&mut self, name: &'static str) -> Result<(), Failed> {
-                self.place.named(name);
+                self.hasher.named(name);
                 Ok(())
             })?
 
@@ -624,7 +624,7 @@ parts!(SerializeSeq: fn serialize_element(self, &value) { self.in_list(value) })
 parts!(SerializeMap:
     fn serialize_key(self, &key) { self.key(key) }
     fn serialize_value(self, &value) {
-        self.sum = self.sum.plus(self.key.then(self.place.element(value, self.next)?));
+        self.sum = self.sum.plus(self.key.then(self.hasher.element(value, self.next)?));
         Ok(())
     }
 );

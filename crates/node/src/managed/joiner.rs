@@ -150,8 +150,8 @@ impl Joiner {
 
     /// Decides from the answers of one round.
     pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
-        if let Some(step) = self.offered(answers) {
-            return step;
+        if let Some(decision) = self.offered(answers) {
+            return decision;
         }
         self.quiet_rounds = self.quiet_rounds.saturating_add(1);
         let names = |has: &dyn Fn(Option<State>) -> bool| -> Vec<String> {

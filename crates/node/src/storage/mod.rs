@@ -142,16 +142,16 @@ impl Storage {
         let (mut wal, recovered) = Wal::open(Arc::clone(&disk), Path::new(WAL_DIR), options.wal)?;
         let log = recovered.groups.get(&options.group.0);
         let newest = newest_or_first(&snapshots, log, options.configuration)?;
-        let verdict = reconcile(log, newest.id).map_err(|source| StorageError::Recovery {
+        let action = reconcile(log, newest.id).map_err(|source| StorageError::Recovery {
             directory: options.directory.clone(),
             source,
         })?;
-        if matches!(verdict, recovery::LogAction::Reset) {
+        if matches!(action, recovery::LogAction::Reset) {
             // The last process may have ended before the snapshot's name was durable. The log is about to rely on it.
             disk.sync_dir(Path::new(snapshots::DIR))
                 .map_err(|error| StorageError::io(snapshots::DIR, error))?;
         }
-        let (stored, committed) = recover(&mut wal, options.group, log, newest, verdict)?;
+        let (stored, committed) = recover(&mut wal, options.group, log, newest, action)?;
         let name = name_of(options.identity.incarnation);
         let held = Held {
             hard_state: stored.hard_state,

@@ -39,7 +39,7 @@ pub(super) fn recover(
     group: GroupId,
     log: Option<&RecoveredGroup>,
     snapshot: SnapshotMeta,
-    verdict: LogAction,
+    action: LogAction,
 ) -> Result<(Stored, Index), StorageError> {
     let (mut hard_state, committed) = state_of(log)?;
     if hard_state.term < snapshot.id.term {
@@ -49,7 +49,7 @@ pub(super) fn recover(
             vote: None,
         };
     }
-    let (base, terms, last) = match (log, verdict) {
+    let (base, terms, last) = match (log, action) {
         (Some(log), LogAction::Keep) => {
             let terms = log.terms.iter().copied().map(entry_id).collect();
             (entry_id(log.base), terms, entry_id(log.last))

@@ -93,8 +93,8 @@ pub(super) fn reconcile(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Resu
 /// # Errors
 /// If the log is missing, or lacks entries between the two.
 pub fn last_after(log: Option<&RecoveredGroup>, snapshot: EntryId) -> Result<EntryId, Contradiction> {
-    let verdict = reconcile(log, snapshot)?;
-    Ok(match (log, verdict) {
+    let action = reconcile(log, snapshot)?;
+    Ok(match (log, action) {
         (Some(log), LogAction::Keep) => entry_id(log.last),
         (None, _) | (_, LogAction::Reset) => snapshot,
     })
