@@ -18,7 +18,8 @@ use quorate_node::apply::ApplyFailure;
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
-use quorate_raft::{Entry, EntryId, Payload};
+use quorate_raft::{Configuration, Entry, EntryId, Payload};
+use quorate_segments::Segments;
 use quorate_wal::Disk;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
@@ -78,6 +79,8 @@ pub struct Replayed<M: Machine> {
     pub replay: Replay<M>,
     /// The last point that is known up to the state. It is the state's own if a time was asked for.
     pub point: Point,
+    /// The members at that time.
+    pub members: Arc<Configuration>,
     /// The id of the cluster that has written it.
     pub cluster: u64,
     /// The number of its lineage.
@@ -261,6 +264,7 @@ impl Archive {
         self.receive(base, &end, &snapshots, meter)?;
         replay.restore(end.meta).map_err(ArchiveError::local)?;
         Ok(Replayed {
+            members: Arc::clone(&replay.members),
             replay,
             point: base.name.point,
             cluster: end.cluster.0,
@@ -408,6 +412,12 @@ impl<M: Machine> Replayed<M> {
         self.replay.machine_mut()
     }
 
+    /// The machine's segments, if it has any.
+    #[must_use]
+    pub fn segments(&self) -> Option<Segments> {
+        self.replay.segments()
+    }
+
     /// The last entry in the state.
     #[must_use]
     pub fn last(&self) -> EntryId {
@@ -445,6 +455,7 @@ impl<M: Machine> Replayed<M> {
                 break;
             }
             self.replay.apply(entry)?;
+            self.members = Arc::clone(&self.replay.members);
         }
         Ok(())
     }

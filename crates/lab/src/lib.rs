@@ -88,5 +88,6 @@ from_errors!(
     quorate_node::machine::SnapshotError,
     quorate_node::transfer::TransferError,
     quorate_node::storage::StorageError,
-    quorate_node::member::StartFailure
+    quorate_node::member::StartFailure,
+    quorate_raft::ConfigError
 );
