@@ -158,8 +158,8 @@ fn is_about_connecting(error: &etcd_client::Error) -> bool {
 
 async fn keep_alive(mut client: Client, lease: i64) {
     loop {
-        if let Ok((mut reconciler, mut answers)) = client.lease_keep_alive(lease).await {
-            while reconciler.keep_alive().await.is_ok() && matches!(answers.message().await, Ok(Some(_))) {
+        if let Ok((mut keeper, mut answers)) = client.lease_keep_alive(lease).await {
+            while keeper.keep_alive().await.is_ok() && matches!(answers.message().await, Ok(Some(_))) {
                 sleep(Duration::from_secs(1)).await;
             }
         }

@@ -18,9 +18,9 @@ pub async fn leases(cluster: &Cluster) -> Outcome {
     client
         .put("lease/a", "1", Some(PutOptions::new().with_lease(ID)))
         .await?;
-    let (mut reconciler, mut answers) = client.lease_keep_alive(ID).await?;
+    let (mut keeper, mut answers) = client.lease_keep_alive(ID).await?;
     for _ in 0..3 {
-        reconciler.keep_alive().await?;
+        keeper.keep_alive().await?;
         let answer = answers.message().await?.ok_or("the stream has ended")?;
         equal("kept alive", (answer.id(), answer.ttl()), (ID, 60))?;
     }
