@@ -20,10 +20,10 @@ use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
 use crate::archive::Archive;
+use crate::base_manager::Policy;
 use crate::objects::Point;
 use crate::timeline::Timeline;
 use crate::tracker::Tracker;
-use crate::upkeep::Policy;
 
 /// The continuous backup of one member.
 pub struct Archiver {

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 use quorate_raft::Index;
 
 use crate::archive::{Archive, LogListing};
+use crate::base_manager::Policy;
 use crate::error::{ArchiveError, or_damage};
 use crate::names::{BaseName, Lineage};
 use crate::objects::{LogObject, Point, distance};
 use crate::shipper::Head;
-use crate::upkeep::Policy;
 
 /// The result of a check.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Deletes bases and logs, in an order that leaves no damage if it is interrupted. `upkeep` decides which have expired.
+//! Deletes bases and logs, in an order that leaves no damage if it is interrupted. `base_manager` decides which have expired.
 
 use std::ops::Range;
 

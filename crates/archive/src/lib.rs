@@ -20,7 +20,7 @@
 //! - Each object has a checksum that covers its name. No content of an object can make this crate panic.
 //! - A restore gives the state that was asked for, or an error.
 //!
-//! Reading order: `archiver` is one member's part, whose `loops` run the rest. `shipper` writes the log, `upkeep` the bases,
+//! Reading order: `archiver` is one member's part, whose `loops` run the rest. `shipper` writes the log, `base_manager` the bases,
 //! and `expiry` deletes old ones. `check` looks whether both are still there, `tracker` says what is safe, and `timeline`
 //! dates the entries. `replay` restores the lineage that `history` finds, and `survey` lists and verifies. Below them are
 //! `archive`, `names`, `objects`, `envelope` and `keys`.
@@ -33,6 +33,7 @@
 
 mod archive;
 mod archiver;
+mod base_manager;
 mod bucket;
 mod check;
 mod envelope;
@@ -50,15 +51,14 @@ mod shipper;
 mod survey;
 mod timeline;
 mod tracker;
-mod upkeep;
 
 pub use archive::{Archive, Progress, Watch};
 pub use archiver::{Archiver, Hurry, Setup};
+pub use base_manager::Policy;
 pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
 pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};
-pub use loops::{SaveLoop, ShipLoop, UpkeepLoop};
+pub use loops::{BaseLoop, SaveLoop, ShipLoop};
 pub use objects::{Point, rfc3339};
 pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use survey::{Loss, Span, Survey};
-pub use upkeep::Policy;

@@ -1,6 +1,6 @@
 //! The three loops of an [`Archiver`], each of which has a thread in production. Each step returns the pause after it.
 //!
-//! Two run the [`Shipper`] and the [`Upkeep`] while the member leads: a base can take minutes, and the log must not wait
+//! Two run the [`Shipper`] and the [`BaseManager`] while the member leads: a base can take minutes, and the log must not wait
 //! for it. The third saves the timeline, which must not wait for the bucket.
 
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use quorate_node::storage::{KnownPeers, StorageError};
 use quorate_raft::{EntryId, MemberKind, RoleKind, Status, Term};
 
 use crate::archiver::Archiver;
+use crate::base_manager::{BaseManager, Snapshot, Work};
 use crate::error::ArchiveError;
 use crate::objects::{Point, Writer};
 use crate::shipper::{Shipment, Shipper, Source};
 use crate::tracker::{Task, Tracker};
-use crate::upkeep::{Snapshot, Upkeep, Work};
 
 /// The loop that ships the log.
 pub struct ShipLoop {
@@ -27,8 +27,8 @@ pub struct ShipLoop {
 }
 
 /// The loop that checks the bucket, and writes and expires bases.
-pub struct UpkeepLoop {
-    upkeep: Upkeep,
+pub struct BaseLoop {
+    bases: BaseManager,
     checking: Pace,
     /// The number for the name of the next base.
     next_id: u64,
@@ -128,11 +128,11 @@ impl ShipLoop {
     }
 }
 
-impl UpkeepLoop {
+impl BaseLoop {
     /// The loop of a member that has not led yet.
     pub fn new(member: &Archiver) -> Self {
         Self {
-            upkeep: Upkeep::new(member.setup.archive.clone(), member.setup.policy),
+            bases: BaseManager::new(member.setup.archive.clone(), member.setup.policy),
             checking: Pace::of(None),
             next_id: member.setup.random,
             is_damaged: false,
@@ -141,37 +141,37 @@ impl UpkeepLoop {
 
     /// Makes a check and a step of work, if they are due. `save` asks the machine for a snapshot.
     pub fn step(&mut self, member: &Archiver, save: &dyn Fn()) -> Duration {
-        let (upkeep, tracker) = (&mut self.upkeep, member.tracker.lock());
+        let (bases, tracker) = (&mut self.bases, member.tracker.lock());
         let (term, head) = (tracker.term(), tracker.head());
         drop(tracker);
         if self.checking.term != term {
-            upkeep.forget();
+            bases.forget();
             self.checking = Pace::of(term);
         }
         let records = member.snapshots.records();
         if records.as_ref().is_some_and(|it| it.is_scarce()) {
-            upkeep.spare_disk(member.now());
+            bases.spare_disk(member.now());
         }
         let is_damaged = records.is_some_and(|it| it.segments().usage().damaged_records > 0);
         if std::mem::replace(&mut self.is_damaged, is_damaged) && !is_damaged {
-            upkeep.shorten_pause();
+            bases.shorten_pause();
         }
         let (Some(term), Some(head), Some(_)) = (term, head, member.present()) else {
             return TICK;
         };
         if member.uptime() >= self.checking.due {
-            let error = upkeep.check(&head, member.now()).err();
+            let error = bases.check(&head, member.now()).err();
             match error {
                 Some(_) => self.checking.fail(member.uptime()),
                 None => self.checking.succeed(Duration::ZERO),
             }
-            member.record(term, Task::Check(upkeep.last_check()), error);
+            member.record(term, Task::Check(bases.last_check()), error);
         }
-        let work = upkeep.work(&head, member.now(), &mut |index| {
+        let work = bases.work(&head, member.now(), &mut |index| {
             self.next_id = self.next_id.wrapping_add(1);
             member.snapshot(EntryId::new(index, term), self.next_id, save)
         });
-        member.record(term, Task::Work(upkeep.last_check()), upkeep.error());
+        member.record(term, Task::Work(bases.last_check()), bases.error());
         match work {
             Work::More => Duration::ZERO,
             Work::Pause => TICK,

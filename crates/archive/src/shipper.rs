@@ -25,11 +25,11 @@ use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
 use crate::archive::{Archive, Tip};
+use crate::base_manager::{LONGEST_BEAT, Policy};
 use crate::bucket::{Creation, Object};
 use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
 use crate::objects::{COMPARED, LogObject, Point, Recent, Writer, millis_of};
-use crate::upkeep::{LONGEST_BEAT, Policy};
 
 /// The writer of a lineage's log.
 #[derive(Debug)]

@@ -49,7 +49,7 @@ struct Leading {
 pub(crate) enum Task {
     /// A step of the shipper, with its head afterwards.
     Ship(Option<Head>),
-    /// A check of the upkeep, with what that knows afterwards.
+    /// A check of the manager of the bases, with what that knows afterwards.
     Check(Option<Check>),
     /// A step of its work, with the same.
     Work(Option<Check>),

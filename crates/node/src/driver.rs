@@ -126,7 +126,7 @@ pub enum DriverInput<P, R, O> {
     },
     /// A snapshot of the state machine is durable.
     SnapshotSaved(SnapshotMeta),
-    /// The bounds of the log, from the [`Housekeeper`](crate::storage::Housekeeper).
+    /// The bounds of the log, from the [`SpaceManager`](crate::storage::SpaceManager).
     BoundLog(LogBounds),
     /// The transfer of a snapshot by [`Ports::send_snapshot`] has ended.
     SnapshotSent(SnapshotSent),

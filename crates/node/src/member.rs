@@ -13,7 +13,7 @@ use crate::admission::Admission;
 use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
 use crate::machine::Machine;
 use crate::saver::Saver;
-use crate::storage::{Allowance, Damage, Housekeeper, LogHold, Opened, Storage, StorageError};
+use crate::storage::{Allowance, Damage, LogHold, Opened, SpaceManager, Storage, StorageError};
 use crate::store::mark::claim;
 use crate::transfer::Receiver;
 
@@ -140,8 +140,8 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         });
         let node =
             Node::restarted(settings.core, stored, opened.committed)?.with_unique_commands(M::is_unique);
-        let housekeeper = |allowance| {
-            Housekeeper::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
+        let space_manager = |allowance| {
+            SpaceManager::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
         };
         let progress = storage.progress_file();
         Ok(Self {
@@ -151,7 +151,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
                 node
             },
             applier,
-            saver: Saver::new(storage.snapshots(), settings.allowance.map(housekeeper)),
+            saver: Saver::new(storage.snapshots(), settings.allowance.map(space_manager)),
             admission: Admission::open(disk, &settings.directory, opened.identity, &progress)?,
             receiver: Receiver::new(id, storage.snapshots()).with_progress(progress),
             storage,

@@ -26,7 +26,7 @@ use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{EntryId, Index, SnapshotMeta};
 
 use crate::machine::SnapshotError;
-use crate::storage::{Housekeeper, SnapshotWriter, Snapshots, StorageError};
+use crate::storage::{SnapshotWriter, Snapshots, SpaceManager, StorageError};
 use crate::supervisor::ReadBack;
 use crate::tuning::{SNAPSHOT_RETRY_EVERY, SNAPSHOT_RETRY_LATEST};
 
@@ -102,7 +102,7 @@ impl Retry {
 #[derive(Debug)]
 pub struct Saver {
     snapshots: Snapshots,
-    housekeeper: Option<Housekeeper>,
+    space_manager: Option<SpaceManager>,
     writing: Option<Writing>,
     /// The snapshot that was begun last, and the bytes of it that were written.
     attempt: (EntryId, u64),
@@ -116,12 +116,12 @@ struct Writing {
 }
 
 impl Saver {
-    /// The saver of a node. One whose log is not on the disk needs no `housekeeper`.
+    /// The saver of a node. One whose log is not on the disk needs no `space_manager`.
     #[must_use]
-    pub fn new(snapshots: Snapshots, housekeeper: Option<Housekeeper>) -> Self {
+    pub fn new(snapshots: Snapshots, space_manager: Option<SpaceManager>) -> Self {
         Self {
             snapshots,
-            housekeeper,
+            space_manager,
             writing: None,
             attempt: Default::default(),
         }
@@ -154,24 +154,23 @@ impl Saver {
         }
     }
 
-    /// Looks at the free space, and checks a part of the layers. Call it every [`KEEP_HOUSE_EVERY`](crate::tuning::KEEP_HOUSE_EVERY).
+    /// Looks at the free space, and checks a part of the layers. Call it every [`CHECK_SPACE_EVERY`](crate::tuning::CHECK_SPACE_EVERY).
     ///
     /// # Errors
     /// If the disk fails. The node must stop.
-    pub fn keep_house(&mut self, applied: Index) -> Result<Vec<SaverOutput>, StorageError> {
+    pub fn check_space(&mut self, applied: Index) -> Result<Vec<SaverOutput>, StorageError> {
         let is_damaged = self.snapshots.scrub_layers();
         let mut outputs = Vec::from_iter(is_damaged.then_some(SaverOutput::Reply(SaveReply::Wanted)));
-        let Some(housekeeper) = &mut self.housekeeper else {
+        let Some(space_manager) = &mut self.space_manager else {
             return Ok(outputs);
         };
-        let chores = housekeeper.look(applied)?;
-        outputs.extend(chores.is_scarce.then_some(SaverOutput::ReleaseSpares));
+        let plan = space_manager.look(applied)?;
+        outputs.extend(plan.is_scarce.then_some(SaverOutput::ReleaseSpares));
         outputs.extend(
-            chores
-                .wants_snapshot
+            plan.wants_snapshot
                 .then_some(SaverOutput::Reply(SaveReply::Wanted)),
         );
-        outputs.push(SaverOutput::BoundLog(chores.log));
+        outputs.push(SaverOutput::BoundLog(plan.log));
         Ok(outputs)
     }
 
@@ -209,7 +208,7 @@ impl Saver {
         self.snapshots.prune()?;
         let mut outputs = vec![SaverOutput::Reply(SaveReply::Ended)];
         // The core needs the new bounds before it trims the log.
-        outputs.extend(self.keep_house(applied)?);
+        outputs.extend(self.check_space(applied)?);
         outputs.push(SaverOutput::Saved { meta, begun });
         Ok(outputs)
     }
@@ -229,7 +228,7 @@ impl Saver {
         }
         let retry = Retry {
             id,
-            too_little: written + self.housekeeper.as_ref().map_or(0, Housekeeper::retry_margin),
+            too_little: written + self.space_manager.as_ref().map_or(0, SpaceManager::retry_margin),
             next_look: now + SNAPSHOT_RETRY_EVERY,
             latest: now + SNAPSHOT_RETRY_LATEST,
         };

@@ -193,7 +193,7 @@ pub(crate) fn rest_after_reclaiming(spent: Duration, load: Load, usage: Usage) -
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Space {
     Plentiful,
-    /// The [`Housekeeper`](crate::storage::Housekeeper) has found it scarce.
+    /// The [`SpaceManager`](crate::storage::SpaceManager) has found it scarce.
     Scarce,
     /// The next snapshot and the next segment would take half of it.
     AlmostGone,
@@ -236,7 +236,7 @@ const _: () = assert!(FREEING.spare_bytes > SCARCE_BELOW * LOG_FILE_BYTES + 2 * 
 /// The approximate size of a chunk of a snapshot. Commands wait while one is encoded.
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The interval at which a member looks at its free space.
-pub const KEEP_HOUSE_EVERY: Duration = Duration::from_secs(1);
+pub const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
 /// The interval at which a snapshot that did not fit looks for more space.
 pub(crate) const SNAPSHOT_RETRY_EVERY: Duration = Duration::from_millis(500);
 /// The time after which it is tried again even without more space, because the state may have become smaller.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::{
-    Allowance, Contradiction, Housekeeper, Identity, LogHold, Opened, Options, Snapshots, Storage,
+    Allowance, Contradiction, Identity, LogHold, Opened, Options, Snapshots, SpaceManager, Storage,
     StorageError,
 };
 use quorate_raft::{
@@ -563,7 +563,7 @@ fn a_start_on_a_full_disk_is_the_one_before_with_the_log_as_it_is() {
 }
 
 /// A log of 100 entries, of which six fill a file, with snapshots of these members at 40 and 82.
-fn with_large_entries(disk: &MemDisk, members: &Configuration) -> (Storage, Housekeeper) {
+fn with_large_entries(disk: &MemDisk, members: &Configuration) -> (Storage, SpaceManager) {
     let (mut storage, _) = open(disk);
     for index in 1..=100 {
         let payload = Payload::Command(Bytes::from(vec![1; 1800]));
@@ -577,8 +577,8 @@ fn with_large_entries(disk: &MemDisk, members: &Configuration) -> (Storage, Hous
     }
     let mut allowance = Allowance::of(16 << 10);
     allowance.retained_bytes = 24 << 10;
-    let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
-    (storage, housekeeper)
+    let space_manager = SpaceManager::new(storage.reader(), storage.snapshots(), allowance);
+    (storage, space_manager)
 }
 
 #[test]
@@ -586,25 +586,22 @@ fn the_log_is_bounded_in_bytes_and_given_up_where_room_is_scarce() {
     let lone = Configuration::new([NodeId(1)], []).unwrap();
     for (members, deleted, kept) in [(configuration(), 65, None), (lone, 40, Some(Index(40)))] {
         let disk = MemDisk::new();
-        let (mut storage, mut housekeeper) = with_large_entries(&disk, &members);
-        let chores = housekeeper.look(Index(100)).unwrap();
+        let (mut storage, mut space_manager) = with_large_entries(&disk, &members);
+        let plan = space_manager.look(Index(100)).unwrap();
         assert_eq!(
-            (chores.log.delete_through, chores.log.keep_after),
+            (plan.log.delete_through, plan.log.keep_after),
             (Index(deleted), kept)
         );
-        assert!(!chores.is_scarce && !chores.wants_snapshot);
+        assert!(!plan.is_scarce && !plan.wants_snapshot);
 
         disk.set_capacity(0);
         assert!(
-            !housekeeper.look(Index(82)).unwrap().wants_snapshot,
+            !space_manager.look(Index(82)).unwrap().wants_snapshot,
             "it would free no file"
         );
-        let chores = housekeeper.look(Index(100)).unwrap();
-        assert_eq!(
-            (chores.log.delete_through, chores.log.keep_after),
-            (Index(77), None)
-        );
-        assert!(chores.is_scarce && chores.wants_snapshot);
+        let plan = space_manager.look(Index(100)).unwrap();
+        assert_eq!((plan.log.delete_through, plan.log.keep_after), (Index(77), None));
+        assert!(plan.is_scarce && plan.wants_snapshot);
         storage.compact(id(77, 1)).unwrap();
         storage.release_spares().unwrap();
         assert_eq!((storage.stats().segments, storage.stats().spares), (4, 1));
@@ -620,8 +617,8 @@ fn the_log_stays_for_a_backup_only_while_that_is_affordable() {
     let deleted = |held_bytes| {
         let mut allowance = Allowance::of(16 << 10);
         (allowance.retained_bytes, allowance.held_bytes) = (24 << 10, held_bytes);
-        let housekeeper = Housekeeper::new(storage.reader(), storage.snapshots(), allowance);
-        let log = housekeeper
+        let space_manager = SpaceManager::new(storage.reader(), storage.snapshots(), allowance);
+        let log = space_manager
             .with_hold(Some(hold.clone()))
             .look(Index(100))
             .unwrap()

@@ -11,7 +11,7 @@
 //! So the flags for the cluster, the token and the advertised peer URLs matter only at the first start, as
 //! with etcd. After that a member starts even if its address, name or token in the flags has changed.
 
-use quorate::managed::Place;
+use quorate::managed::Assignment;
 use quorate::{Introduced, MemberContext, MemberKind, PeerCredentials, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
@@ -112,7 +112,7 @@ fn own_address(config: &ServerConfig) -> String {
 
 /// The start of a member that joins the cluster which introduced it.
 fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
-    let place = Place {
+    let place = Assignment {
         cluster: introduced.cluster,
         node: introduced.node,
         members: introduced.members,
@@ -121,7 +121,7 @@ fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
 }
 
 /// The start of a member with an empty directory in a place that a cluster has for it.
-pub(crate) fn placed(place: &Place, start: Start, config: &ServerConfig) -> StartIdentity {
+pub(crate) fn placed(place: &Assignment, start: Start, config: &ServerConfig) -> StartIdentity {
     let nodes = || place.members.members().into_iter();
     let witnesses = nodes().filter(|node| place.members.kind(*node) == MemberKind::Witness);
     let members = nodes().filter_map(|node| {

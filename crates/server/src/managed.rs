@@ -16,7 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate::archive::Goal;
-use quorate::managed::{Job, Launcher, Managed, Origin, Place};
+use quorate::managed::{Assignment, Job, Launcher, Managed, Origin};
 use quorate::{Start, Stopped};
 use quorate_backup::{Entries, Losses, OfflineState};
 use tokio::task::JoinSet;
@@ -171,7 +171,7 @@ impl Launcher for Launch<'_> {
         Ok(waiting)
     }
 
-    async fn launch(&mut self, place: Option<(Place, Start)>) -> Result<Option<Server>, StartError> {
+    async fn launch(&mut self, place: Option<(Assignment, Start)>) -> Result<Option<Server>, StartError> {
         self.probes.shutdown().await;
         let (managed, config) = (&self.server.managed, self.server.config());
         let identity = match place {

@@ -24,7 +24,7 @@ pub struct Joiner {
     prior_data: PriorData,
     backup: Backup,
     /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
-    agreed: Option<(Place, u32)>,
+    agreed: Option<(Assignment, u32)>,
     /// The cluster of the last node that has dialed this process as a member.
     caller: Option<ClusterId>,
     /// The number of rounds since its start, or since that call.
@@ -46,7 +46,7 @@ pub enum Backup {
 
 /// The ids and the members with which a node starts in an empty directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Assignment {
     /// The id of the cluster.
     pub cluster: ClusterId,
     /// The id of the node.
@@ -63,9 +63,9 @@ pub enum JoinDecision {
     /// Go on as a new joiner, with another id: the cluster that this one has agreed to cannot begin.
     Withdraw,
     /// Start as one of the first members.
-    Begin(Place),
+    Begin(Assignment),
     /// Set the old data aside, and start as a node that joins.
-    Join(Place),
+    Join(Assignment),
     /// Restore the backup as a cluster of this member alone.
     Restore,
 }
@@ -206,7 +206,7 @@ impl Joiner {
         answers.members().find_map(|member| match &self.agreed {
             Some((place, _)) if place.cluster == member.cluster => Some(JoinDecision::Begin(place.clone())),
             Some(_) | None => member.members.is_member(self.candidate).then(|| {
-                JoinDecision::Join(Place {
+                JoinDecision::Join(Assignment {
                     cluster: member.cluster,
                     node: self.candidate,
                     members: member.members.clone(),
@@ -254,7 +254,7 @@ impl Joiner {
                 let node = self.candidate;
                 self.agreed = members.ok().map(|members| {
                     (
-                        Place {
+                        Assignment {
                             cluster,
                             node,
                             members,

@@ -19,8 +19,8 @@ use quorate_raft::{NodeId, Status, Target};
 use super::old_data::{Examination, OldData};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
-    Action, Answers, Backup, Directory, JoinDecision, Joiner, Place, PriorData, ProcessStatus, Reconciler,
-    Recovery, Wait, Wanted,
+    Action, Answers, Assignment, Backup, Directory, JoinDecision, Joiner, PriorData, ProcessStatus,
+    Reconciler, Recovery, Wait, Wanted,
 };
 use crate::codec::frame::ClusterId;
 use crate::health::Finding;
@@ -101,9 +101,9 @@ pub enum Next {
     /// It starts a node from the directory.
     Open,
     /// It starts one of the first members in the directory, which is empty.
-    Begin(Place),
+    Begin(Assignment),
     /// It starts a node that joins in the directory, which is empty.
-    Join(Place),
+    Join(Assignment),
     /// It makes a cluster of this member alone in [`Directory::NEW_DATA`], from the data of this cluster.
     Recover(Option<ClusterId>),
     /// It makes such a cluster from the continuous backup.
@@ -115,7 +115,7 @@ pub enum Next {
 /// The reason why a node has stopped by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// A [`Care`] has stopped it, or the cluster has removed it.
+    /// [`Actions::stop`] has stopped it, or the cluster has removed it.
     Removed,
     /// The survivor of its cluster has answered at this address.
     Recovered(String),
@@ -125,7 +125,7 @@ pub enum Stop {
 
 /// The result of a running member's round.
 #[derive(Debug, Default)]
-pub struct Care {
+pub struct Actions {
     /// The members to ask for, on the condition that they are still those of the status.
     pub change: Option<Target>,
     /// The reason to stop the node.
@@ -431,39 +431,45 @@ impl Lifecycle {
     }
 
     /// Ends a round of a running node, with the status after it.
-    pub fn reconcile(&mut self, status: &Status, wanted: &Wanted, answers: &Answers, now: Duration) -> Care {
-        let mut care = Care::default();
+    pub fn reconcile(
+        &mut self,
+        status: &Status,
+        wanted: &Wanted,
+        answers: &Answers,
+        now: Duration,
+    ) -> Actions {
+        let mut actions = Actions::default();
         let State::Running(running) = &mut self.state else {
-            return care;
+            return actions;
         };
         let action = match self.recovery.stage(&self.name, running.cluster, wanted, answers) {
             Stage::NotBegun => running.reconciler.decide(status, wanted, answers, now),
             Stage::Unknown | Stage::Done => {
                 running.is_held = true;
-                care.stop = Some("its list names a survivor, which may have begun a new cluster");
-                return care;
+                actions.stop = Some("its list names a survivor, which may have begun a new cluster");
+                return actions;
             }
         };
-        care.findings = running.reconciler.findings(status, wanted, answers, now);
-        running.old_data.tend(status, answers, &mut care);
+        actions.findings = running.reconciler.findings(status, wanted, answers, now);
+        running.old_data.tend(status, answers, &mut actions);
         match action {
             None => {}
-            Some(Action::Change(target)) => care.change = Some(target),
-            Some(Action::Halted) => care.halted = Some(running.reconciler.advice(status, wanted, answers)),
-            Some(Action::GiveUp(reason)) => care.stop = Some(self.stop(UnusableData::Outdated, reason)),
-            Some(Action::Abandon) => care.stop = Some(self.abandon(status)),
+            Some(Action::Change(target)) => actions.change = Some(target),
+            Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(status, wanted, answers)),
+            Some(Action::GiveUp(reason)) => actions.stop = Some(self.stop(UnusableData::Outdated, reason)),
+            Some(Action::Abandon) => actions.stop = Some(self.abandon(status)),
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
-                care.stop = Some(self.stop(
+                actions.stop = Some(self.stop(
                     UnusableData::Survivor(line),
                     "it is named as the survivor of its cluster",
                 ));
             }
         }
-        care
+        actions
     }
 
-    /// Takes back the [work](Care::examination) that the running node has handed out.
+    /// Takes back the [work](Actions::examination) that the running node has handed out.
     pub fn on_examined(&mut self, examination: Examination) {
         if let State::Running(running) = &mut self.state {
             running.old_data.on_examined(examination);

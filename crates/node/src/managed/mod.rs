@@ -30,8 +30,8 @@ mod wanted;
 use std::time::Duration;
 
 pub use directory::{Directory, Lock};
-pub use joiner::{Backup, JoinDecision, Joiner, Place, Wait};
-pub use lifecycle::{Care, Inputs, Lifecycle, Next, Stop};
+pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
+pub use lifecycle::{Actions, Inputs, Lifecycle, Next, Stop};
 pub use old_data::{Examination, is_whole};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
 pub use reconciler::{Action, Reconciler};

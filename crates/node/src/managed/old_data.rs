@@ -15,7 +15,7 @@ use std::sync::Arc;
 use quorate_raft::{MemberKind, Status};
 use quorate_segments::{Position, Segments};
 
-use super::{Answers, Care, Directory, Membership};
+use super::{Actions, Answers, Directory, Membership};
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
 use crate::storage::Snapshots;
@@ -89,7 +89,7 @@ impl OldData {
     }
 
     /// Ends a round: deletes the data if there is evidence, and otherwise hands out the next step of the examination.
-    pub(super) fn tend(&mut self, status: &Status, answers: &Answers, care: &mut Care) {
+    pub(super) fn tend(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
         if let Some(mut examined) = self.examination.take() {
             // Damage may have become known since the step, and room may have been made.
             let is_elsewhere = self.needs_answers(status)
@@ -98,24 +98,24 @@ impl OldData {
             let is_whole = examined.own.take().is_none_or(|own| own.damages().is_empty());
             if examined.is_replaced && is_whole || is_elsewhere {
                 examined.records = None;
-                care.not_deleted = examined.directory.forget(&examined.folders).err();
-                if care.not_deleted.is_none() {
-                    care.has_deleted = std::mem::take(&mut self.exists);
+                actions.not_deleted = examined.directory.forget(&examined.folders).err();
+                if actions.not_deleted.is_none() {
+                    actions.has_deleted = std::mem::take(&mut self.exists);
                     // The members may only come with the snapshot for which this has made room.
                     if examined.has_found_all {
                         return;
                     }
                 }
             }
-            (care.examination, self.rounds_away) = (Some(examined), Some(0));
+            (actions.examination, self.rounds_away) = (Some(examined), Some(0));
         }
         self.rounds_away = self.rounds_away.map(|rounds| rounds.saturating_add(1));
         let warning =
             |cause, detail: &str| Finding::new(status.id, cause, Effect::Warning, detail.to_owned());
         if self.rounds_away > Some(HUNG_ROUNDS) {
-            care.findings.push(warning(Cause::DiskSlow, HUNG));
+            actions.findings.push(warning(Cause::DiskSlow, HUNG));
         } else if self.exists && self.rounds_in_the_way > QUIET_ROUNDS {
-            care.findings.push(warning(Cause::SpaceLow, IN_THE_WAY));
+            actions.findings.push(warning(Cause::SpaceLow, IN_THE_WAY));
         }
     }
 

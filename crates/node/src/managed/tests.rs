@@ -157,11 +157,11 @@ fn an_examination_that_hangs_is_named_and_not_begun_twice() {
     let (status, disk) = (status(), MemDisk::new());
     let mut old_data = old_data::OldData::new(Arc::new(directory(&disk)), ClusterId(8), 0);
     let round = |old_data: &mut old_data::OldData| {
-        let mut care = Care::default();
-        old_data.tend(&status, &Answers::default(), &mut care);
+        let mut actions = Actions::default();
+        old_data.tend(&status, &Answers::default(), &mut actions);
         (
-            care.examination,
-            Vec::from_iter(care.findings.iter().map(|it| it.cause)),
+            actions.examination,
+            Vec::from_iter(actions.findings.iter().map(|it| it.cause)),
         )
     };
     let (hung, _) = round(&mut old_data);
@@ -199,13 +199,13 @@ fn a_witness_that_has_caught_up_keeps_its_old_data_without_the_word_of_others() 
             },
         )
         .unwrap();
-        let (mut old_data, mut care) = (old_data::OldData::new(directory, cluster, 0), Care::default());
-        old_data.tend(&status, &Answers::default(), &mut care);
-        let mut examination = care.examination.take().unwrap();
+        let (mut old_data, mut actions) = (old_data::OldData::new(directory, cluster, 0), Actions::default());
+        old_data.tend(&status, &Answers::default(), &mut actions);
+        let mut examination = actions.examination.take().unwrap();
         examination.step(&status, &Snapshots::of(Arc::new(disk)));
         old_data.on_examined(examination);
-        old_data.tend(&status, &Answers::default(), &mut care);
-        assert_eq!(care.has_deleted, is_deleted, "{kind:?}");
+        old_data.tend(&status, &Answers::default(), &mut actions);
+        assert_eq!(actions.has_deleted, is_deleted, "{kind:?}");
     }
 }
 

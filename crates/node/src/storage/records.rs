@@ -134,7 +134,7 @@ impl RecordStore {
         })
     }
 
-    /// True if the [`Housekeeper`](super::Housekeeper) has found the disk short of room.
+    /// True if the [`SpaceManager`](super::SpaceManager) has found the disk short of room.
     #[must_use]
     pub fn is_scarce(&self) -> bool {
         self.is_scarce.load(Ordering::Relaxed)

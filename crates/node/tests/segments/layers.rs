@@ -140,7 +140,7 @@ fn a_running_member_finds_a_damaged_layer_and_saves_its_state_anew() {
     for is_removed in [false, true] {
         let mut member = with(&[990, 1000, 1010]);
         let mut saver = Saver::new(member.snapshots.clone(), None);
-        let mut wants_snapshot = || (0..9).any(|_| !saver.keep_house(Index::ZERO).unwrap().is_empty());
+        let mut wants_snapshot = || (0..9).any(|_| !saver.check_space(Index::ZERO).unwrap().is_empty());
         assert!(!wants_snapshot());
         let path = Path::new("snapshots").join(&layers(&member)[0]);
         match is_removed {

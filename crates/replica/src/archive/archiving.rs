@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_archive::{Archive, Archiver, Policy, SaveLoop, Setup, ShipLoop, UpkeepLoop};
+use quorate_archive::{Archive, Archiver, BaseLoop, Policy, SaveLoop, Setup, ShipLoop};
 use quorate_bucket::Store;
 use quorate_raft::Status;
 use quorate_wal::Disk;
@@ -71,8 +71,8 @@ impl Archiving {
 
     /// Checks the bucket, and writes and expires bases, until `stop` is closed. `save` asks the machine for a snapshot.
     pub(crate) fn keep_up(&self, save: &dyn Fn(), stop: &Queue<()>) {
-        let mut upkeep = UpkeepLoop::new(self);
-        repeat(stop, || upkeep.step(self, save));
+        let mut bases = BaseLoop::new(self);
+        repeat(stop, || bases.step(self, save));
     }
 
     /// Saves the timeline when it has changed, until `stop` is closed, and once more then.

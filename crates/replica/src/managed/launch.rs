@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_node::managed::{Directory, Next, Place};
+use quorate_node::managed::{Assignment, Directory, Next};
 use quorate_raft::{MemberKind, NodeId};
 
 use super::{Managed, blocking};
@@ -37,7 +37,7 @@ pub trait Launcher {
     /// the data has gone.
     fn launch(
         &mut self,
-        place: Option<(Place, Start)>,
+        place: Option<(Assignment, Start)>,
     ) -> impl Future<Output = Result<Option<Self::Node>, Self::Error>> + Send;
 
     /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
@@ -212,7 +212,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         self.config()
     }
 
-    async fn launch(&mut self, place: Option<(Place, Start)>) -> Result<Option<Replica<M>>, StartError> {
+    async fn launch(&mut self, place: Option<(Assignment, Start)>) -> Result<Option<Replica<M>>, StartError> {
         let (mut config, machine) = (self.config()?, self.machine.clone());
         let local = self.managed.shared.local.get().cloned();
         if let Some((place, start)) = place {
@@ -272,7 +272,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 }
 
 /// Sets the ids and the members of a place.
-fn describe(config: &mut Config, place: &Place, start: Start) {
+fn describe(config: &mut Config, place: &Assignment, start: Start) {
     (config.cluster, config.node, config.start) = (place.cluster, place.node, start);
     for node in place.members.members() {
         let info = place.members.info(node);

@@ -36,7 +36,7 @@ use quorate_wal::{DirId, OsDisk};
 #[doc(hidden)]
 pub use launch::{Job, Launcher, Origin, Progress};
 #[doc(hidden)]
-pub use quorate_node::managed::Place;
+pub use quorate_node::managed::Assignment;
 pub use quorate_node::managed::{Recovery, Wanted, WantedError, WantedMember};
 
 use crate::config::Config;
@@ -46,6 +46,10 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, StorageError};
 use list::List;
+
+#[doc(hidden)]
+#[deprecated(note = "it is called `Assignment`")]
+pub type Place = Assignment;
 
 /// One process of a cluster that manages its members. It outlives the nodes that it starts. Clones share it.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Care, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
+use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
@@ -155,15 +155,15 @@ impl<M: Machine> Keeping<M> {
             .spawn(work);
     }
 
-    fn carry_out(self: &Arc<Self>, care: Care, status: &Status) {
-        if let Some(examination) = care.examination {
+    fn carry_out(self: &Arc<Self>, actions: Actions, status: &Status) {
+        if let Some(examination) = actions.examination {
             self.examine(examination);
         }
-        self.health.set("list", care.findings);
-        let halted = care
+        self.health.set("list", actions.findings);
+        let halted = actions
             .halted
             .map(|advice| format!("too few members answer, so the cluster has stopped. {advice}"));
-        let not_deleted = care
+        let not_deleted = actions
             .not_deleted
             .map(|error| format!("cannot delete old data that is no longer needed: {error}"));
         for warning in halted.into_iter().chain(not_deleted) {
@@ -171,15 +171,15 @@ impl<M: Machine> Keeping<M> {
                 tracing::warn!("{warning}");
             }
         }
-        if care.has_deleted {
+        if actions.has_deleted {
             tracing::info!(
                 "has deleted its old data in `set-aside`, which is no longer needed. That of any other cluster stays"
             );
         }
-        if let Some(target) = care.change {
+        if let Some(target) = actions.change {
             self.change(status, target);
         }
-        if let Some(reason) = care.stop {
+        if let Some(reason) = actions.stop {
             self.stop_signal.seal(Stopped::Removed(reason.into()));
         }
     }

@@ -70,7 +70,7 @@ impl HealthThreads {
         let mut watcher = Watcher::new(config, sources, Arc::clone(&node.health));
         threads.add(config, "health", &node.stop_signal, move |stop| watcher.run(stop))?;
         if let Some(poller) = StatusPoller::of(node) {
-            threads.add(config, "care", &node.stop_signal, move |stop| poller.run(stop))?;
+            threads.add(config, "status", &node.stop_signal, move |stop| poller.run(stop))?;
         }
         if let Some(archiving) = &node.archiving {
             threads.start_archiving(config, archiving, node)?;

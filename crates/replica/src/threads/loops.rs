@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_node::saver::{SaveReply, SaveStep, Saver, SaverOutput};
-use quorate_node::tuning::{CHUNK_BYTES, KEEP_HOUSE_EVERY};
+use quorate_node::tuning::{CHECK_SPACE_EVERY, CHUNK_BYTES};
 use quorate_raft::{EntryId, Index};
 use tokio::sync::oneshot;
 
@@ -191,7 +191,7 @@ impl<M: Machine> SnapshotLoop<M> {
 
     fn serve(&mut self) -> Result<(), StorageError> {
         let mut batch = Vec::new();
-        let mut next_look = Instant::now() + KEEP_HOUSE_EVERY;
+        let mut next_look = Instant::now() + CHECK_SPACE_EVERY;
         while self.queues.snapshots.take(&mut batch, Some(next_look)) == Taken::Open {
             for work in batch.drain(..) {
                 match work {
@@ -203,9 +203,9 @@ impl<M: Machine> SnapshotLoop<M> {
                 }
             }
             if Instant::now() >= next_look {
-                let outputs = self.saver.keep_house(self.applied())?;
+                let outputs = self.saver.check_space(self.applied())?;
                 self.pass_on(outputs);
-                next_look = Instant::now() + KEEP_HOUSE_EVERY;
+                next_look = Instant::now() + CHECK_SPACE_EVERY;
             }
         }
         Ok(())

@@ -10,7 +10,7 @@
 //! | segments | the [`Maintenance`](quorate_node::maintenance::Maintenance), if the machine has segments | appended records | requests for snapshots |
 //! | repair | nothing | damaged records | requests for their copies |
 //! | health | the monitor | measurements, reports of peers | the verdict, its own report, transfers of leadership |
-//! | care | nothing | the status, the verdict | gauges, the end of a removed node |
+//! | status | nothing | the status, the verdict | gauges, the end of a removed node |
 //! | ship, bases | the calls to the bucket, if there is a continuous backup | the log, snapshots | requests for snapshots |
 //! | probe | a file without a name | nothing | a sync each second while the log is idle, the end of a node whose path leads to other data |
 //!

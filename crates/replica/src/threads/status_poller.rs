@@ -1,4 +1,4 @@
-//! The library's periodic care of a node: it sets the gauges, and stops a node that was removed.
+//! Polls the status of a library's node: sets the gauges, and stops a node that was removed.
 //!
 //! The server does both in its own way, and has no such thread.
 

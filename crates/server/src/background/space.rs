@@ -8,7 +8,7 @@
 //! - The quota counts keys, values and history before they are packed. The memory only has to hold their index.
 //! - The alarm is raised while the disk still has room for another snapshot. Only a snapshot lets the log
 //!   delete old entries, so the member could not go on without that room.
-//! - Long before that, the replica gives up all that it can do without: see `quorate::storage::Housekeeper`.
+//! - Long before that, the replica gives up all that it can do without: see `quorate::storage::SpaceManager`.
 //! - The deletions at the compacted revision do not count, because only a later revision can be compacted to remove
 //!   them. If the memory is too small for them, the member compacts one revision further once there is one.
 //! - The member that raised the alarm lifts it once there is clearly more space. For a member that is gone,

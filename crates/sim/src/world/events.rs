@@ -52,7 +52,7 @@ pub(super) enum ScheduledEvent {
     /// The service of the members is checked.
     Probe,
     /// A node looks at the room on its disk.
-    KeepHouse(NodeId, Life),
+    CheckSpace(NodeId, Life),
     /// A node makes its verdict of health.
     Verdict(NodeId, Life),
     /// A node's report of its health arrives at the process of another.
@@ -121,7 +121,7 @@ impl World {
                 self.give(node, life, DriverInput::PeerGone(peer))?;
             }
             ScheduledEvent::Keyspace => self.keyspace_step()?,
-            ScheduledEvent::KeepHouse(node, life) => self.keep_house(node, life)?,
+            ScheduledEvent::CheckSpace(node, life) => self.check_space(node, life)?,
             ScheduledEvent::Overwrite(step) => self.overwrite(step)?,
             ScheduledEvent::Probe => self.probe()?,
             ScheduledEvent::Verdict(node, life) => self.make_verdict(node, life)?,
@@ -169,7 +169,7 @@ impl World {
             | ScheduledEvent::Save(node, _)
             | ScheduledEvent::Verdict(node, _)
             | ScheduledEvent::StreamClosed(node, _, _)
-            | ScheduledEvent::KeepHouse(node, _)
+            | ScheduledEvent::CheckSpace(node, _)
             | ScheduledEvent::Report(_, (node, _), _)
             | ScheduledEvent::DiskProbed(node, _)
             | ScheduledEvent::Gone(node, _, _) => *node,
@@ -207,7 +207,7 @@ impl World {
             | ScheduledEvent::LogRead(node, _, _)
             | ScheduledEvent::Save(node, _)
             | ScheduledEvent::DiskProbed(node, _)
-            | ScheduledEvent::KeepHouse(node, _)
+            | ScheduledEvent::CheckSpace(node, _)
             | ScheduledEvent::Restart(node) => *node,
             ScheduledEvent::Bulk(pipe, end) => self.transfers.node_at(*pipe, *end)?,
             _ => return None,

@@ -4,7 +4,7 @@
 use quorate_node::driver::DriverInput;
 use quorate_node::saver::{SaveReply, SaveStep, SaverOutput};
 use quorate_node::storage::StorageError;
-use quorate_node::tuning::KEEP_HOUSE_EVERY;
+use quorate_node::tuning::CHECK_SPACE_EVERY;
 use quorate_raft::{EntryId, Index, NodeId};
 
 use super::damage::StorageStep;
@@ -44,21 +44,21 @@ impl World {
     }
 
     /// Lets the saver look at the space on its disk now, and again after a while.
-    pub(super) fn keep_house(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+    pub(super) fn check_space(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };
-        let outputs = process.saver.keep_house(process.apply.applier.applied().index);
-        self.keep_house_later(node, life);
+        let outputs = process.saver.check_space(process.apply.applier.applied().index);
+        self.check_space_later(node, life);
         self.pass_on_outputs(node, outputs)?;
         self.poll_snapshot(node, life)
     }
 
-    pub(super) fn keep_house_later(&mut self, node: NodeId, life: Life) {
+    pub(super) fn check_space_later(&mut self, node: NodeId, life: Life) {
         // The specification has no snapshots.
         if self.spec_trace.is_none() {
             self.schedule
-                .after(KEEP_HOUSE_EVERY, ScheduledEvent::KeepHouse(node, life));
+                .after(CHECK_SPACE_EVERY, ScheduledEvent::CheckSpace(node, life));
         }
     }
 

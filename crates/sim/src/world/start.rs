@@ -131,7 +131,7 @@ impl World {
             self.check_snapshots_are_durable(node)?;
         }
         self.start_monitor(node, life);
-        self.keep_house_later(node, life);
+        self.check_space_later(node, life);
         self.schedule.after(first_tick, ScheduledEvent::Tick(node, life));
         for Arrival { after, packet } in self.network.replay_after_restart(node, life.0) {
             self.schedule.after(after, ScheduledEvent::Arrive(packet));

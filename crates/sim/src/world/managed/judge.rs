@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::health::Cause;
-use quorate_node::managed::{Backup, Care, Next, Recovery, State, Wanted};
+use quorate_node::managed::{Actions, Backup, Next, Recovery, State, Wanted};
 use quorate_node::storage::RESTORED;
 use quorate_raft::{Entry, EntryId, Event, Index, MemberKind, NodeId, Payload, Status, Target};
 
@@ -380,7 +380,13 @@ impl World {
     }
 
     /// Judges the result of a running member's round.
-    pub(super) fn judge_care(&mut self, host: usize, status: &Status, list: &Wanted, care: &Care) -> Checked {
+    pub(super) fn judge_actions(
+        &mut self,
+        host: usize,
+        status: &Status,
+        list: &Wanted,
+        actions: &Actions,
+    ) -> Checked {
         let (own, members) = (self.host(host), &status.configuration);
         if own.is_copy {
             return Ok(());
@@ -396,15 +402,17 @@ impl World {
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));
         let must_name =
             is_old && is_wrong && members.is_member(status.id) && members.members().iter().all(is_right);
-        let has = |cause| care.findings.iter().any(|finding| finding.cause == cause);
-        let is_named = care.stop.is_some() || has(Cause::ListDiffers);
+        let has = |cause| actions.findings.iter().any(|finding| finding.cause == cause);
+        let is_named = actions.stop.is_some() || has(Cause::ListDiffers);
         ServiceRule::MistakesAreNamed.require_of(host, !must_name || is_named, || {
-            format!("has a wrong list, and reports {:?}", care.findings)
+            format!("has a wrong list, and reports {:?}", actions.findings)
         })?;
         if let Some(peers) = &mut self.host_mut(host).peers {
             peers.reports_other_cluster = has(Cause::OtherCluster);
         }
-        let Some(target) = &care.change else { return Ok(()) };
+        let Some(target) = &actions.change else {
+            return Ok(());
+        };
         self.tell(host, || format!("asks for the members {target}"));
         self.judge_evidence(host, status, target)?;
         self.judge_remainder(host, status, list, target)?;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
 use quorate_node::managed::{
-    Answers, Care, Directory, Inputs, Lifecycle, Next, Place, ProcessStatus, ROUND, State, Stop, Wait, Wanted,
+    Actions, Answers, Assignment, Directory, Inputs, Lifecycle, Next, ProcessStatus, ROUND, State, Stop,
+    Wait, Wanted,
 };
 use quorate_node::storage::{Allowance, Damage, StorageError, identity};
 use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status};
@@ -166,7 +167,7 @@ impl World {
     }
 
     /// Starts a node: in a place with its first members, or else from the directory.
-    fn launch(&mut self, host: usize, place: Option<(&Place, Configuration)>) -> Checked {
+    fn launch(&mut self, host: usize, place: Option<(&Assignment, Configuration)>) -> Checked {
         self.turn_to(host, None);
         let node = machine(host);
         let told = place.as_ref().map(|(place, _)| place.members.clone());
@@ -375,8 +376,8 @@ impl World {
         let own = self.host_mut(host);
         let lifecycle = own.lifecycle.as_mut().expect("the process runs");
         let peers = own.peers.as_mut().expect("the node runs");
-        let mut care = lifecycle.reconcile(&status, list, answers, now.since(Time::START));
-        peers.examination = peers.examination.take().or(care.examination.take());
+        let mut actions = lifecycle.reconcile(&status, list, answers, now.since(Time::START));
+        peers.examination = peers.examination.take().or(actions.examination.take());
         if let Some(mut examination) = peers.examination.take_if(|_| !is_stalled) {
             examination.step(&status, &snapshots);
             lifecycle.on_examined(examination);
@@ -387,30 +388,32 @@ impl World {
         let has_left = peers
             .removed_since
             .is_some_and(|since| now.since(since) >= FAREWELL);
-        if care.halted.is_some() && peers.halted_at.replace(status.last) != Some(status.last) {
+        if actions.halted.is_some() && peers.halted_at.replace(status.last) != Some(status.last) {
             self.reach(HealingMark::Halted);
             self.tell(host, || "reports that the cluster has stopped");
         }
         if self.host(host).volume.aside().next().is_some() {
             self.survey(host)?;
         }
-        self.judge_care(host, &status, list, &care)?;
-        self.carry_out(host, &status, care, has_left)
+        self.judge_actions(host, &status, list, &actions)?;
+        self.carry_out(host, &status, actions, has_left)
     }
 
-    fn carry_out(&mut self, host: usize, status: &Status, care: Care, has_left: bool) -> Checked {
+    fn carry_out(&mut self, host: usize, status: &Status, actions: Actions, has_left: bool) -> Checked {
         let node = machine(host);
-        if let Some(error) = care.not_deleted {
+        if let Some(error) = actions.not_deleted {
             return self.stop_failed(node, &error);
         }
-        if let Some(reason) = care
+        if let Some(reason) = actions
             .stop
             .or(has_left.then_some("its log says that it was removed"))
         {
             self.reach(HealingMark::GivenUp);
             return self.leave(host, reason, Stop::Removed);
         }
-        let Some(target) = care.change else { return Ok(()) };
+        let Some(target) = actions.change else {
+            return Ok(());
+        };
         self.lie_in_wait(host);
         self.stall_change();
         let (request, outbox) = (self.clients.nobody_asks(node), self.running(node).outbox.clone());

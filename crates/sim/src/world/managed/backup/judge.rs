@@ -317,7 +317,7 @@ impl World {
         } else if now < since + CAUGHT_UP_WITHIN {
             return Ok(false);
         } else if is_whole {
-            self.judge_upkeep(cluster)?;
+            self.judge_bases(cluster)?;
             return self.judge_bucket().map(|()| true);
         }
         let place = self.managed.bucket.store.lock().places[0].clone();
@@ -345,7 +345,7 @@ impl World {
     }
 
     /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
-    fn judge_upkeep(&self, cluster: ClusterId) -> Checked {
+    fn judge_bases(&self, cluster: ClusterId) -> Checked {
         let (ledger, store) = (&self.managed.bucket.ledger, self.managed.bucket.store.lock());
         let (place, is_old) = (&store.places[0], |made: Time| made + 2 * RETENTION < self.now());
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_archive::{Archive, Archiver, Keys, Policy, SaveLoop, Setup, ShipLoop, UpkeepLoop};
+use quorate_archive::{Archive, Archiver, BaseLoop, Keys, Policy, SaveLoop, Setup, ShipLoop};
 use quorate_node::clock::ClockReading;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::health::{Monitor, Sample, TICK};
@@ -80,7 +80,7 @@ struct Loops {
     archiver: Archiver,
     clocks: Arc<Mutex<ClockReading>>,
     shipping: RefCell<ShipLoop>,
-    upkeep: RefCell<UpkeepLoop>,
+    bases: RefCell<BaseLoop>,
     wants_snapshot: Cell<bool>,
 }
 
@@ -151,7 +151,7 @@ impl Loops {
         let (archiver, save) = (&self.archiver, || self.wants_snapshot.set(true));
         Some(match number {
             0 => self.shipping.try_borrow_mut().ok()?.step(archiver, status),
-            _ => self.upkeep.try_borrow_mut().ok()?.step(archiver, &save),
+            _ => self.bases.try_borrow_mut().ok()?.step(archiver, &save),
         })
     }
 }
@@ -188,7 +188,7 @@ impl World {
         part.running = Some(Running {
             loops: Rc::new(Loops {
                 shipping: RefCell::new(ShipLoop::new(&archiver)),
-                upkeep: RefCell::new(UpkeepLoop::new(&archiver)),
+                bases: RefCell::new(BaseLoop::new(&archiver)),
                 archiver,
                 clocks,
                 wants_snapshot: Cell::new(false),

@@ -8,7 +8,7 @@
 //! - Only a snapshot frees room, and it needs some. So a little is kept in a file of its own, for the case that
 //!   another program takes all the rest.
 //!
-//! The [`Saver`](crate::saver::Saver) calls [`Housekeeper::look`] regularly, and before it reports a snapshot as saved.
+//! The [`Saver`](crate::saver::Saver) calls [`SpaceManager::look`] regularly, and before it reports a snapshot as saved.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,7 +72,7 @@ impl LogHold {
 /// The work that the owner has to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Chores {
+pub struct SpacePlan {
     /// The bounds for the core: see [`DriverInput::BoundLog`](crate::driver::DriverInput::BoundLog).
     pub log: LogBounds,
     /// True if it is time for [`Storage::release_spares`](super::Storage::release_spares).
@@ -83,7 +83,7 @@ pub struct Chores {
 
 /// Decides what a node keeps on its disk.
 #[derive(Debug)]
-pub struct Housekeeper {
+pub struct SpaceManager {
     log: LogReader,
     snapshots: Snapshots,
     allowance: Allowance,
@@ -94,8 +94,8 @@ pub struct Housekeeper {
     reserved_at: Option<EntryId>,
 }
 
-impl Housekeeper {
-    /// Creates the housekeeper of a node.
+impl SpaceManager {
+    /// Creates the space manager of a node.
     #[must_use]
     pub fn new(log: LogReader, snapshots: Snapshots, allowance: Allowance) -> Self {
         Self {
@@ -119,10 +119,10 @@ impl Housekeeper {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn look(&mut self, applied: Index) -> Result<Chores, StorageError> {
+    pub fn look(&mut self, applied: Index) -> Result<SpacePlan, StorageError> {
         let ids = self.snapshots.ids()?;
         let Some((&newest, older)) = ids.split_last() else {
-            return Ok(Chores::default());
+            return Ok(SpacePlan::default());
         };
         // A disk that cannot tell its room shows the lack of it when it is written.
         let room = self.snapshots.disk_room().ok();
@@ -154,7 +154,7 @@ impl Housekeeper {
             self.allowance.retained_bytes
         };
         let delete_through = beyond(&files, newest.index, retained);
-        Ok(Chores {
+        Ok(SpacePlan {
             log: LogBounds {
                 delete_through: fallback
                     .into_iter()

@@ -62,7 +62,7 @@ pub(crate) struct Snapshot {
 }
 
 /// Writes and expires the bases of one member's lineage.
-pub(crate) struct Upkeep {
+pub(crate) struct BaseManager {
     archive: Archive,
     policy: Policy,
     check: Option<Check>,
@@ -131,8 +131,8 @@ impl Policy {
     }
 }
 
-impl Upkeep {
-    /// An upkeep that knows nothing of the bucket yet.
+impl BaseManager {
+    /// A manager that knows nothing of the bucket yet.
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
