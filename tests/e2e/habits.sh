@@ -10,10 +10,13 @@ golden=$(realpath "$(dirname "$0")/../../crates/server/tests/golden/guard-v1.txt
 cd "$scratch" || exit 2
 net=127.0.93
 scheme=http
+# Permissions count for root too.
+unprivileged=()
+[ $EUID != 0 ] || unprivileged=(setpriv "--bounding-set=-dac_override,-dac_read_search" --inh-caps=-all)
 
 # start N FLAG...: starts the member nN on the directory N.data.
 start() {
-    launch "n$1" "$quorate" start --name "n$1" --data-dir "$1.data" --listen-client-urls "http://$net.$1:2379" \
+    launch "n$1" "${unprivileged[@]}" "$quorate" start --name "n$1" --data-dir "$1.data" --listen-client-urls "http://$net.$1:2379" \
         --listen-peer-urls "$scheme://$net.$1:2380" "${@:2}"
 }
 
@@ -60,6 +63,9 @@ restores() {
     "$quorate" snapshot restore backup.db --data-dir restored.data --name n1 --initial-cluster "n1=http://$net.1:2380" \
         --initial-advertise-peer-urls "http://$net.1:2380" >/dev/null
 
+    chmod 0 1.data/member
+    refuses "member cannot be read" "another user's" "$@"
+    chmod 700 1.data/member
     check "a copy of the database fails" 1 "$(cp 1.data/member/snap/db copy.db 2>/dev/null; echo $?)"
     cp backup.db 1.data/member/snap/db
     refuses "a backup is copied over the database" "has files of etcd's.*quorate snapshot restore" "$@"

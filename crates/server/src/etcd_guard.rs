@@ -8,7 +8,7 @@
 //! and the file `GUARD` has the same. A member does not start if they differ, or if a marker is gone (ADR 0069).
 //!
 //! - The token changes at each start and stop, so that an earlier copy of the same file differs too.
-//! - `GUARD` also has the times at which both files were created. They show a copy with the same token, or with none.
+//! - `GUARD` also has the times at which it and the first marker were created. They show a copy with the same token, or with none.
 //! - A damaged token proves nothing. Nor does a missing one, because release 0.2.0 has a plain file `member` without it.
 
 use std::io;
@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorate::storage::identity::GUARD;
 use quorate::storage::{Disk, OpenMode, OsDisk};
 
 use crate::remedy::word;
@@ -25,7 +26,7 @@ use crate::server::StartError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     Nothing,
-    EtcdData,
+    OtherFiles,
     NoToken,
     Token(u64),
 }
@@ -36,13 +37,17 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let Some(Ok(directory)) = path.is_dir().then(|| OsDisk::open(path)) else {
         return Ok(());
     };
+    // It also reports a restore that has moved only some of its files into place.
+    if path.join("unfinished-restore").exists() && !path.join("IDENTITY").exists() {
+        return Ok(());
+    }
     let has_data = ["IDENTITY", "wal", "set-aside"]
         .iter()
         .any(|name| path.join(name).exists());
-    let what = match (read_member(&directory), read(&directory, TWIN)) {
+    let what = match (read_member(&directory), read(&directory, GUARD)) {
         // Storage refuses a directory that is all etcd's, with the steps of a migration.
-        (Found::EtcdData, Found::Nothing) if !has_data => return Ok(()),
-        (Found::EtcdData, _) => "has files of etcd's, which cannot be read",
+        (Found::OtherFiles, Found::Nothing) if !has_data => return Ok(()),
+        (Found::OtherFiles, _) => "has files of etcd's or of another user's, which cannot be read",
         (Found::Nothing, Found::Token(_)) if has_data => "was deleted, wholly or in part",
         (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
         _ if is_created_again(&directory) => "was replaced",
@@ -50,12 +55,12 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
         (Found::NoToken, Found::Nothing) if !has_data => "was put here without GUARD",
         _ => return Ok(()),
     };
-    let [file, twin] = [MEMBER, TWIN].map(|name| word(&path.join(name)));
+    let [file, guard] = [MEMBER, GUARD].map(|name| word(&path.join(name)));
     Err(StartError::MemberFile(format!(
         "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
          wiped. To restore, move the whole directory away on every member, and run `quorate snapshot restore BACKUP --data-dir {}` with \
          its --name and --initial-advertise-peer-urls, and with all members in --initial-cluster. To wipe, empty the whole \
-         directory. To start with {}, move {file} and {twin} away, so that neither is left",
+         directory. To start with {}, move {file} and {guard} away, so that neither is left",
         word(path),
         if has_data {
             "the data that is here"
@@ -65,7 +70,7 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     )))
 }
 
-/// Writes `member` and `GUARD` with a new token. A member runs without them too, so a failure is only logged.
+/// As [`try_place`], but a failure is only logged: a member runs without these files too.
 pub(crate) fn place(directory: &OsDisk) {
     if let Err(error) = try_place(directory) {
         let path = directory.root().join(MEMBER);
@@ -75,8 +80,8 @@ pub(crate) fn place(directory: &OsDisk) {
 
 /// Writes `member` and `GUARD` with a new token.
 pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
-    // While the twin is empty, a `member` passes with any token or marker missing. So a crash in between stops no start.
-    write(directory, TWIN, "")?;
+    // While `GUARD` is empty, a `member` passes with any token or marker missing. So a crash in between stops no start.
+    write(directory, GUARD, "")?;
     if token_file(directory) == MEMBER {
         directory.remove(Path::new(MEMBER))?;
     }
@@ -88,8 +93,8 @@ pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
     let time = |label, name| created(directory, name).map_or(String::new(), |time| line(label, time));
     write(
         directory,
-        TWIN,
-        &[time(MEMBER, LOG_MARKER), time(TWIN, TWIN), token].concat(),
+        GUARD,
+        &[time(MEMBER, LOG_MARKER), time(GUARD, GUARD), token].concat(),
     )
 }
 
@@ -100,7 +105,7 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
     let _ = std::thread::Builder::new().spawn(move || {
         let found = read_member(&directory);
         if matches!(found, Found::Token(_))
-            && found == read(&directory, TWIN)
+            && found == read(&directory, GUARD)
             && !is_created_again(&directory)
         {
             place(&directory);
@@ -112,9 +117,9 @@ pub(crate) async fn renew(directory: Arc<OsDisk>) {
 
 /// True if the file with the token is another one than it was, while `GUARD` is the same. In a copy of the directory both are new.
 fn is_created_again(directory: &OsDisk) -> bool {
-    let recorded = text_of(directory, TWIN).unwrap_or_default();
+    let recorded = text_of(directory, GUARD).unwrap_or_default();
     let is_same = |label, name| Some(number_in(&recorded, label)? == created(directory, name)?);
-    is_same(TWIN, TWIN) == Some(true) && is_same(MEMBER, token_file(directory)) == Some(false)
+    is_same(GUARD, GUARD) == Some(true) && is_same(MEMBER, token_file(directory)) == Some(false)
 }
 
 /// The time of a file's creation in nanoseconds, if the file system keeps it.
@@ -131,18 +136,21 @@ fn token_file(directory: &OsDisk) -> &'static str {
     }
 }
 
+/// A `member` that lacks a marker counts as nothing.
 fn read_member(directory: &OsDisk) -> Found {
-    let has_other_files = |marker: &str| {
-        let marker = Path::new(marker);
-        let names = directory.list(folder_of(marker)).unwrap_or_default();
+    let has_beside = |marker: &str, suffix: &str| match directory.list(folder_of(Path::new(marker))) {
         // File managers and a failed start of etcd leave hidden files.
-        names
-            .iter()
-            .any(|name| !marker.ends_with(name) && !name.starts_with('.'))
+        Ok(names) => names.iter().any(|name| {
+            name.ends_with(suffix) && !name.starts_with('.') && !Path::new(marker).ends_with(name)
+        }),
+        // Another user has put it here, unless all files are that user's.
+        Err(error) => {
+            error.kind() == io::ErrorKind::PermissionDenied && text_of(directory, "IDENTITY").is_ok()
+        }
     };
     let database = directory.root().join(DATABASE_MARKER);
-    if folder_of(&database).is_file() || has_other_files(LOG_MARKER) || has_other_files(DATABASE_MARKER) {
-        return Found::EtcdData;
+    if folder_of(&database).is_file() || has_beside(LOG_MARKER, ".wal") || has_beside(DATABASE_MARKER, "") {
+        return Found::OtherFiles;
     }
     match token_file(directory) {
         LOG_MARKER if read(directory, DATABASE_MARKER) == Found::Nothing => Found::Nothing,
@@ -197,7 +205,6 @@ const MEMBER: &str = "member";
 /// Scripts delete etcd's log by the pattern `*.wal`.
 const LOG_MARKER: &str = "member/wal/README.wal";
 const DATABASE_MARKER: &str = "member/snap/db/README";
-const TWIN: &str = "GUARD";
 const TEXT: &str = "\
 This is a data directory of Quorate. etcd cannot read it, and would serve an empty store from it.
 The folder `member` is here to keep etcd from starting: do not change it.
