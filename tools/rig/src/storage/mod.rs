@@ -26,7 +26,7 @@ use std::time::Instant;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// The workloads to run
-    #[arg(value_enum, default_values = ["pods", "small", "many"])]
+    #[arg(value_enum, default_values = ["pods", "small", "many", "random"])]
     workloads: Vec<Workload>,
     /// Divide all amounts of data by this number
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -46,6 +46,8 @@ enum Workload {
     Small,
     /// 15,000,000 keys of 1 KB
     Many,
+    /// 3 GB of values that do not compress
+    Random,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -55,8 +57,17 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         let mut members = Members::start(&program)?;
         let measured = match workload {
             Workload::Pods => pods(&mut members, options).await,
-            Workload::Small => keys(&mut members, 1_000_000 / divide, 256, (200, 1)).await,
-            Workload::Many => keys(&mut members, 15_000_000 / divide, 1000, (8, 100)).await,
+            Workload::Small => keys(&mut members, 1_000_000 / divide, Objects::of_size(256), (200, 1)).await,
+            Workload::Many => {
+                keys(
+                    &mut members,
+                    15_000_000 / divide,
+                    Objects::of_size(1000),
+                    (8, 100),
+                )
+                .await
+            }
+            Workload::Random => keys(&mut members, 200_000 / divide, Objects::random(15_000), (64, 1)).await,
         };
         // A member that has ended explains more than the request that failed because of it.
         members.cluster.check_running().and(measured)?;
@@ -104,17 +115,20 @@ async fn pods(members: &mut Members, options: &Options) -> anyhow::Result<()> {
     memory(members)
 }
 
-async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize, u64)) -> anyhow::Result<()> {
-    let data = Data {
-        objects: Objects::of_size(bytes),
-        count,
-    };
+async fn keys(
+    members: &mut Members,
+    count: u64,
+    objects: Objects,
+    requests: (usize, u64),
+) -> anyhow::Result<()> {
+    let bytes = objects.mean_bytes();
+    let data = Data { objects, count };
     row("keys", format!("{count} with {bytes} bytes each"));
     let leader = members.leader().await?;
     let rate = data.fill(&leader, 1, requests).await?;
     row("written", format!("{rate:.0}/s, {} in a request", requests.1));
     memory(members)?;
-    row("disk", share(members.disk_bytes()?, count * bytes as u64));
+    row("disk", share(members.disk_bytes()?, count * bytes));
     let (all, log) = members.written()?;
     row(
         "bytes that a member has written",
@@ -131,6 +145,13 @@ async fn keys(members: &mut Members, count: u64, bytes: usize, requests: (usize,
     row("three killed members take a put after", format!("{took:.2?}"));
     let reads = data.check(&members.leader().await?, 0, 1).await?;
     row("random reads, one client", reads);
+    for name in ["the first hash after a start", "a later hash"] {
+        let begun = Instant::now();
+        members
+            .call(&["ctl", "--command-timeout=60s", "endpoint", "hashkv"])
+            .await?;
+        row(name, format!("{:.2?}", begun.elapsed()));
+    }
     Ok(())
 }
 

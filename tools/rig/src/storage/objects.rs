@@ -4,9 +4,10 @@ use bytes::Bytes;
 use quorate_harness::noise::Noise;
 use serde_json::{Value, json};
 
-/// Generated objects. Each is a template whose `#` are replaced by hexadecimal digits of its own.
+/// Generated objects. Each is a template whose `#` are replaced by random `digits` of its own.
 pub(crate) struct Objects {
     templates: Vec<Template>,
+    digits: Vec<u8>,
 }
 
 struct Template {
@@ -29,6 +30,7 @@ impl Objects {
         let fitting = templates.filter(|template| (10_000..20_000).contains(&template.text.len()));
         Objects {
             templates: fitting.take(500).collect(),
+            digits: HEXADECIMAL.into(),
         }
     }
 
@@ -40,6 +42,15 @@ impl Objects {
         };
         Objects {
             templates: (0..16).map(template).collect(),
+            digits: HEXADECIMAL.into(),
+        }
+    }
+
+    /// Values of this many random bytes, as encrypted ones are.
+    pub(crate) fn random(bytes: usize) -> Objects {
+        Objects {
+            templates: vec![Template::new("/registry/secrets/".into(), "#".repeat(bytes))],
+            digits: (0..=u8::MAX).collect(),
         }
     }
 
@@ -61,7 +72,7 @@ impl Objects {
         template
             .holes
             .iter()
-            .for_each(|hole| value[*hole] = noise.pick(b"0123456789abcdef"));
+            .for_each(|hole| value[*hole] = noise.pick(&self.digits));
         value.into()
     }
 
@@ -154,6 +165,7 @@ const WORDS: &str = "account admin agent alert archive backend basket broker buc
     cluster console cursor delivery device digest driver feed filter fleet front health history index invoice ledger \
     limit login market merge mirror monitor offer parcel planner policy portal profile quota ranking region relay \
     replica review runner sample schema sensor shard signal storage survey tenant ticket trace upload vault wallet";
+const HEXADECIMAL: &str = "0123456789abcdef";
 const TIME: &str = "2026-0#-1#T0#:##:##Z";
 const UID: &str = "########-####-####-####-############";
 const DIGEST: &str = "################################################################";
