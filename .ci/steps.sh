@@ -16,8 +16,11 @@ step_format() { check "format" cargo fmt --all --check; }
 # Clippy finds nothing.
 step_lints() { check "lints" cargo clippy --workspace --all-targets --features quorate-server/fuzzing --quiet -- -D warnings; }
 
-# The documentation of the crates builds without warnings.
-step_rustdoc() { check "rustdoc" env RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --quiet; }
+# The documentation of the crates builds without warnings, and has the public items of the last release unchanged.
+step_rustdoc() {
+    check "rustdoc" env RUSTDOCFLAGS='-D warnings --cfg api_check' cargo doc --no-deps --quiet &&
+        check "the public API" tests/released/api.py "$target/doc"
+}
 
 # The links of the manual lead somewhere, and the README repeats its figures.
 step_docs() { check "the manual" tests/docs/check.py; }
@@ -38,13 +41,13 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup tests/exams tests/systems benches/stores)
+    local python=(tests/kubernetes tests/released tests/docs tests/healing tests/backup tests/exams tests/systems benches/{stores,comparison/tls.py})
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
+            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,train,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"

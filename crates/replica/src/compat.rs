@@ -76,7 +76,8 @@ pub type SnapshotWay = crate::SnapshotDirection;
 #[deprecated(since = "0.2.0", note = "renamed to `TlsPolicy`")]
 pub type TlsTerms = crate::TlsPolicy;
 
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
+#[allow(missing_docs, reason = "hidden")]
 impl Config {
     #[deprecated(since = "0.2.1", note = "use `machine(state).start()`")]
     pub fn start_large<S: LargeStateMachine>(self) -> Result<Replica<Large<S>>, StartError> {
@@ -151,7 +152,8 @@ impl Config {
     }
 }
 
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
+#[allow(missing_docs, reason = "hidden")]
 impl ClientConfig {
     #[deprecated(since = "0.2.1", note = "use `Client::<Large<S>>::connect`")]
     pub async fn connect_large<S: LargeStateMachine<Response: Serialize + DeserializeOwned>>(

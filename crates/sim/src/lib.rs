@@ -45,21 +45,21 @@ mod draw;
 mod executions;
 mod expected_log;
 mod fault;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod history;
 mod incident;
 mod invariant;
 mod keyspace;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod linearizable;
 mod liveness;
 mod marks;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod model;
 mod name;
 mod network;
 mod ports;
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub mod profile;
 mod registers;
 mod replicated;
@@ -78,7 +78,7 @@ mod uplink;
 mod world;
 
 pub use testkit::{Counterexample, InvariantResult, Random, Simulation, Summary};
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub use {
     clients::Counts,
     digest::Digest,

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, SnapshotMeta};
+use sync_wrapper::SyncWrapper;
 
 use super::{Applier, ApplyFailure, Respond, View};
 use crate::machine::Machine;
@@ -27,7 +28,7 @@ pub(super) struct Storing {
     /// The entry of the last synced commit.
     synced: EntryId,
     /// The rows that are still to be hashed for a comparison, and the digest of the others.
-    hashing: Option<(Checkpoint, RowsDigest)>,
+    hashing: Option<(SyncWrapper<Checkpoint>, RowsDigest)>,
     /// The snapshot that has a copy, and the time since anybody has needed it.
     copy: Option<(EntryId, Duration)>,
     /// The first error. The store is not used after it.
@@ -95,7 +96,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.commit_store(Durability::Unsynced);
         self.with_store(|storing, machine| {
             storing.hashing = Some((
-                store::of(machine).checkpoint()?,
+                SyncWrapper::new(store::of(machine).checkpoint()?),
                 RowsDigest::new(storing.mark_bytes),
             ));
             Ok(())
@@ -127,7 +128,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             let Some((rows, digest)) = &mut storing.hashing else {
                 return Ok(None);
             };
-            let is_done = digest.add_some(rows)?;
+            let is_done = digest.add_some(rows.get_mut())?;
             Ok(storing.hashing.take_if(|_| is_done))
         });
         if let Some(((_, digest), supervisor)) = digest.flatten().zip(self.machine.supervisor()) {

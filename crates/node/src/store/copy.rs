@@ -11,6 +11,7 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::EntryId;
+use sync_wrapper::SyncWrapper;
 
 use super::mark::{Mark, memory_of};
 use super::{Checkpoint, Durability, FOLDER, Row, TRANSACTION_BYTES};
@@ -20,7 +21,7 @@ use crate::tuning::CHUNK_BYTES;
 /// The chunks of a snapshot that are still to be read.
 pub struct Copying {
     encoded: BytesMut,
-    rows: std::iter::Fuse<Checkpoint>,
+    rows: SyncWrapper<std::iter::Fuse<Checkpoint>>,
 }
 
 impl Copying {
@@ -29,7 +30,8 @@ impl Copying {
     /// # Errors
     /// If the machine cannot be encoded, or its store cannot be read.
     pub fn of<M: Machine>(machine: &mut M) -> io::Result<Self> {
-        let (mut encoded, rows) = (WITH_COPY.into(), super::of(machine).checkpoint()?.fuse());
+        let rows = SyncWrapper::new(super::of(machine).checkpoint()?.fuse());
+        let mut encoded = WITH_COPY.into();
         put_part(&mut encoded, &memory_of(machine)?);
         Ok(Self { encoded, rows })
     }
@@ -37,7 +39,7 @@ impl Copying {
     /// A snapshot that only says that the store has synced.
     pub(crate) fn sync_marker() -> Self {
         let rows: Checkpoint = Box::new(std::iter::empty());
-        let (encoded, rows) = (WITHOUT_COPY.into(), rows.fuse());
+        let (encoded, rows) = (WITHOUT_COPY.into(), SyncWrapper::new(rows.fuse()));
         Self { encoded, rows }
     }
 }
@@ -47,7 +49,7 @@ impl Iterator for Copying {
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.encoded.len() < CHUNK_BYTES
-            && let Some(row) = self.rows.next()
+            && let Some(row) = self.rows.get_mut().next()
         {
             let Ok(row) = row else { return row.err().map(Err) };
             put_part(&mut self.encoded, row.table.as_bytes());

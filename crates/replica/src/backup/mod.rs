@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use quorate_raft::EntryId;
 
 #[allow(deprecated)]
-#[doc(hidden)]
+#[cfg_attr(not(api_check), doc(hidden))]
 pub use crate::compat::save_directory;
 pub(crate) use offline::read_stopped;
 pub use offline::{Entries, describe_entry};

@@ -48,7 +48,7 @@ use crate::storage::{self, StorageError};
 use list::List;
 
 #[doc(hidden)]
-#[deprecated(note = "it is called `Assignment`")]
+#[deprecated(since = "0.2.1", note = "use `Assignment`")]
 pub type Place = Assignment;
 
 /// One process of a cluster that manages its members. It outlives the nodes that it starts. Clones share it.
