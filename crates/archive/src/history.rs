@@ -1,4 +1,6 @@
-//! Tells from the ends of a lineage whether it has the moment of a restore, and names the nearest states if none has.
+//! Checks whether a lineage covers the time or revision that a restore asks for, without replaying its log.
+//!
+//! If no lineage does, [`not_kept`] names the nearest states.
 
 use std::fmt;
 
@@ -15,8 +17,9 @@ pub(crate) struct History<'a> {
     pub(crate) lineage: Lineage,
     /// The finished bases, the oldest first.
     pub(crate) bases: Vec<Base>,
+    /// The end of its log, with the newest object that can be read.
     pub(crate) tip: Option<&'a Tip>,
-    /// True if it is open, or if there is no later one.
+    /// True if no other lineage has replaced it, or if it is the newest. Its writer may have stopped.
     pub(crate) is_current: bool,
 }
 
@@ -44,12 +47,13 @@ impl History<'_> {
     }
 
     /// True if it is certain without a restore that the log after the last base does not reach this moment.
+    /// `base` is the point of that base.
     pub(crate) fn ends_before(&self, moment: Moment, base: Point) -> bool {
         let whole = self
             .tip
             .and_then(|tip| tip.sound.as_ref().ok().filter(|(it, _)| *it == tip.last));
         whole.is_some_and(|(_, end)| match moment {
-            // A full object can end between two points.
+            // An object at its size limit can have entries after its last point. Their revisions are unknown.
             Moment::Revision(revision) => {
                 end.reached().index == end.last() && end.reached().revision.max(base.revision) < revision
             }
@@ -62,7 +66,8 @@ impl History<'_> {
         let is_saved_later =
             |base: &Base| base.name.point.index == last && !moment.is_after(base.name.point.time);
         let is_the_end = self.end().is_some_and(|end| {
-            // An idle cluster of release 0.2.0 leaves no sign of the time that passes.
+            // Release 0.2.0 writes nothing while idle, and sets no deadline (`lease`) for its next object. So its last
+            // state also counts for times after `as_of`, when it was last known to be current.
             let is_unbounded = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
             end.last() == last && (is_unbounded || !moment.is_after(end.as_of))
         });

@@ -1,4 +1,7 @@
-//! The names of objects. They say enough to choose a base and to find a missing object without reading any.
+//! The names of a backup's objects. They are enough to choose a base and to notice a missing object.
+//!
+//! A lineage is one history without a gap. A base is a full copy of the state at a [`Point`]: an index with its
+//! revision and time.
 //!
 //! ```text
 //! lineage-000001/log/000000012/000000012345
@@ -41,7 +44,7 @@ pub(crate) struct BaseName {
 pub(crate) enum Piece {
     /// The part with this number, from 0.
     Part(u64),
-    /// The end of a base with this many parts.
+    /// The metadata of a base with this many parts. It is written last, and marks the base as finished.
     End(u64),
 }
 
@@ -63,7 +66,7 @@ impl Lineage {
         format!("{}/log", self.folder())
     }
 
-    /// The folder of a log object. Finding the end of the log so takes two short listings.
+    /// The folder of a log object. With folders, two short listings find the end of the log.
     pub(crate) fn log_folder(self, object: u64) -> String {
         format!("{}/{:09}", self.log(), object / OBJECTS_IN_A_FOLDER)
     }
@@ -123,7 +126,7 @@ fn number(digits: &str) -> Option<u64> {
 
 /// Numbers from a bucket are below this, so that counting on from them cannot overflow.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
-/// As many as the clouds list in one response.
+/// The number of objects that cloud storage services list in one response.
 pub(crate) const OBJECTS_IN_A_FOLDER: u64 = 1000;
 
 #[cfg(test)]

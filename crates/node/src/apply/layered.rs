@@ -1,11 +1,14 @@
-//! The choice between a snapshot of the whole state and one of its changes (ADR 0063).
+//! Chooses whether a snapshot saves the whole state or only the changes since an earlier one (ADR 0063).
+//!
+//! Either can be saved as a layer: a file that later snapshots share. Only a machine that keeps its data as records in
+//! segment files can have layers.
 
 use super::{Applier, Respond};
 use crate::machine::Machine;
 use crate::storage::RecordStore;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
-    /// Fixes the machine's view for the next snapshot, and plans its layers.
+    /// Freezes a view of the machine's state for the next snapshot, and plans its layers.
     pub(super) fn begin_view(&mut self) -> M::Snapshot {
         let layered = self
             .records
@@ -28,7 +31,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             return all * LOG_PER_SNAPSHOT;
         }
         let layers = records.layers.lock();
-        // The first layer is written once, and is worth no wait.
+        // Each snapshot writes its list of segments again. Before the first layer, `all` is mostly the state. That goes
+        // into a layer which later snapshots share, so its size must not delay this one.
         let list = if layers.bytes() > 0 {
             all.saturating_sub(layers.bytes())
         } else {
@@ -39,7 +43,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             .max((list + layers.usual_bytes) * LOG_PER_SNAPSHOT)
     }
 
-    /// The machine's mark, if the next snapshot is to have layers. A small one has none, so older releases can open it.
+    /// The [`Machine::change_mark`] of the present state, if the next snapshot is to have layers. A small snapshot has
+    /// no layers, so older releases can open it.
     fn layer_mark(&self, records: &RecordStore) -> Option<u64> {
         let is_large = records.snapshot_bytes() * LOG_PER_SNAPSHOT > self.policy.every_bytes;
         self.machine

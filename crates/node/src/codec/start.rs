@@ -13,7 +13,7 @@ pub struct StartRecord {
     pub number: u64,
     /// The random names of the latest starts, beginning with this one; 0 where there was none.
     pub names: [u64; NAMED_STARTS],
-    /// The last entry of the log at this start.
+    /// The last entry of the log at this start. A peer uses it to notice that acknowledged entries are missing.
     pub last: EntryId,
 }
 
@@ -46,7 +46,7 @@ impl StartRecord {
     }
 }
 
-/// The number of starts whose names are kept. More than a node has between two contacts with a peer.
+/// The number of starts whose names are kept. A peer that remembers an older start cannot check its name.
 pub const NAMED_STARTS: usize = 16;
 
 /// The form in a handshake.

@@ -1,4 +1,6 @@
-//! Sending a listed snapshot to a member that knows no lists.
+//! Sends a listed snapshot to a member whose release is too old to read one.
+//!
+//! A listed snapshot names the segment files that hold its records (ADR 0031). Its export contains the data itself.
 //!
 //! An offer names the number of chunks, so the machine exports twice: once to count, and once to send. No copy of the
 //! state is kept, on the disk or in memory.
@@ -29,7 +31,8 @@ impl Exported {
     /// Turns the offer of the listed snapshot into that of its export.
     pub(crate) fn offer(&self, mut offer: SnapshotOffer) -> SnapshotOffer {
         offer.chunks = u32::try_from(self.0.len()).unwrap_or(u32::MAX);
-        // The peer combines these chunks with no others.
+        // The peer resumes a transfer only if `life` is the same. Mixing in the checksums keeps it from combining these
+        // chunks with those of a different export.
         let add = |all, checksum: &u32| crc32c::crc32c_append(all, &checksum.to_le_bytes());
         offer.life ^= u64::from(self.0.iter().fold(1, add)) << 32;
         offer
@@ -59,8 +62,8 @@ impl Exported {
 }
 
 impl Outgoing {
-    /// The error for a peer that cannot take a record as lost. A new snapshot is asked for only if it could be read any
-    /// better.
+    /// The error for a failed read, when the peer's release cannot be told that a record is lost. It is `Damaged`,
+    /// which asks for a new snapshot, only if a new one might be readable.
     pub(crate) fn unreadable(&self, error: io::Error) -> TransferError {
         match error.kind() != io::ErrorKind::Unsupported && self.is_worth_replacing() {
             true => TransferError::Damaged(error),

@@ -1,4 +1,7 @@
 //! The fields and variants that a serde type knows, as data that the log can keep.
+//!
+//! The supervisor records the shape of the commands in the log. When a committed command does not fit that shape, all
+//! members skip it, so old and new programs keep the same state.
 
 use rmpv::ValueRef;
 use serde::de::DeserializeOwned;
@@ -15,6 +18,7 @@ pub struct Shape(Vec<Part>);
 pub(super) enum Part {
     /// A type that does not tell its structure, such as an untagged enum.
     Unknown,
+    /// `()`, a unit struct, or the content of a unit variant.
     Nothing,
     Boolean,
     /// An integer between these two, inclusive.
@@ -61,6 +65,7 @@ impl Shape {
     }
 
     /// The first thing in `value` that a type of this shape could not read, such as "the field `note`".
+    /// `blank` says which values of unknown fields are ignored.
     pub(crate) fn misfit(&self, value: &ValueRef<'_>, blank: Blank) -> Option<String> {
         Fitting {
             parts: &self.0,
@@ -70,6 +75,7 @@ impl Shape {
     }
 }
 
+/// A check of a value against a shape.
 struct Fitting<'a> {
     parts: &'a [Part],
     blank: Blank,
@@ -121,7 +127,7 @@ impl Fitting<'_> {
 
     /// The part inside options and newtypes. `None` if there is nothing to check.
     fn unwrapped(&self, mut part: usize, value: &ValueRef<'_>) -> Option<&Part> {
-        // Bounded, because `struct A(Option<Box<A>>)` has no inside.
+        // Bounded, because `struct A(Option<Box<A>>)` could be unwrapped forever.
         for _ in 0..self.parts.len() {
             match (self.parts.get(part)?, value) {
                 (Part::Optional(_), ValueRef::Nil) => return None,

@@ -1,11 +1,14 @@
-//! The data that a running member has set aside: it repairs damaged records, and is deleted once nothing is missing.
+//! The old data that a member moved to `set-aside` when it got a new node id. It is used to repair damaged records in
+//! the member's new segment files.
 //!
-//! It goes on one of two kinds of evidence:
+//! The old data is deleted in either of two cases:
 //!
 //! 1. The new id votes, has applied all that the old one can have had, and has read each record of a snapshot of its
 //!    own. A repair is only in memory until a snapshot has it.
-//! 2. The disk has no room for both, or the new id is a witness. Two other voters keep the data and know of no damage in it.
+//! 2. Two other voters keep the data and know of no damage in it. This is enough only if the disk has no room
+//!    for both copies, or the new id is a witness.
 //!
+//! A round is one pass of the loop that manages the members (see [`ROUND`](super::ROUND)).
 //! Records are read in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
 //! The deletion itself, and the last look at the free space before it, are a part of a round.
 
@@ -20,16 +23,16 @@ use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
 use crate::storage::Snapshots;
 
-/// The decision about the earlier directories that are a part of the cluster's history.
+/// Decides when to delete the directories in `set-aside` that hold earlier data of this cluster.
 pub(super) struct OldData {
     cluster: ClusterId,
-    /// `None` while the owner has it, and once the data is deleted.
+    /// `None` while it is handed out in [`Actions::examination`], and once the data is deleted.
     examination: Option<Examination>,
-    /// The rounds for which the owner has had it.
+    /// The number of rounds since the examination was handed out. `None` once it is back.
     rounds_away: Option<u32>,
     /// True if the last examination has found such directories.
     exists: bool,
-    /// The last examinations in a row in which the disk lacked the room for the rest of their copy.
+    /// The number of consecutive steps that found too little disk space to finish the new copy.
     rounds_in_the_way: u32,
 }
 
@@ -54,7 +57,7 @@ pub struct Examination {
     /// The records in use at the last step.
     own: Option<Segments>,
     is_in_the_way: bool,
-    /// True if the last step has found the first kind of evidence.
+    /// True if the last step found that the new data replaces the old (case 1 above).
     is_replaced: bool,
 }
 
@@ -83,12 +86,13 @@ impl OldData {
         }
     }
 
-    /// True if the answers of the others can be the evidence. A witness keeps no copy, and its old data may be a full one.
+    /// True if the answers of the others can allow the deletion (case 2 above). A witness keeps no copy, and its old
+    /// data may be a full one.
     pub(super) fn needs_answers(&self, status: &Status) -> bool {
         self.exists && (self.rounds_in_the_way > 0 || is_witness(status))
     }
 
-    /// Ends a round: deletes the data if there is evidence, and otherwise hands out the next step of the examination.
+    /// Ends a round: deletes the data if that is safe, and otherwise hands out the next step of the examination.
     pub(super) fn tend(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
         if let Some(mut examined) = self.examination.take() {
             // Damage may have become known since the step, and room may have been made.
@@ -101,7 +105,8 @@ impl OldData {
                 actions.not_deleted = examined.directory.forget(&examined.folders).err();
                 if actions.not_deleted.is_none() {
                     actions.has_deleted = std::mem::take(&mut self.exists);
-                    // The members may only come with the snapshot for which this has made room.
+                    // Some folders are recognized only once the members are known. That may take the snapshot for which
+                    // this deletion has made room, so the search goes on until then.
                     if examined.has_found_all {
                         return;
                     }
@@ -223,7 +228,8 @@ impl Examination {
                 self.saved = is_whole.then_some(saved);
                 return false;
             }
-            // A record that was compacted since is not missed. Reading another one makes its damage known.
+            // An unreadable record does not matter if it was compacted since. Otherwise it is read through `own`, which
+            // notes the damage for `repair`.
             let is_needed = || {
                 own.place(position)
                     .map(|place| place.map(|place| drop(place.read())))

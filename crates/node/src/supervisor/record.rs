@@ -1,7 +1,10 @@
 //! A snapshot of a typed machine: the user's state, and after it the supervisor's record.
 //!
+//! The [supervisor](super) stands between the log and the user's state. The record is its own replicated state. A
+//! version or shape is "in effect" once the log has set it, even if this member runs a newer program.
+//!
 //! ```text
-//! the state | the record, as protobuf | its length: 8, little-endian | "\xc1QUORSV" | version of the format: 1
+//! the state | the record, as protobuf | its length (u64, little-endian) | "\xc1QUORSV" | format version (u8) = 1
 //! ```
 //!
 //! Releases without a supervisor write only the state, and ignore what follows it.
@@ -16,7 +19,7 @@ use crate::machine::SnapshotError;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Record {
-    /// The version in effect. Zero before the first command.
+    /// The `VERSION` of the user's machine that is in effect. Zero before the first command.
     #[prost(uint32, tag = "1")]
     pub(super) version: u32,
     /// The encoded shape of the commands in effect. Empty if none is recorded.
@@ -27,19 +30,24 @@ pub(super) struct Record {
     pub(super) time: u64,
     #[prost(message, repeated, tag = "4")]
     pub(super) timers: Vec<Timer>,
+    /// The number of the last published change that is no longer kept.
     #[prost(uint64, tag = "5")]
     pub(super) forgotten_changes: u64,
+    /// The latest changes that the machine has published to its subscribers.
     #[prost(message, repeated, tag = "6")]
     pub(super) changes: Vec<Change>,
+    /// This member's progress in comparing its state with those of the others.
     #[prost(message, required, tag = "7")]
     pub(super) comparison: Memory,
     /// The encoded shape of the state in effect. Empty if none is recorded.
     #[prost(bytes = "vec", tag = "8")]
     pub(super) state: Vec<u8>,
-    /// The time up to which only shifts move the time. Zero if there was no rewind.
+    /// After `time` was set back, only `Shift` entries move it until it reaches this value. Other entries may still
+    /// carry a time from before that rewind. Zero if there was no rewind.
     #[prost(uint64, tag = "9")]
     pub(super) settles_at: u64,
-    /// The fields of the state, if the program in effect has written it. A reader of the same version must keep them.
+    /// The fields of the state. A program of the same version refuses the snapshot if it would lose one. Empty if the
+    /// writer's program was not the one in effect, so that a rollback stays possible.
     #[prost(message, repeated, tag = "10")]
     pub(super) fields: Vec<Field>,
 }

@@ -1,4 +1,6 @@
-//! The rounds of a process that runs no node: it asks the others, and answers on its peer port.
+//! The wait of a managed process until it knows how to start its node.
+//!
+//! In each round it asks the listed members for their status. It answers their questions on its peer port.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +19,8 @@ use crate::threads::random;
 use crate::transport::{self, LOG_PERIOD, Questioner, Waiting};
 
 impl Managed {
-    /// Listens on the peer port of `config` until the next step is decided, unless it is already.
+    /// Returns `next` if it is set. Otherwise asks and answers the others until the lifecycle decides what to do: for
+    /// example, to open the existing data, begin or join a cluster, or restore a backup.
     pub(super) async fn wait(
         &self,
         next: Option<Next>,
@@ -36,6 +39,7 @@ impl Managed {
         });
         let (same, mut answering) = (Arc::clone(&port), JoinSet::new());
         let process_status: Arc<Answering> = Arc::new(move || same.process_status.lock().clone());
+        // A process on an in-memory network answers without a socket.
         match shared.local.get() {
             Some(process) => process.answer(None, &process_status),
             None => {
@@ -48,7 +52,7 @@ impl Managed {
             let inputs = Inputs {
                 wanted: shared.list.refreshed().await,
                 now: begun.elapsed(),
-                // 0 means "none" in etcd's messages.
+                // Node ids are also member ids in the etcd API, where 0 means "none".
                 fresh_id: NodeId(random()?.max(1)),
                 backup: backup.borrow().clone(),
                 expects_cluster: config.start == Start::Join,
@@ -62,6 +66,7 @@ impl Managed {
             let answers = questioner.ask(questions.await?).await;
             let (inputs, port) = (
                 Inputs {
+                    // `questions` may have used the first id, and a joiner that withdraws needs a different one.
                     fresh_id: NodeId(random()?.max(1)),
                     ..inputs
                 },

@@ -1,7 +1,8 @@
 //! Members that joined after the end of this node's log.
 //!
-//! A node that may be behind, and is called by a stranger, asks the addresses that it knows for their members. The
-//! [`Roster`] admits these until the node has caught up.
+//! A node that is behind may not know its leader as a member, and would refuse it forever. So when an unknown node
+//! connects, it asks the addresses that it knows for their configurations. The [`Roster`] admits the members in the
+//! answers until this node's own configuration names both itself and its leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use super::roster::Roster;
 use super::{TransportContext, inquiry};
 
-/// What the loop and the connections tell the task that asks.
+/// What the replica's main loop and the incoming connections tell [`run`].
 #[derive(Default)]
 pub(super) struct Signs {
     may_be_behind: AtomicBool,
@@ -27,13 +28,13 @@ impl Signs {
         self.may_be_behind.store(may_be_behind, Ordering::Relaxed);
     }
 
-    /// Notes a call from a node of this cluster that is not known as a member.
+    /// Notes a connection from a node of this cluster that is not known as a member.
     pub(super) fn note_stranger(&self) {
         self.stranger.notify_one();
     }
 }
 
-/// Keeps the later members in the roster, for as long as the node runs.
+/// Adds later members to the roster, and drops them when they are no longer needed. Runs until the node stops.
 pub(super) async fn run(shared: Arc<TransportContext>, roster: watch::Sender<Arc<Roster>>) {
     let (signs, mut has_later) = (&shared.later_members, false);
     loop {
@@ -56,7 +57,7 @@ pub(super) async fn run(shared: Arc<TransportContext>, roster: watch::Sender<Arc
 async fn ask(shared: &TransportContext) -> Vec<Configuration> {
     let security = shared.security.clone();
     let mut addresses: BTreeSet<String> = shared.roster().known_addresses().cloned().collect();
-    // All that the log knows may have lost their data since.
+    // Every member in this node's log may have lost its data since, so the list of wanted members is asked too.
     addresses.extend(shared.requests.listed_addresses());
     let addresses = Vec::from_iter(addresses);
     let answers = inquiry::ask_all(&addresses, "", security).await.into_iter();
