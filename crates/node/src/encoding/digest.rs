@@ -2,8 +2,8 @@
 //!
 //! Serde shows a `HashSet` as a sequence, like a `Vec`, and a hand-written `Serialize` may copy a hash map into a `Vec`.
 //! So a digest has two parts. *Content* ignores the order of every sequence. *Order* respects it only where it is
-//! certain to belong to the value: in a `Vec` or `VecDeque` that the value owns. A doubt thus hides a difference of
-//! order, and never invents one.
+//! certain to belong to the value: in a `Vec` or `VecDeque` that the value owns. So a digest may miss a difference in
+//! order, but never reports a false one.
 //!
 //! The same walk can also fill in the [`Fields`] of the value.
 
@@ -28,7 +28,7 @@ pub struct Digest {
     /// The number of sequences whose order is in `order`.
     #[prost(uint64, tag = "3")]
     ordered: u64,
-    /// The work that it took, in small values.
+    /// The cost of hashing: one unit for each value, and one for every 32 bytes of a string or byte string.
     #[prost(uint64, tag = "4")]
     pub(crate) work: u64,
 }
@@ -247,7 +247,7 @@ impl<'a> ValueHasher<'a> {
         value.serialize(self)
     }
 
-    /// Hashes a part of this value that serde shows where it is.
+    /// Hashes a field. Serde passes its real address, which shows whether it is a temporary copy.
     fn field<T: Serialize + ?Sized>(&mut self, value: &T, spot: Spot) -> Outcome {
         let is_owned = self.owned.is_some() && !self.walk.is_temporary(address(value));
         self.part(value, is_owned, spot)

@@ -31,7 +31,7 @@ macro_rules! values {
 impl<'de> Deserializer<'de> for Dummy {
     type Error = Error;
 
-    // One suits the types that refuse zero, and 16 bytes suit UUIDs.
+    // Integers are 1 because some types refuse zero. Byte strings have 16 bytes, as UUIDs need.
     values! {
         visit_u64(1) => deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128;
         visit_i64(1) => deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128;

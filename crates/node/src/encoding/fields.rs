@@ -199,6 +199,6 @@ impl Fields {
 
 /// It bounds the size of a digest in the log, at about 12 KiB.
 const MAX_FIELDS: usize = 512;
-/// A type that contains itself must leave room for the fields after it.
+/// The limit on nesting, so that a recursive type does not use up `MAX_FIELDS` before later fields are reached.
 const MAX_DEPTH: usize = 24;
 const UNTRACKED_ID: u64 = u64::MAX;

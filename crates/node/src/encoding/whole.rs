@@ -22,7 +22,7 @@ pub(crate) enum Blank {
     /// All that are empty.
     #[default]
     Empty,
-    /// Only `None`, because an empty value may stand for a `Some` around it.
+    /// Only `None`, because a value such as `Some(0)` is encoded like the empty value inside it.
     OnlyNone,
 }
 
@@ -88,7 +88,7 @@ fn is_empty(value: &ValueRef<'_>) -> bool {
         ValueRef::String(text) => text.as_bytes().is_empty(),
         ValueRef::Binary(bytes) | ValueRef::Ext(_, bytes) => bytes.is_empty(),
         ValueRef::Array(elements) => elements.is_empty(),
-        // One key may be a variant, which says something even if its fields do not.
+        // A map with one key may be an enum variant, whose name is information even if its fields are empty.
         ValueRef::Map(fields) => fields.len() != 1 && fields.iter().all(|(_, value)| is_empty(value)),
     }
 }

@@ -98,9 +98,9 @@ causes! {
     DirectoryMoved = "directory_moved", "Mount its volume again, or move the directory back. Do not restart it before that.";
     /// The identity or the log is no longer in the data directory.
     FilesDeleted = "files_deleted", "Its open files may be the last copy. Restart it only while a majority of the members is well, and otherwise take a backup first.";
-    /// The thread of the state machine does not get on.
+    /// The thread of the state machine makes no progress.
     ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
-    /// The loop that runs consensus does not get on.
+    /// The loop that runs consensus makes no progress.
     LoopStuck = "loop_stuck", "If this lasts and its disk is sound, restart it.";
     /// No member hears this one, and its host does not say that the process has ended.
     Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
@@ -114,9 +114,9 @@ causes! {
     Behind = "behind", "It catches up by itself. If this lasts, check its network and its CPU.";
     /// Records on the disk are damaged, and have not been repaired.
     DamagedRecord = "damaged_record", "Read its log, and check its disk. If another member has the records, they are repaired from there. Otherwise follow docs/3-run/recovery.md#a-lost-value.";
-    /// A certificate ends soon.
+    /// A certificate expires soon.
     CertificateEnding = "certificate_ending", "Replace the file. No restart is needed.";
-    /// A certificate has ended, or is not valid yet.
+    /// A certificate has expired, or is not valid yet.
     CertificateInvalid = "certificate_invalid", "Check its clock, and replace the file. No restart is needed.";
     /// The time of day differs from that of the other members.
     ClockSkew = "clock_skew", "Check the time synchronization of its machine.";

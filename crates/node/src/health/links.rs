@@ -1,6 +1,7 @@
 //! The troubles that only a comparison of reports shows: silent members, cut links, wrong clocks, a lost majority.
 //!
-//! - A member that nobody hears is silent. If somebody hears it, each link on which it is missed is cut.
+//! - A member *misses* a peer that it has not heard within the timeout. A peer that nobody hears is silent. If somebody
+//!   hears it, each link on which it is missed is cut.
 //! - A report can only be late, which makes its sender's clock seem behind. So a clock that seems ahead is ahead, and
 //!   only that counts as evidence.
 
@@ -106,7 +107,7 @@ impl Reports<'_> {
                 finding.effect == Effect::NotStoring && counts
             })
         };
-        // The trouble of a single member says it all.
+        // In a cluster of one, the member's own finding already explains why writes stop.
         if members.members().len() < 2 || members.has_quorum(stores) {
             return None;
         }

@@ -1,5 +1,5 @@
-//! The time for which all of a member's proposals have been lost. That is the only sign of a way to the leader that
-//! lets reports through and no commands, such as one that drops large packets.
+//! Measures for how long all of a member's proposals have been lost. That is the only sign of a network path to the
+//! leader that passes health reports but no commands, such as one that drops large packets.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Returns the time from the first loss to the latest. A success, a new term, or a rest ends the run.
+    /// Returns the time from the first loss to the latest. A success, a new term, or `REST` without a loss resets it.
     pub(super) fn measure(&mut self, count: u64, term: Term, now: Duration) -> Duration {
         let goes_on = count >= self.count && term == self.term;
         self.run = self.run.filter(|(_, latest)| goes_on && now < *latest + REST);
@@ -28,5 +28,5 @@ impl Losses {
     }
 }
 
-/// Clients leave a member that fails its probes, so the trouble must end without a success too.
+/// The time without a loss after which the finding ends. Clients avoid an unready member, so a success may never come.
 const REST: Duration = Duration::from_secs(5);

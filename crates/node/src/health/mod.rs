@@ -3,11 +3,13 @@
 //! Each member measures how long its work has been waiting, and tells all others in a [`Report`]. A [`Monitor`]
 //! makes the [`Verdict`] from its own measurements and the reports that it receives.
 //!
+//! A *finding* describes one problem (a "trouble"). The verdict is one member's view of the whole cluster's health.
+//!
 //! - A member knows its own troubles best, so it names them itself. The others only add what it cannot know: that
 //!   it is silent, that a link is cut, that its clock is wrong.
 //! - Nothing is a trouble before it has lasted for the monitor's timeout. After half of that the verdict is no
 //!   longer [`State::Well`].
-//! - A member that was paused itself blames nobody for the time that it missed.
+//! - A member whose own process was suspended does not count that time as silence of its peers.
 //! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.
 //! - No rule of safety depends on a report. A wrong one can only make a verdict wrong, or move the leadership.
 //!

@@ -432,7 +432,7 @@ impl Peer {
     }
 }
 
-/// With the interval of the disk's probes and the way of a report, a trouble is named everywhere within 5 s.
+/// The shortest timeout. Adding the disk probe interval and a report's delay, all members see a problem within 5 s.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The difference between clocks from which etcd warns too.
 const MAX_SKEW: Duration = Duration::from_secs(1);

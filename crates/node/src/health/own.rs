@@ -1,7 +1,7 @@
 //! The troubles that a member finds in itself.
 //!
-//! Work waits in a row: for the disk, for a majority, for the state machine. Only the first wait that is too long is
-//! named, because it explains the later ones.
+//! An entry waits for the disk, then for a majority, then for the state machine. Only the first wait that is too long
+//! is reported, because it explains the later ones.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Timers {
             .then(|| self.leaderless_since.unwrap_or(now));
         let lag = |lag: &mut Lag, reached, target| lag.measure(reached, target, now).min(awake);
         let mut uncommitted = lag(&mut self.uncommitted, status.commit_index, status.last.index);
-        // Writes have waited for the election too. A slow disk can make both waits long, and neither too long.
+        // Count the election too: with a slow disk, each wait can stay below the timeout while their sum exceeds it.
         if let Some((since, _)) = self.elected_after.filter(|_| !uncommitted.is_zero()) {
             uncommitted = now.saturating_sub(since).min(awake);
         }

@@ -58,7 +58,7 @@ pub struct BackupReport {
     pub place: Option<u32>,
     /// The age of the oldest write that is not in it.
     pub lag: Duration,
-    /// The cluster whose place in it this one may take.
+    /// The earlier cluster whose backup this cluster may take over.
     pub predecessor: Option<Predecessor>,
 }
 

@@ -40,7 +40,7 @@ pub struct Directory {
 impl Directory {
     /// The folder for the work of a recovery or a restore.
     pub const SCRATCH: &str = "set-aside/scratch";
-    /// The folder in which the owner makes the new data directory of a recovery or a restore.
+    /// The folder in which the caller builds the new data directory of a recovery or a restore.
     pub const NEW_DATA: &str = "set-aside/scratch/data";
     /// The folder in which a person's restore writes until it is complete.
     pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
@@ -71,7 +71,7 @@ impl Directory {
         self.owner().is_some() || self.disk.list(Path::new("")).is_ok_and(is_proven)
     }
 
-    /// The past of the newest data: that in the directory itself, or else the last that was set aside.
+    /// The cluster that the newest data belongs to: the data in the directory itself, or else the last set aside.
     pub(super) fn prior_data(&self) -> PriorData {
         let newest = match (self.has_data(), self.kept()) {
             (true, _) => Some(PathBuf::new()),
@@ -191,7 +191,7 @@ impl Directory {
     }
 
     fn carry_out(&self) -> io::Result<()> {
-        // A process that was killed may have left the name of a move in the system's memory only.
+        // A killed process may have created or renamed a move's folder without syncing it.
         if self.exists(SET_ASIDE) {
             self.sync(SET_ASIDE).and_then(|()| self.sync(""))?;
         }

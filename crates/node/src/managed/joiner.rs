@@ -16,7 +16,7 @@ use super::{Answers, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMe
 use crate::codec::frame::ClusterId;
 use crate::health::Cause;
 
-/// A process that waits for a place, under one id.
+/// A process without usable data that waits to become a member under one candidate id.
 #[derive(Debug)]
 pub struct Joiner {
     name: String,
@@ -124,7 +124,7 @@ impl Joiner {
         (self.caller, self.quiet_rounds) = (Some(cluster), 0);
     }
 
-    /// Takes the latest look at the backup. With a backup in the settings, call it before any other method.
+    /// Records the latest state of the backup. If a backup is configured, call this before any other method.
     pub fn set_backup(&mut self, backup: Backup) {
         self.backup = backup;
     }
@@ -139,7 +139,7 @@ impl Joiner {
     /// The addresses to ask in a round.
     #[must_use]
     pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
-        // One that would begin a cluster alone asks itself, because no other would notice a second process with its name.
+        // The only listed member asks its own address, because no peer could notice a second process with its name.
         let is_alone = wanted.members().len() == 1;
         let asked = wanted
             .members()
@@ -187,7 +187,7 @@ impl Joiner {
         } else if !with_past.is_empty() {
             Wait::Lost(with_past)
         } else if self.quiet_rounds < QUIET_ROUNDS && (self.caller.is_some() || wanted.members().len() == 1) {
-            // A list is no proof that there is no cluster, least of all one list. Its members would dial this address.
+            // A cluster may exist that the list omits, above all a list of one. Wait for its members to dial us.
             self.caller.map_or(Wait::ForAgreement, Wait::Expected)
         } else if !differing.is_empty() {
             Wait::OtherList(differing)
@@ -201,7 +201,7 @@ impl Joiner {
         })
     }
 
-    /// The place that a running node has for this joiner.
+    /// The decision to start, if a running node is in the agreed cluster or has this joiner's id as a member.
     fn offered(&self, answers: &Answers) -> Option<JoinDecision> {
         answers.members().find_map(|member| match &self.agreed {
             Some((place, _)) if place.cluster == member.cluster => Some(JoinDecision::Begin(place.clone())),
@@ -228,7 +228,7 @@ impl Joiner {
         };
         let all: BTreeMap<_, _> = wanted.members().iter().filter_map(unjoined).collect();
         let restores = self.backup == Backup::Restorable;
-        // Nobody may take the agreement to a restore for one to an empty cluster.
+        // A restore gets a different cluster id, so that agreeing to it is not mistaken for agreeing to start empty.
         let offset = CLUSTER_OFFSET + u64::from(restores);
         let cluster = ClusterId(all.keys().fold(offset, |sum, node| sum.wrapping_add(node.0)));
         let agreements = || all.values().map(|(_, agreed)| *agreed);
@@ -365,7 +365,8 @@ impl fmt::Display for Wait {
     }
 }
 
-/// The rounds without a call before a process begins a cluster alone, or after a call. Members dial at least once a second by default.
+/// The rounds to wait before beginning a cluster alone, or after a member of some cluster has dialed this process.
+/// Members dial at least once a second by default.
 const QUIET_ROUNDS: u32 = 8;
 /// It keeps the id of a cluster of one member apart from the id of that member.
 const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,4 +1,7 @@
-//! The members that a leader asks for, after one round of questions.
+//! Computes the membership that the leader should change to, from the answers of one round.
+//!
+//! A *place* is an entry of the list of wanted members. A member is *heard* if Raft has had contact with it within an
+//! election timeout. A process *answers* if it has replied to this round's status request.
 //!
 //! 1. The leader's list counts only if a majority of the voters has the same one. Otherwise the present members take
 //!    its place, so that lost directories are still replaced.
@@ -54,7 +57,7 @@ impl Round<'_> {
         let (mut leaving, staying): (Vec<_>, Vec<_>) =
             unplaced.partition(|node| self.may_leave(*node, &list));
         voters.extend(staying.iter().map(described));
-        // A list with names that never come, for example by a typing error, must not cost copies of the data.
+        // Listed members may never start, for example after a typo. Keep live voters meanwhile: they hold the data.
         if voters.len() < list.len() {
             let is_needed =
                 |node: &mut NodeId| !self.gone.contains(node) && !self.has_successor(*node, &list);
@@ -113,7 +116,7 @@ impl Round<'_> {
             .chain(&newcomers)
             .copied()
             .find(|node| is_heard(self.status, *node));
-        // A newcomer that is gone would hold up all others.
+        // Skip a non-voter that has long been silent: waiting for it to catch up would block the whole change.
         let starting = newcomers.iter().copied().find(|node| !self.gone.contains(node));
         heard.or(answered).or(starting).or(voters.first().copied())
     }
@@ -156,7 +159,7 @@ impl Round<'_> {
         });
         let is_displaced =
             found(place).is_some_and(|it| it != node) && listed.iter().any(|at| found(at) == Some(node));
-        // One that is heard at this address has a twin here, and a copy there.
+        // If the member is still heard at this address, it has not moved: the process at the other one is a copy.
         let is_here = node != self.status.id && is_heard(self.status, node);
         (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(place)
     }
@@ -174,7 +177,8 @@ impl Round<'_> {
         }
     }
 
-    /// True if a voter without a place may go. Lists reach the members at different times, so one that runs is asked.
+    /// True if a voter without a listed address may be removed. A new list reaches the members at different times, so a
+    /// running voter must confirm that its own list omits it too.
     fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
         let is_leaving = !Target::of(&self.status.configuration).voters().contains(&node);
         let is_named = list.iter().any(|place| place.name == self.name_of(node));

@@ -8,6 +8,9 @@
 //!                     └─ Retry ─> start
 //! ```
 //!
+//! The *owner* is the caller, which runs the nodes and the network. A *line* is the list's `recover` line. It names the
+//! *survivor*: the member from whose data a new cluster begins after the majority is lost.
+//!
 //! - Data is moved or deleted only here, and only in the directory that the decision was about.
 //! - Nothing but the directory outlasts the process. After a crash it finds each reason again.
 
@@ -40,20 +43,21 @@ pub struct Lifecycle {
 enum UnusableData {
     /// It cannot be opened now.
     Damaged,
-    /// Its id has no place any more.
+    /// The node id of the data was given up, for example because the cluster has removed it.
     Outdated,
     /// Its log is empty, and stays so.
     Abandoned,
-    /// A new cluster is to be made of it, by this line.
+    /// This `recover` line names the member as the survivor, so a new cluster is to be made from its data.
     Survivor(Recovery),
 }
 
 enum State {
     /// No node runs, and [`Lifecycle::start`] comes next.
     Stopped,
-    /// It has usable data of this cluster, and must first ask the survivor that its list names, or that has refused it.
+    /// The process has usable data of this cluster, but must first ask whether a survivor has begun a new one. Either
+    /// the list names that survivor, or the survivor has refused this member.
     Held(ClusterId),
-    /// It has no usable data, and the past in the directory is this.
+    /// The process has no usable data. The value says what the directory shows of an earlier cluster.
     Unplaced(PriorData),
     Applying(Box<Applying>),
     /// A node starts in an empty directory.
@@ -155,7 +159,7 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the directory to which the path leads now, in the place of another. No node may run.
+    /// Replaces the directory with the one to which the path leads now. No node may be running.
     pub fn mount(&mut self, directory: Directory) {
         (self.directory, self.unusable) = (Arc::new(directory), None);
         // A joiner whose volume was unmounted remembers that it had data, and so begins no empty cluster.
@@ -250,7 +254,7 @@ impl Lifecycle {
         if self.directory.is_being_restored() {
             return Ok(None);
         }
-        // A person may have put data there, or taken back the line for which the old id was given up.
+        // The operator may have put data there, or removed the `recover` line for which the old id was given up.
         let has_other_data = ![applying.found, PriorData::Nothing].contains(&self.directory.prior_data());
         if has_other_data
             || self.unusable.is_some() && applying.line.is_some() && inputs.wanted.recovery().is_none()
@@ -372,8 +376,8 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the damage that has kept a node from starting, and deletes its file if a node can do without that. Returns
-    /// true if the next [`Self::start`] gets past it.
+    /// Handles damage that has kept a node from starting, and deletes the damaged file if a node can do without it.
+    /// Returns true if the next [`Self::start`] gets past the damage.
     pub fn on_damage(&mut self, damage: &Damage, wanted: &Wanted) -> bool {
         match damage.remedy {
             _ if !self.directory.is_ours() => false,
@@ -387,7 +391,7 @@ impl Lifecycle {
         }
     }
 
-    /// Takes a node that has started, and needs `least_free` bytes on its disk. Returns the reason to stop it at once.
+    /// Registers a started node, which needs `least_free` bytes of disk. Returns a reason if it must stop at once.
     pub fn on_started(
         &mut self,
         (cluster, status): (ClusterId, &Status),
@@ -402,10 +406,10 @@ impl Lifecycle {
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free),
             is_held: false,
         }));
-        // A directory that was given up does not take the knowledge of its survivor into the next one.
+        // The known survivor concerned the previous data, and must not hold back the new node.
         self.recovery.survivor = None;
         let is_new = matches!(std::mem::replace(&mut self.state, running), State::Placed);
-        // One that was stopped before it had received the members knows nobody to whom it could answer.
+        // A node that was stopped before it received a configuration knows no peer that it could reply to.
         (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
             0 => self.abandon(status),
             _ => self.stop(

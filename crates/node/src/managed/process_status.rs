@@ -27,7 +27,7 @@ pub struct ProcessStatus {
 /// The two states of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It has no data that it can use, and waits for a place.
+    /// The process has no usable data, and waits to become a member.
     Unjoined(Unjoined),
     /// It runs a node.
     Member(Box<Membership>),
@@ -43,7 +43,7 @@ impl State {
     }
 }
 
-/// The account of a process that waits for a place.
+/// The status of a process that waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unjoined {
     /// The id under which it would join.
@@ -69,7 +69,7 @@ pub enum PriorData {
     Cluster(ClusterId),
 }
 
-/// The account of a running node.
+/// The status of a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The id of its cluster.
@@ -86,9 +86,9 @@ pub struct Membership {
     pub is_wanted: bool,
     /// The checksum of its list of members. Release 0.2.0 does not report it.
     pub list_checksum: Option<u32>,
-    /// The last entry on its disk. It is 0 from release 0.2.0.
+    /// The last entry on its disk. Release 0.2.0 does not report it, so it reads as 0.
     pub durable_index: Index,
-    /// True if it knows of no damaged record. It is false from release 0.2.0.
+    /// True if it knows of no damaged record. Release 0.2.0 does not report it, so it reads as false.
     pub is_whole: bool,
 }
 

@@ -30,9 +30,9 @@ pub struct Reconciler {
     leaderless_since: Option<Duration>,
     /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
     stuck_since: Option<Duration>,
-    /// The checksum of the list, and the times of the looks between which it has become that.
+    /// The checksum of the list, and the interval between two calls of `observe` in which the list last changed.
     list_since: Option<(u32, Range<Duration>)>,
-    /// The time of the last look.
+    /// The time of the last call of `observe`.
     looked: Option<Duration>,
     /// The members that have answered only at their listed addresses, and not at those in the log.
     moved: BTreeMap<NodeId, String>,
@@ -45,8 +45,7 @@ pub enum Action {
     Change(Target),
     /// Stop, and go on as a joiner that has old data. The text is the reason.
     GiveUp(&'static str),
-    /// Stop, delete the directory, and go on as a joiner without a past. The log is empty, and no leader
-    /// will ever fill it.
+    /// Stop, delete the directory, and go on as a joiner. The log is empty, and no leader will ever fill it.
     Abandon,
     /// Tell the operator that the members that answer can elect no leader, and how to name a survivor.
     Halted,
@@ -199,7 +198,7 @@ impl Reconciler {
         }
     }
 
-    /// The name of a process at a listed address that has the data of another cluster, which the list has not ended.
+    /// The name of a listed process with another cluster's data, unless a `recover` line has ended that cluster.
     fn foreigner<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
         let mut listed = wanted
             .members()

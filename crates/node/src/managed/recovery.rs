@@ -1,8 +1,10 @@
-//! The meaning of a line `recover` for the members of the cluster that it names.
+//! Decides whether a member may keep running while a `recover` line in the list names its cluster.
 //!
-//! The survivor may begin a new cluster at any time, and the old one's later writes would be missing there. So a member
-//! takes part only while the survivor answers with the data of the old cluster, until its log has grown beyond the line.
-//! A member whose list lacks the line learns of the recovery from the survivor's refusal, and waits for a person.
+//! The line names the *survivor*, from whose data a new cluster begins, and the last entry of its log. The survivor may
+//! begin that cluster at any time, and the old cluster's later writes would be missing there. So a member takes part
+//! only while the survivor answers with the old cluster's data. The line is void once the survivor has stored and
+//! committed a later entry. A member whose list lacks the line learns of the recovery when the survivor refuses it, and
+//! waits for the operator.
 
 use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
 use crate::codec::frame::ClusterId;
@@ -48,7 +50,7 @@ impl RecoveryWatch {
         wanted: &Wanted,
         answers: &Answers,
     ) -> Stage {
-        // Its silence proves nothing. Only a process without its data shows that the new cluster was given up.
+        // A silent survivor may still run. Forget it only if its address answers and no answer shows another cluster.
         self.survivor.take_if(|(of, address)| {
             answers.0.contains_key(address) && !answers.0.values().any(|it| it.state.has_other_data(*of))
         });

@@ -74,8 +74,8 @@ impl Wanted {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// False for the data of another cluster than `cluster`, unless this list has ended that. So a wrong address cannot
-    /// wipe it.
+    /// True if a process with `prior_data` may join `cluster`. Another cluster's data is refused, so that a wrong
+    /// address cannot wipe it, unless the `recover` line names that other cluster.
     pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
         let recovered = self.recovery().map(|recovery| recovery.cluster);
         !matches!(prior_data, PriorData::Cluster(of) if of != cluster && Some(of) != recovered)

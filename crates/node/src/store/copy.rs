@@ -1,4 +1,5 @@
-//! The snapshots of a machine with a store: writing the copy of one, and taking it.
+//! Writes and installs the snapshots of a machine with a store. A snapshot either has a copy of all rows, or only
+//! records that the store has synced.
 //!
 //! ```text
 //! without a copy   "QUORSYN\x01"

@@ -1,4 +1,4 @@
-//! The mark in each commit of a store, and the start from it.
+//! The mark: metadata saved with each commit of a store, from which the machine resumes after a restart.
 //!
 //! ```text
 //! "QUORMRK\x01" | owner: 16 | index: 8 | term: 8 | logged: 8 | the machine's snapshot | CRC-32C: 4
@@ -16,7 +16,7 @@ use crate::machine::{Machine, RestoreError};
 pub(crate) struct Mark {
     /// The incarnation of the data directory.
     pub(crate) owner: u128,
-    /// The last entry in the store. It is zero in a new store, and while one takes a copy.
+    /// The last entry applied to the store. It is zero in a new store, and while a snapshot is being installed.
     pub(crate) applied: EntryId,
     /// An index that the log has durably. It is below `applied` only if the log's disk was slow.
     pub(crate) logged: Index,

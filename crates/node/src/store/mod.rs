@@ -7,7 +7,7 @@
 //!   backup needs one. The log is cut only below a snapshot.
 //! - Members compare rows, never files.
 //!
-//! Left out: the folder of the store, which the owner opens. The applier decides when to commit, copy and hash.
+//! Left out: opening the store's folder, which the caller does. The applier decides when to commit, copy and hash.
 
 pub(crate) mod copy;
 pub(crate) mod mark;
@@ -39,7 +39,7 @@ pub trait Store: Swap + Send {
     /// read while later transactions commit, and must not show those.
     fn checkpoint(&mut self) -> io::Result<Checkpoint>;
 
-    /// Deletes all rows, to take a checkpoint. Its rows follow in several transactions, of which the last is synced.
+    /// Deletes all rows before a checkpoint is installed. Its rows follow in several transactions; the last is synced.
     fn clear(&mut self) -> io::Result<()>;
 
     /// Writes the next row of a checkpoint.

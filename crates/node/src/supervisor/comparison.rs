@@ -1,4 +1,4 @@
-//! The comparison of the members' states, through the log.
+//! Detects members whose states have diverged, by comparing hashes (digests) through three kinds of log entries.
 //!
 //! ```text
 //! Check     the leader's: each member hashes its state when it applies this entry
@@ -8,7 +8,7 @@
 //!
 //! - Without a majority the verdict waits for all members, and is then the first of the most frequent digests. So
 //!   one member is always left.
-//! - A check spares one member, in turn. That one hashes only a small state, so it goes on serving beside a large one.
+//! - Each check exempts ("spares") one member, in turn. It skips hashing if the state is large, and so keeps serving.
 //!   Nobody is spared if the members differ, or if there are fewer than three.
 //! - Checks come only after the state has changed, and the larger it is, the less often.
 //! - The verdict is in the log and the member's digest in its snapshot, so a restart does not hide a difference.
@@ -95,7 +95,7 @@ impl Comparison {
         self.round.is_some()
     }
 
-    /// True if they pause for that.
+    /// True if a comparison is under way and the state is so large that members pause to hash it.
     pub(super) fn pauses_members(&self) -> bool {
         self.is_under_way() && self.is_large
     }
@@ -339,11 +339,11 @@ fn pause_after(work: u64) -> Duration {
 }
 
 const LEAST_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a check for each value in the state. Hashing one takes about a thousandth of this.
+/// The pause after a check, per value in the state. Hashing a value takes about a thousandth of this.
 const PAUSE_MICROS: u64 = 10;
-/// The time in which the debt for one value is paid. It is shorter than the pause, so a running member skips nothing.
+/// The time in which `debt` falls by one. It is shorter than the pause per value, so a running member skips no check.
 const DEBT_MICROS: u64 = 2;
-/// The values that a member hashes at once, in about a second.
+/// The `debt` at which a member skips checks: the number of values that it hashes in about a second.
 const MOST_DEBT: u64 = 50_000_000;
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SOON: Duration = Duration::from_millis(50);

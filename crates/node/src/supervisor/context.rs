@@ -55,7 +55,7 @@ pub(crate) struct Effects {
     pub(super) calls: u64,
     pub(super) timers: Timers,
     pub(super) notices: Arc<Notices>,
-    /// What `apply` has handed out since the last check. `None` if that is not known or not compared.
+    /// Hashes of the responses, timers and changes since the last check. `None` if unknown or not compared.
     pub(super) outputs: Option<Fields>,
 }
 
@@ -108,7 +108,7 @@ impl<S> Context<'_, S> {
         UNIX_EPOCH + Duration::from_micros(self.effects.time)
     }
 
-    /// A random number for this command. It can be guessed, so make no secret of it.
+    /// A random number for this command. It can be guessed, so do not use it for secrets.
     #[must_use]
     pub fn seed(&self) -> u64 {
         let Effects { id, time, calls, .. } = &*self.effects;

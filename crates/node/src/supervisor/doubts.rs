@@ -1,7 +1,8 @@
 //! The findings of the comparison that stop no member: what was not compared, and outputs that differ.
 //!
-//! Every member sees the digests of the others in the log, and compares them with its own. A difference in outputs is
-//! only reported, because the states are equal and a stop would cure nothing.
+//! *Outputs* are what `apply` produces beside the state: responses, timers and published changes. Every member compares
+//! the others' digests in the log with its own. A difference in outputs is only reported, because the states are equal
+//! and stopping would fix nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

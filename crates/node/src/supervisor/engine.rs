@@ -64,7 +64,8 @@ pub(crate) struct Supervisor<A> {
     knows_its_commands: bool,
     /// The time for which timers have waited since the log's time last moved.
     waited: Duration,
-    /// After a rewind, only shifts move the time until it has reached this. Other entries may be from before the rewind.
+    /// After a rewind, only `Shift` entries advance the time until it reaches this value. Other entries may carry times
+    /// from before the rewind.
     settles_at: u64,
     /// The time until the leader proposes an upgrade or the time again.
     timeout: Duration,
@@ -146,7 +147,7 @@ impl<A: Application> Supervisor<A> {
         })?;
         self.begin(id);
         if self.effects.version == 0 {
-            // A new cluster begins with the version of its program. One of an earlier release has the first.
+            // A new cluster begins at the proposer's version. Commands of releases without stamps count as version 1.
             self.begin_with(stamp.version.max(1), stamp.time)?;
         }
         self.advance(stamp.time)?;
@@ -376,7 +377,7 @@ impl<A: Application> Supervisor<A> {
     }
 }
 
-/// Runs code of the user's. If it panics, the panic goes on with the words of `culprit`.
+/// Runs user code. If it panics, unwinding resumes with the description from `culprit` as the payload.
 fn blaming<T>(culprit: impl FnOnce() -> String, code: impl FnOnce() -> T) -> T {
     // Unwind safe: nothing is used before the panic goes on.
     catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|_told| resume_unwind(Box::new(Culprit(culprit()))))
@@ -482,7 +483,7 @@ impl<A: Application> Supervise for Supervisor<A> {
 }
 
 const NEWER_RELEASE: &str = "a newer release of Quorate has written it: upgrade this member";
-/// Far longer than an entry is under way.
+/// The time after a rewind in which stamps do not advance the time. It is far longer than a proposal is in flight.
 const SETTLING: Duration = Duration::from_secs(60);
-/// More than clocks differ that are in order.
+/// The log's time counts as wrong if it is further ahead of the clock than this. Healthy clocks differ by less.
 const FAR_AHEAD: Duration = Duration::from_secs(1);

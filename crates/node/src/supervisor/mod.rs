@@ -3,6 +3,9 @@
 //! A supervisor stands between the log and the user's state. It has a small replicated state of its own, which
 //! follows the user's in each snapshot, and it writes entries of its own into the log.
 //!
+//! A *program* is a build of the user's machine: its version and the *shapes* (fields and variants) of its types. A
+//! *stamp* is a trailer on each command with the proposer's time and program. A *finding* is a problem shown in health.
+//!
 //! - The log records the version in effect and the [`Shape`](crate::encoding::Shape) of its commands, once every
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A command that a member cannot read whole stops that member.
@@ -16,7 +19,7 @@
 //! user's side), `comparison`, `state_digest` and `doubts`, `turns`, `record` (snapshots), `notices` (for other
 //! threads), `time` (for stamps and ticks).
 //!
-//! Left out: clocks and the way of a [`Program`] to the other members. Both arrive in a [`Tick`].
+//! Left out: reading clocks, and sending a [`Program`] to the other members. The results arrive in a [`Tick`].
 
 mod changes;
 mod comparison;
@@ -77,7 +80,7 @@ pub trait Supervise {
     /// Returns the entries that this member is to propose now. `members` are those that keep the state.
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes>;
 
-    /// Lets a machine outside of any node keep its state, whatever the members have found.
+    /// Turns comparisons off, so that a machine that runs outside a node keeps its state whatever the verdicts say.
     fn ignore_verdicts(&mut self);
 
     /// Asks for a comparison, and reports this member until it is found equal.
@@ -95,7 +98,7 @@ pub trait Supervise {
     /// True between such a refusal and the snapshot.
     fn awaits_turn(&self) -> bool;
 
-    /// The check of the snapshot that was begun last, once.
+    /// Takes the check that the latest snapshot decodes to the same state. Further calls return `None`.
     fn take_read_back(&mut self) -> Option<ReadBack>;
 }
 

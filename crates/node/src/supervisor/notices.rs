@@ -63,7 +63,7 @@ pub(super) struct Upgrade {
     pub(super) others: Vec<NodeId>,
     /// The members that have not told their program lately.
     pub(super) unheard: Vec<NodeId>,
-    /// Those, and the members whose release would stop at a rewind.
+    /// The members in `unheard`, and those whose release would stop at an entry that rewinds the time.
     pub(super) without_rewind: Vec<NodeId>,
 }
 
@@ -261,5 +261,5 @@ impl Upgrade {
     }
 }
 
-/// A long replay may meet a difference at every verdict.
+/// The limit on queued warnings. A long replay of the log could otherwise add one at every verdict.
 const MOST_NEWS: usize = 8;

@@ -1,4 +1,4 @@
-//! The stamp at the end of a command. Releases without a supervisor ignore it.
+//! The stamp: a command's trailer with the proposer's time and version. Releases without a supervisor ignore it.
 //!
 //! ```text
 //! the command | time: 8 | shape: 4 | version: 4 | needs: 4 | blank: 1 | c1 53 01
@@ -16,7 +16,7 @@ use crate::encoding::Blank;
 pub(super) struct Stamp {
     /// The microseconds since 1970 at the proposer.
     pub(super) time: u64,
-    /// Half of the hash of the proposer's commands.
+    /// The upper 32 bits of the hash of the shape of the proposer's command type.
     pub(super) shape: u32,
     /// The version of the proposer's machine. Zero if the command has passed no member's [`Notices`](super::Notices).
     pub(super) version: u32,

@@ -22,7 +22,7 @@ pub(super) struct StateDigest {
     pub(super) awaits_migration: bool,
     #[prost(message, repeated, tag = "4")]
     pub(super) fields: Vec<Field>,
-    /// The fields of what `apply` has handed out since the check before. Empty if a snapshot came in between.
+    /// Hashes of the responses, timers and changes since the previous check. Empty if a snapshot was restored since.
     #[prost(message, repeated, tag = "5")]
     pub(super) outputs: Vec<Field>,
     /// The work of hashing the rows of a store, for which no member pauses.
@@ -39,7 +39,8 @@ pub struct RowsDigest {
 }
 
 impl RowsDigest {
-    /// A comparison writes two marks. They count as work, so that large ones make comparisons rare.
+    /// A comparison commits the in-memory state to the store twice, as a mark of `mark_bytes`. That counts as work, so
+    /// that large marks make comparisons rare.
     pub(crate) fn new(mark_bytes: u64) -> Self {
         let (tables, sum, work) = (Fields::default(), 0, mark_bytes / 5);
         Self { tables, sum, work }

@@ -2,10 +2,10 @@
 //!
 //! - Clocks are kept as the times that they showed at the origin of the monotonic clock. So a member that falls silent
 //!   still counts, and a clock that is set changes no other reading.
-//! - After a start, clocks that disagree wait a second for the missing ones, so that a slow one does not decide.
+//! - After a start, if the known clocks disagree, the member waits a second for more, so a slow one does not decide.
 //! - Reports arrive late. So the own clock is used as long as it is at most a second ahead of the majority's.
 //!
-//! Left out: reading clocks, and the way of the readings between members.
+//! Left out: reading clocks, and sending the readings between members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl ClusterClock {
     }
 }
 
-/// The age of a report that arrives in time, and the difference between clocks that are in order.
+/// The allowance for the delay of a report, and for the difference between healthy clocks.
 const TOLERANCE: Duration = Duration::from_secs(1);
 /// The time in which every member that is connected has sent several reports.
 const TIMEOUT: Duration = Duration::from_secs(1);

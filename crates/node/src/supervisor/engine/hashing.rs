@@ -64,7 +64,7 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn summary(&self, most_work: u64) -> Summary {
-        // Not the time, which a snapshot of an earlier release has forgotten.
+        // The time is not hashed, because a snapshot of an earlier release does not contain it.
         let (timers, changes) = (self.effects.timers.schedule(), self.effects.notices.last_change());
         let all = (self.application.state(), timers, changes);
         let parts = &["", "(the timers)", "(the number of changes)"];
