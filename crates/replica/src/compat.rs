@@ -1,4 +1,4 @@
-//! Items that exist only for earlier releases: the way back to them, and their names.
+//! Support for earlier releases: downgrading a data directory, and the old names of renamed items.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -129,7 +129,7 @@ pub struct Config {
     /// The program that runs the node. Only Quorate's server sets it.
     #[doc(hidden)]
     pub host: Host,
-    /// True if a list manages the members, so that a lost one comes back by itself.
+    /// True if the membership follows a list (see `managed`), so that a member that lost its data rejoins by itself.
     #[doc(hidden)]
     pub is_managed: bool,
     /// True if that list has other members.
@@ -437,11 +437,11 @@ const DEFAULT_TICK: Duration = Duration::from_millis(50);
 const DEFAULT_ELECTION_TICKS: u32 = 10;
 const DEFAULT_HEARTBEAT_TICKS: u32 = 2;
 const MIN_TICK: Duration = Duration::from_millis(1);
-/// More than a frame holds beside its command, in bytes.
+/// An upper bound on the bytes in a frame other than its command.
 const FRAME_OVERHEAD_BYTES: u64 = 4096;
-/// More than the factor by which small entries grow when they are encoded in a frame.
+/// An upper bound on the factor by which small entries grow when they are encoded in a frame.
 const FRAME_EXPANSION: u64 = 8;
-/// More than a file of the log holds beside the body of its largest record, in bytes.
+/// An upper bound on the bytes that a log file needs in addition to the body of its largest record.
 const SEGMENT_OVERHEAD_BYTES: u64 = 5120;
 
 #[cfg(test)]

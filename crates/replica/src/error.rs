@@ -24,7 +24,7 @@ pub enum Stopped {
     /// It was removed from the cluster for good. Starting it again is of no use.
     #[error("the node stopped: {0}")]
     Removed(Arc<str>),
-    /// The path of its data directory has come to lead to other data, as after a late mount. Start it again.
+    /// The path of its data directory points to different data than at startup, as after a late mount. Start it again.
     #[error("the node stopped: {0}")]
     DirectoryReplaced(Arc<str>),
     /// The member at this address was named as the survivor of the node's cluster, and has begun a new one.
@@ -44,7 +44,7 @@ impl Stopped {
         matches!(self, Self::Removed(_))
     }
 
-    /// True if the path of the data directory has come to lead to other data.
+    /// True if the path of the data directory points to different data than at startup.
     #[must_use]
     pub fn is_directory_replaced(&self) -> bool {
         matches!(self, Self::DirectoryReplaced(_))

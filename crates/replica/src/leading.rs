@@ -15,8 +15,7 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::threads::StopSignal;
 
-/// A number that is higher for each later leader, also than those of a cluster whose backup was restored: the term in
-/// which a node leads.
+/// The term in which a node leads. It is higher for each later leader, even across a restore from a backup.
 ///
 /// A leader that was paused or cut off may act after its successor has begun. Send the token with each request to
 /// another system, and let that system refuse tokens below the highest that it has seen.

@@ -336,7 +336,7 @@ impl LocalEndpoint {
     }
 }
 
-/// Asks each other replica once for a snapshot that reaches `least`. Returns false if `node` has ended.
+/// Asks each other replica once for a snapshot at index `least` or later. Returns false if `node` has ended.
 fn fetch_snapshot(mut stations: BTreeMap<NodeId, LocalEndpoint>, node: NodeId, least: Index) -> bool {
     let Some(own) = stations.remove(&node) else {
         return false;

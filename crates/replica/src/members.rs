@@ -251,7 +251,8 @@ fn was_not_begun(rejection: Rejection) -> bool {
     is_retryable(rejection) || rejection == Rejection::PreconditionFailed
 }
 
-/// Waits until the change to `target` is committed as begun or complete. Waits forever if the node stops before.
+/// Waits until a committed configuration shows that the change to `target` has begun or is complete. Waits forever if
+/// the node stops first.
 async fn begun(status: &mut watch::Receiver<Arc<Status>>, target: &Target) {
     let is_begun = |status: &Arc<Status>| {
         let members = &status.configuration;

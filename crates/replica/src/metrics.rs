@@ -1,7 +1,7 @@
 //! The metrics of a node, reported to the recorder of the crate `metrics`. `docs/4-library/operating.md` lists them.
 //!
 //! - Each has the label `node`. Those of a connection have `peer` too.
-//! - What happens for each command or message has its handle from the start, so it costs no look-up.
+//! - Metrics that change with each command or message are registered at startup, so updates need no look-up.
 
 use std::sync::Arc;
 use std::time::Duration;

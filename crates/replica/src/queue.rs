@@ -20,7 +20,7 @@ struct State<T> {
     closed: bool,
     /// The number of batches that were taken.
     batches: u64,
-    /// True from the taking of a batch until the taker comes back.
+    /// True while the consumer works on a batch: from one `take` until it calls the next.
     is_in_work: bool,
 }
 

@@ -508,7 +508,7 @@ impl<M: Machine> Replica<M> {
         self.shared.node
     }
 
-    /// The random name of this node's data directory.
+    /// The random id of this node's data directory.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.shared.incarnation
@@ -568,7 +568,7 @@ impl Retry {
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
         let leader = self.status.borrow_and_update().leader;
         let changed = self.status.wait_for(|status| status.leader != leader);
-        // Both ends of the wait are a reason to try again, and so is a node that has stopped.
+        // The result is ignored: a new leader, the timeout and a stopped node all lead to another attempt.
         let _ = Box::pin(in_runtime(|| timeout_at(until, changed))).await;
         true
     }

@@ -1,4 +1,7 @@
-//! What the threads and handles of a node share of its machine's [supervisor](quorate_node::supervisor).
+//! The state of a machine's [supervisor](quorate_node::supervisor) that a node's threads and handles share.
+//!
+//! The supervisor stands between the log and the user's state. It adds versions, time, timers and published changes,
+//! and compares the members' states. A version is "in effect" once the log has recorded it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +26,7 @@ use crate::threads::NoResponse;
 
 pub(crate) struct Supervision {
     pub(crate) notices: Arc<Notices>,
-    /// The programs of the peers, from their reports of health.
+    /// What each peer has said about the machine that it runs, in its health report.
     pub(crate) programs: Mutex<BTreeMap<NodeId, Program>>,
     /// The version in effect and the last change, for those who wait for one of them.
     pub(crate) progress: watch::Sender<(Option<u32>, u64)>,

@@ -56,7 +56,7 @@ impl Archiving {
         Ok(Some(Arc::new(Self { archiver, store, url })))
     }
 
-    /// Ships the log until `stop` is closed.
+    /// Copies new log entries to the backup until `stop` is closed.
     pub(crate) fn ship(&self, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
         let mut shipping = ShipLoop::new(self);
         repeat(stop, || {
@@ -69,7 +69,8 @@ impl Archiving {
         });
     }
 
-    /// Checks the bucket, and writes and expires bases, until `stop` is closed. `save` asks the machine for a snapshot.
+    /// Checks the bucket, and writes and expires bases (full copies of the state), until `stop` is closed. `save` asks
+    /// the machine for a snapshot.
     pub(crate) fn keep_up(&self, save: &dyn Fn(), stop: &Queue<()>) {
         let mut bases = BaseLoop::new(self);
         repeat(stop, || bases.step(self, save));
@@ -104,7 +105,7 @@ impl Deref for Archiving {
     }
 }
 
-/// Makes steps, each of which returns the pause after it, until `stop` is closed.
+/// Calls `step` until `stop` is closed. Each call returns the time to wait before the next.
 fn repeat(stop: &Queue<()>, mut step: impl FnMut() -> Duration) {
     let mut pause = Duration::ZERO;
     while stop.take(&mut Vec::new(), Some(Instant::now() + pause)) == Taken::Open {

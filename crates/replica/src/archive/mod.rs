@@ -155,7 +155,7 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
         Ok(_) => parse(&bytes).map_err(|error| error.to_string()),
         Err(error) => Err(format!("{error}; give the path of a file with the key")),
     };
-    // The name is not told if it may be the key itself.
+    // The error omits the file's name if that name may be the key itself.
     let name = match file.exists() || file.extension().is_some() {
         true => format!("the key file {}", file.display()),
         false => "the key file".to_owned(),

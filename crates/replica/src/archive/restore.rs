@@ -68,7 +68,7 @@ impl Config {
 }
 
 impl ArchiveConfig {
-    /// Restores the latest state for a managed member. `progress` is told the bytes that were read, and all bytes.
+    /// Restores the latest state for a managed member. `progress` gets the bytes read so far, and the total.
     pub(crate) fn restore_latest<M: Machine>(
         &self,
         config: &Config,

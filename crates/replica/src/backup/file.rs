@@ -199,7 +199,7 @@ fn decode_header(mut body: Bytes) -> Option<Header> {
     let has_segments = body.try_get_u8().ok()? != 0;
     let position = decode_position(&mut body)?;
     let kind = String::from_utf8(body.to_vec()).ok()?;
-    // A restore counts on from these numbers.
+    // A restore adds to the index and the term, so they must be far from overflowing.
     (last.index.0.max(last.term.0) < 1 << 62).then(|| Header {
         cluster,
         last,

@@ -21,7 +21,7 @@ use crate::{Setup, cluster_id, threads};
 /// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Succession {
-    /// The number from which its id is derived.
+    /// The checksum from which the new cluster's id is derived.
     pub(crate) checksum: u32,
     /// The cluster whose continuous backup it may continue.
     pub(crate) predecessor: Option<Predecessor>,
@@ -236,7 +236,8 @@ pub fn copy_records(from: &Segments, to: &Segments, is_stopped: &dyn Fn() -> boo
     use_up(to, from.last())
 }
 
-/// The position of a removed record must not be given again: the state may still have its handle.
+/// Marks the positions up to `last` as used. The position of a removed record must not be reused, because the state may
+/// still have its handle.
 fn use_up(segments: &Segments, last: Position) -> io::Result<()> {
     if segments.last() < last {
         let placeholder = segments.append(last, Bytes::from_static(&[0]));

@@ -83,7 +83,7 @@ impl<M: Machine> Replica<M> {
                     .await
                     .map_err(|error| failed(&error))?
                 {
-                    // A newer one has taken its place, or is about to.
+                    // A newer snapshot has replaced this one, or is about to.
                     Err(StorageError::NoSnapshot { .. } | StorageError::NoCopy { .. }) => {}
                     opened => return Ok((id, opened.map_err(|error| failed(&error))?)),
                 }
@@ -176,6 +176,6 @@ impl Drop for Unfinished {
     }
 }
 
-/// The number of snapshots that may be given up before a backup is.
+/// The number of abandoned snapshots that a backup tolerates before it fails.
 const MAX_SNAPSHOTS: u32 = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(100);

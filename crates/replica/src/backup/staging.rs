@@ -22,12 +22,12 @@ pub struct Staging {
     target: PathBuf,
     /// The directory beside a missing data directory.
     beside: Option<PathBuf>,
-    /// A lock on that, or else on the data directory, which keeps other restores out.
+    /// A lock on `beside`, or else on the data directory, which keeps other restores out.
     _lock: File,
     is_finished: bool,
 }
 
-/// Refuses a data directory with anything that is not the rest of an earlier attempt.
+/// Refuses a data directory that contains anything but the leftovers of an earlier restore.
 ///
 /// # Errors
 /// [`BackupError::File`], of the kind `DirectoryNotEmpty` if it can be read.
@@ -230,7 +230,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
 /// The extension of the temporary directory beside a missing data directory.
 const BESIDE: &str = "restoring";
 const WITHIN: &str = Directory::UNFINISHED_RESTORE;
-/// The file in that folder with the names of what is moved up.
+/// The file in `unfinished-restore` that lists the names which are moved up into the data directory.
 const MOVED: &str = "moved";
 /// The file by which a directory becomes that of a member.
 const IDENTITY: &str = "IDENTITY";

@@ -59,7 +59,7 @@ async fn unless_paused<M: Repeatable>(
     }
 }
 
-/// The answer in place of one that the port can never hold.
+/// The answer that replaces one which is too large for the port's memory budget.
 pub(super) fn too_large(is_query: bool, bytes: usize) -> Answer {
     match is_query {
         true => Answer::Never(format!(

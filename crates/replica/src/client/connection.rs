@@ -144,7 +144,7 @@ async fn run(stream: Stream, mut queued: mpsc::Receiver<Bytes>, waiting: Arc<Wai
     if let Err(error) = ended {
         tracing::debug!(%error, "the connection to a member has ended");
     }
-    // In this order, so that a caller that finds nobody waiting cannot queue its request.
+    // The queue is closed first, so that a caller that finds `waiting` to be `None` cannot queue its request.
     queued.close();
     *waiting.lock() = None;
 }

@@ -101,7 +101,7 @@ impl Members {
         self.present.lock().clone().filter(|present| present.is_open())
     }
 
-    /// Turns away from a member. Requests that are under way there go on.
+    /// Stops using this connection for new requests. Requests that are in flight on it continue.
     fn leave(&self, connection: &Arc<Connection>) {
         if self
             .present
@@ -148,7 +148,7 @@ impl Members {
                 Ok(Some(Err(_))) | Err(_) => {}
             }
         }
-        // Those that there was no time for come first in the next round.
+        // The addresses that were not tried in time come first in the next round.
         let tried = addresses.len() - untried.len();
         if let Some(known) = self.addresses.lock().get_mut(..addresses.len()) {
             known.rotate_left(tried);
@@ -185,8 +185,8 @@ impl Link for Arc<Members> {
         }
     }
 
-    /// A client can outlive its cluster, and a new cluster gives the same ids to other sessions. Requests of two clients
-    /// must not be taken for each other then.
+    /// Numbers requests from a random start. A client can outlive its cluster, and a new cluster reuses session ids.
+    /// The requests of two clients with the same session id must not be confused.
     fn count_from(&self) -> u64 {
         getrandom::u64().unwrap_or(0) >> 2
     }

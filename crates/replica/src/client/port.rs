@@ -146,7 +146,7 @@ struct Admission {
     _of_all: OwnedSemaphorePermit,
 }
 
-/// An answer that waits to be written, with what it holds until then.
+/// An answer that waits to be written. It holds its memory and its request slot until then.
 struct Unsent {
     frame: Bytes,
     _memory: Option<OwnedSemaphorePermit>,
@@ -256,7 +256,7 @@ where
                 None => std::future::pending().await,
             }
         };
-        // Bounded by the turns that its answers hold.
+        // The channel is bounded in effect: each answer holds one of the connection's request slots (`_turn`).
         let (answers, unsent) = mpsc::unbounded_channel();
         tokio::select! {
             ended = self.read_requests(BufReader::new(input), answers, permit) => ended,
@@ -317,7 +317,8 @@ where
             .await?;
             let request = Frame::<Request>::decode(body)?;
             let (port, answers) = (Arc::clone(self), answers.clone());
-            // It outlives the connection, by its deadline at most: a client closes its session and leaves.
+            // The task may outlive the connection, until the request's deadline at most: a client asks to close its
+            // session and disconnects without waiting.
             let permit = Arc::clone(permit);
             tokio::spawn(async move {
                 let (frame, _memory) = port.answer(request, memory).await;
@@ -326,7 +327,7 @@ where
                     _memory,
                     _turn: turn,
                 });
-                // So long the connection counts against the limits.
+                // The connection counts against the limits until its last request has ended.
                 drop(permit);
             });
         }
@@ -360,7 +361,7 @@ where
         if bytes <= SMALL_BYTES {
             return (frame, None);
         }
-        // An answer does not wait for memory, because it would hold its own meanwhile.
+        // An answer does not wait for the budget, because it would occupy uncounted memory meanwhile.
         match Arc::clone(&self.budget).try_acquire_many_owned(bytes) {
             Ok(memory) => (frame, Some(memory)),
             Err(_) if is_query => (encode(Answer::Later(NO_MEMORY.to_owned())), None),
@@ -404,7 +405,7 @@ const MAX_REQUESTS: usize = WINDOW as usize;
 const MAX_HANDSHAKES: usize = 64;
 /// The size up to which a frame needs no memory from the budget.
 const SMALL_BYTES: u32 = 1 << 10;
-/// More than a frame holds beside its command or query.
+/// An upper bound on the bytes in a frame other than its command or query.
 const FRAME_OVERHEAD_BYTES: u32 = 64;
 /// The time for a greeting, for one request, and for the answers that wait.
 const STALL: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use crate::sessions::{Command, Refusal, Reply, Seq, SessionId};
 /// The first bytes that each end sends.
 pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x01\0\0\0";
 
-/// Reads the other end's greeting. Later versions go on speaking this one.
+/// Reads the other end's greeting. Later protocol versions also support this version.
 pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut greeting = [0; GREETING.len()];
     input.read_exact(&mut greeting).await?;
@@ -169,7 +169,7 @@ impl Frame<Answer> {
 fn frame(id: u64, kind: u8, fields: &[u8], body: &[u8]) -> Bytes {
     let length = 9 + fields.len() + body.len();
     let mut bytes = BytesMut::with_capacity(4 + length);
-    // Both ends refuse to send a frame that is nearly as long as that.
+    // Both ends refuse to send frames long before their length reaches `u32::MAX`.
     bytes.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
     bytes.put_u64_le(id);
     bytes.put_u8(kind);

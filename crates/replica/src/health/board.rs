@@ -1,4 +1,6 @@
-//! The place where a node's handles find the verdict, and leave the application's findings.
+//! The health state that a node shares with its handles.
+//!
+//! A finding is one problem of a member or of the cluster. The verdict is the cluster's health as this node sees it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +48,7 @@ impl Board {
 
     #[inline]
     pub(crate) fn note_success(&self) {
-        // Reading first keeps the threads of successful callers from sharing a write.
+        // Checking first spares successful callers a contended write to the counter.
         if self.lost_proposals.load(Ordering::Relaxed) != 0 {
             self.lost_proposals.store(0, Ordering::Relaxed);
         }

@@ -33,7 +33,7 @@ pub(crate) fn probe_disk(disk: &dyn Disk, activity: &DiskActivity, stop: &Queue<
             Some(_) => Instant::now() + RETRY,
             None => activity.next_probe(),
         };
-        // A file may be refused for want of room or of descriptors, while the log has both.
+        // Creating the probe's file can fail for lack of space or file descriptors while the log still works.
         let failure = error.filter(|error| {
             (file.is_some() && !quorate_wal::is_full(error))
                 || error.kind() == io::ErrorKind::ReadOnlyFilesystem

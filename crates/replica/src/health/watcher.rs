@@ -112,7 +112,7 @@ impl<W> Watcher<W> {
                 for warning in supervision.notices.take_news() {
                     tracing::warn!(node = %status.id, "{warning}");
                 }
-                // The first commands wait for the time.
+                // The first commands wait until the cluster's time is known.
                 if time.is_none() && clocks.monotonic < 4 * TICK {
                     next = Instant::now() + TICK / 25;
                 }
@@ -216,7 +216,7 @@ impl<W> Watcher<W> {
         }
         let now = i64::try_from(time_of_day.as_secs()).unwrap_or(i64::MAX);
         for (what, valid) in (self.sources.certificates)() {
-            // Open connections outlive a certificate. One that cannot be made again shows as a silent member.
+            // Open connections survive a certificate's expiry. A failure to reconnect shows as a silent member.
             findings.extend(Finding::of_certificate(node, what, valid, now, Effect::Warning));
         }
         findings

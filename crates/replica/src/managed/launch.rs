@@ -1,5 +1,7 @@
-//! The way from the start of a managed process to a running node. The library and the server differ only in their
+//! Takes a managed process from startup to a running node. The library and the server differ only in their
 //! [`Launcher`].
+//!
+//! A survivor is the member that the operator has named to begin a new cluster from its own data.
 
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -33,8 +35,8 @@ pub trait Launcher {
     /// The settings of a process without a node: its peer port, its certificates and its backup.
     fn prepare(&mut self) -> impl Future<Output = Result<Config, Self::Error>> + Send;
 
-    /// Starts a node and its [reconciler](Managed::start_reconciler), in a place or else from the directory. Returns `None` if
-    /// the data has gone.
+    /// Starts a node and its [reconciler](Managed::start_reconciler), with newly assigned ids and members if given, or
+    /// else from the data directory. Returns `None` if the data has gone.
     fn launch(
         &mut self,
         place: Option<(Assignment, Start)>,
@@ -43,7 +45,7 @@ pub trait Launcher {
     /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, Self::Error>;
 
-    /// The library's error in an error, if there is one.
+    /// The `StartError` inside `error`, if there is one.
     fn cause(error: &Self::Error) -> Option<&StartError>;
 
     /// The error of a survivor whose job has failed.
@@ -52,7 +54,7 @@ pub trait Launcher {
 
 /// The data from which a new cluster is made.
 pub enum Origin {
-    /// The survivor's.
+    /// The survivor's existing data.
     OldData {
         /// Its directory.
         from: PathBuf,
@@ -65,7 +67,7 @@ pub enum Origin {
 
 /// Work for a thread that may block.
 pub type Job = Box<dyn FnOnce() -> Result<(), Box<dyn Error + Send + Sync>> + Send>;
-/// Takes the bytes that a restore has read, and all bytes.
+/// A callback that gets the bytes that a restore has read so far, and the total.
 pub type Progress = Box<dyn Fn(u64, u64) -> ControlFlow<()> + Send>;
 
 impl Managed {
@@ -109,7 +111,7 @@ impl Managed {
         let config = launcher.prepare().await?;
         let questioner = Questioner::new(PeerCredentials::of(&config), self.shared.local.get().cloned());
         let archive = config.archive.clone();
-        // The node needs the peer port next, so `config` ends here.
+        // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner).await?;
         let is_wanted = Arc::new(());
         let origin = match next {
@@ -271,7 +273,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
     }
 }
 
-/// Sets the ids and the members of a place.
+/// Copies the ids and the members of an assignment into `config`.
 fn describe(config: &mut Config, place: &Assignment, start: Start) {
     (config.cluster, config.node, config.start) = (place.cluster, place.node, start);
     for node in place.members.members() {

@@ -41,7 +41,7 @@ impl List {
         Arc::clone(&self.wanted.lock())
     }
 
-    /// Refuses this list and all later ones if they promise TLS.
+    /// Refuses this list and all later ones if they have `https://` addresses.
     pub(super) fn refuse_https(&self) -> Result<(), String> {
         self.is_plain.store(true, Ordering::Relaxed);
         match self.get().has_https() {
@@ -71,7 +71,7 @@ impl List {
         }
     }
 
-    /// The list after a look at its file, if one is due. A file that cannot be used changes nothing.
+    /// Returns the list, after reading its file again if that is due. A file that cannot be used changes nothing.
     pub(super) async fn refreshed(&self) -> Arc<Wanted> {
         if let Some(file) = self
             .file

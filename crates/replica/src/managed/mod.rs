@@ -60,7 +60,7 @@ pub struct Managed {
 struct Shared {
     name: String,
     list: List,
-    /// The decisions, and the directory that they are about. `None` before the first start.
+    /// The logic that decides what this process does, and the id of its data directory. `None` before the first start.
     lifecycle: Mutex<Option<(Lifecycle, Option<DirId>)>>,
     /// Set if the process runs in memory.
     local: OnceLock<LocalProcess>,
@@ -99,8 +99,8 @@ impl Managed {
         Self { shared }
     }
 
-    /// Lets this process run in memory, for a test. The network keeps its data under its listed address, which needs
-    /// to lead nowhere. Call it before the first start. A survivor cannot be recovered there.
+    /// Lets this process run in memory, for a test. The network keeps its data under its listed address, which need not
+    /// exist. Call it before the first start. Recovery from a survivor's data is not supported in memory.
     #[must_use]
     pub fn on(self, network: &LocalNetwork) -> Self {
         let (wanted, name) = (self.wanted(), &self.shared.name);
@@ -171,7 +171,8 @@ impl Managed {
     /// was mounted late, or a survivor may have begun a new cluster.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
-        // A round may wait for a disk that hangs, and the caller must not. The next start finds the reason again.
+        // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start
+        // finds the reason again.
         let Some(mut lifecycle) = self.shared.lifecycle.try_lock_for(LONGEST_LOCK) else {
             let is_listed = self.wanted().named(&self.shared.name).is_some();
             return stopped.is_directory_replaced() || is_listed && *stopped != Stopped::Shutdown;

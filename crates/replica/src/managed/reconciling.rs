@@ -1,4 +1,6 @@
-//! The rounds of a running node: a task asks the others, and carries out what the lifecycle decides.
+//! The task that reconciles the membership with the list of wanted members while a node runs.
+//!
+//! In each round it asks other processes for their status, and carries out the actions that `Lifecycle` returns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,13 +33,13 @@ struct Keeping<M: Machine> {
     stop_signal: Arc<StopSignal<M>>,
     health: Arc<Board>,
     requests: Option<Arc<Requests>>,
-    /// As of the last round, because the loop's thread must not wait for the segments.
+    /// True if no damaged record is known. Cached each round, because the loop's thread must not wait for the segments.
     is_whole: Arc<AtomicBool>,
     said: LogThrottle<String>,
 }
 
 impl Managed {
-    /// Looks after the members for as long as this node runs.
+    /// Reconciles the membership with the list for as long as this node runs.
     #[doc(hidden)]
     pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
         let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
@@ -138,7 +140,8 @@ impl<M: Machine> Keeping<M> {
         called.await
     }
 
-    /// Does a step of the examination on a thread of its own, for which neither a round nor the end of the node waits.
+    /// Runs one step of the check whether old data can be deleted. The step has its own thread, so that it delays
+    /// neither a round nor the node's shutdown.
     fn examine(self: &Arc<Self>, mut examination: Examination) {
         let own = Arc::clone(self);
         let work = move || {

@@ -150,7 +150,7 @@ impl<M: Repeatable> Link for Member<M> {
     async fn pause(&self, longest: Duration) {
         let mut status = self.0.watch_status();
         let leader = status.borrow_and_update().leader;
-        // Both ends of the wait are a reason to try again, and so is a node that has stopped.
+        // The result is ignored: however the wait ends, even by the node stopping, another attempt follows.
         let _ =
             in_runtime(|| time::timeout(longest, status.wait_for(|status| status.leader != leader))).await;
     }

@@ -264,8 +264,8 @@ impl Open {
     }
 }
 
-/// True if the session is of no more use. A client never acknowledges a request for which it waits, so if that is
-/// acknowledged, the id belongs to somebody else now.
+/// True if the session can no longer be used. A client never acknowledges a request that it still waits for. So if such
+/// a request is refused as acknowledged, the session id belongs to another client.
 fn ends_session(refusal: Refusal) -> bool {
     matches!(refusal, Refusal::UnknownSession(_) | Refusal::Acknowledged { .. })
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// An estimate of the load of a node.
 pub(super) struct Batching {
-    /// The most requests that were under way lately.
+    /// The estimated number of concurrent callers: a decaying maximum of the requests in flight.
     callers: usize,
     /// The last moment at which requests were under way and none waited.
     since: Instant,
@@ -22,7 +22,7 @@ pub(super) struct Batching {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchTarget {
     pub(super) requests: usize,
-    /// From then on, any request makes a batch.
+    /// The deadline after which the loop takes the waiting requests, however few they are.
     pub(super) until: Instant,
 }
 

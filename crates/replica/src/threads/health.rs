@@ -112,11 +112,12 @@ impl HealthThreads {
     }
 }
 
-/// The finding of a node that has had a continuous backup, and was started without one. After a day that counts as meant.
+/// A warning for a node that had a continuous backup, and was started without one. After a day the change counts as
+/// intended, and the warning ends.
 fn without_backup(disk: &dyn Disk, node: NodeId, started: Instant) -> Option<Finding> {
     let file = Path::new(archived::FILE);
     if started.elapsed() > Duration::from_secs(86_400) {
-        // The next look tries again.
+        // If this fails, the next check tries again.
         let _ = disk.remove(file);
     }
     disk.open(file, OpenMode::Read).ok()?;
@@ -131,7 +132,7 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
     let (path, mut findings) = (directory.root().display(), Vec::new());
     let found = DirId::at(directory.root());
     if found != Some(directory.id()) {
-        // The second look keeps its own directory, which may just have come back, from counting as another one.
+        // The id is read again, because the node's own directory may just have reappeared at the path.
         if storage::is_used(directory.root()) && DirId::at(directory.root()) == found {
             let why = format!(
                 "{path} has become another directory with a node's data, probably through a late mount; nothing in it \
@@ -144,7 +145,7 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
     } else if identity::has_lost_files(directory) {
         let detail = format!("goes on although its identity or its log in {path} was deleted");
         let finding = Finding::new(node, Cause::FilesDeleted, Effect::Warning, detail);
-        // It stays, because the log's next file does not bring the others back.
+        // This finding is never cleared: a new log file does not bring the deleted ones back.
         board.set("files", vec![finding]);
     }
     board.set("directory", findings);

@@ -24,11 +24,11 @@ pub(super) struct LogLoop<M: Machine> {
     pub(super) storage: Storage,
     pub(super) queues: Arc<Queues<M>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
-    /// True if the log has its reserve. Shared with the node's handles.
+    /// True if the log has its reserve: space for half a file more, in case the disk fills. Shared with the handles.
     pub(super) has_reserve: Arc<AtomicBool>,
     pub(super) backlog: Backlog,
     pub(super) schedule: Schedule,
-    /// The time at which the progress was last written.
+    /// The time of the last write of the progress file, which shows at startup whether the log has lost its end.
     pub(super) noted: Instant,
 }
 

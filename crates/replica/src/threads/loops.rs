@@ -124,7 +124,7 @@ impl<M: Machine> ApplyLoop<M> {
         Ok(())
     }
 
-    /// Proposes the commands of the machine's upkeep.
+    /// Proposes the periodic commands that `Machine::upkeep` returns on a leader.
     fn upkeep(&mut self, passed: Duration) {
         for command in self.applier.machine_mut().upkeep(passed) {
             match M::encode(command) {

@@ -81,7 +81,7 @@ impl<T> Mailbox<T> {
         self.taker.is_none()
     }
 
-    /// The taker, if it sleeps and has work.
+    /// The loop's waker, if the loop sleeps and has work.
     pub(super) fn due_taker(&mut self) -> Option<Waker> {
         let is_due = self.is_due();
         self.taker.take_if(|_| is_due)

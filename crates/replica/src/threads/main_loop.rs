@@ -37,7 +37,7 @@ pub(super) struct MainLoop<M: Machine> {
 }
 
 impl<M: Machine> MainLoop<M> {
-    /// Time begins for the node.
+    /// Creates the loop and starts its timers.
     pub(super) fn new(
         config: &Config,
         driver: Driver<ThreadPorts<M>>,
@@ -126,7 +126,8 @@ impl<M: Machine> MainLoop<M> {
         }
     }
 
-    /// If this node is alone, or all were restarted, there is no leader to wait for. If there is one, the pre-vote protects it.
+    /// Shortens the first election timeout: a node that is alone, or was restarted with all others, has no leader to
+    /// wait for. If there is a leader, the pre-vote protects it.
     fn shorten_first_timeout(&mut self) {
         // Not earlier: a peer may know that this data directory is an old copy, which must not vote for itself.
         let Some(ticks) = self
@@ -215,7 +216,7 @@ impl UpkeepTimer {
     }
 }
 
-/// True if a status has news: a quiet node wakes none of its watchers.
+/// True if the status has changed in a way worth publishing. An idle node wakes none of its watchers.
 fn differ(a: &Status, b: &Status) -> bool {
     (a.term, a.role, a.leader) != (b.term, b.role, b.leader)
         || (a.commit_index, a.applied_index, a.durable_index)

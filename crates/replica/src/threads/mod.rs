@@ -459,7 +459,7 @@ pub(crate) fn bootstrap<'a>(
 }
 
 fn storage_options(config: &Config, configuration: Configuration) -> Result<Options, StartError> {
-    // Drawn at each start, which it names. A directory that is in use keeps the one of its first start.
+    // A random id for this run. A directory that was used before keeps the incarnation of its first run.
     let incarnation = Incarnation(u128::from(random()?) << 64 | u128::from(random()?));
     Ok(Options {
         directory: config.data_dir.display().to_string(),

@@ -80,7 +80,7 @@ pub(crate) struct ThreadPorts<M: Machine> {
     queues: Arc<Queues<M>>,
     observer: Option<Arc<dyn Observer>>,
     commit_delay: CommitDelay,
-    /// True if the log has a commit index in its queue, and was not woken for it.
+    /// True if the log thread has a commit index in its queue, and was not woken for it.
     must_wake_log: bool,
     /// True if the status must be published before the next tick.
     pub(super) role_changed: bool,
@@ -172,7 +172,7 @@ impl<M: Machine> Ports for ThreadPorts<M> {
     }
 
     fn keep_committed(&mut self, index: Index) {
-        // A write often follows. A log that is woken now would write twice.
+        // A write often follows. Waking the log thread at once would cause two disk writes.
         self.must_wake_log = true;
         match &self.log {
             Log::Disk => drop(self.queues.log.push_quietly(LogWork::Committed(index))),

@@ -1,4 +1,5 @@
-//! The wait of the loop. The transport's tasks run during it, so a message needs no hand-off between threads.
+//! Waits for the main loop's next input. The transport's tasks run on the same thread during that wait, so a message
+//! needs no hand-off between threads.
 //!
 //! - The tasks and the sockets get a turn in every wait, however busy the loop is.
 //! - The loop itself runs outside of the runtime, and so do the observer's calls for events.
@@ -26,7 +27,7 @@ pub(super) struct Reactor {
     runtime: Runtime,
 }
 
-/// The times and the load by which a wait ends.
+/// The deadlines and the batch size that end a wait.
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
     pub(super) next_tick: Instant,

@@ -1,4 +1,5 @@
-//! The threads behind a machine with segments. One runs the [`Maintenance`]; the other waits for repairs.
+//! The background threads of a machine that keeps its data as records in segment files. One runs the [`Maintenance`];
+//! the other fetches copies of damaged records from the peers.
 //!
 //! The first has the usual priority, because it shares a lock with the apply thread.
 
@@ -16,7 +17,7 @@ use crate::storage::{RecordStore, Snapshots, StorageError};
 /// Asks the other members for copies of records, and waits for a bounded time.
 pub(crate) type Fetcher = Box<dyn Fn(&mut Wanted) + Send + Sync>;
 
-/// The engine's way to the threads and the peers.
+/// The callbacks by which the segment store reaches these threads and the peers.
 pub(super) struct Hooks {
     work: Arc<Queue<()>>,
     fetcher: Fetcher,
@@ -93,7 +94,7 @@ impl SegmentLoop {
 }
 
 impl Drop for SegmentLoop {
-    /// Nobody may wait for a thread that has ended.
+    /// Closes the work queue, so that nobody waits for a thread that has ended.
     fn drop(&mut self) {
         self.hooks.work.abandon();
     }

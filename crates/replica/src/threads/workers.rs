@@ -127,7 +127,7 @@ impl<M: Machine> Workers<M> {
         let ended = Arc::clone(&self.applied);
         self.watched(config, "apply", move || {
             apply.run();
-            // Otherwise it is dropped here, and with it the queries that wait in it.
+            // The loop is kept only for a final snapshot. Otherwise it is dropped here, with its waiting queries.
             if apply.supervising.is_some() && apply.queues.stop_signal.is_in_good_order() {
                 *ended.lock() = Some(apply);
             }
@@ -175,7 +175,7 @@ impl<M: Machine> Workers<M> {
     /// Ends all threads, once the log and apply threads have finished their work.
     pub(super) fn end(&mut self) {
         self.courier = None;
-        // A closed queue is worked off first. Nobody needs the work in those that are abandoned.
+        // A thread finishes the work in a closed queue. Queues whose work nobody needs are abandoned instead.
         self.queues.log.close();
         self.queues.reads.abandon();
         self.queues.apply.close();

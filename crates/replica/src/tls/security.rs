@@ -126,9 +126,9 @@ impl Security {
                 host_of(&contact.address),
                 node.0
             ))),
-            // Before it knows the members, this node has only the word of the authority.
+            // Until this node knows the members, it can only rely on the certificate authority.
             None if roster.configuration().is_unknown() => Ok(()),
-            // This node will be refused because it is not a member, which is the better reason.
+            // The peer will be refused later because it is not a member, which is the more helpful error.
             None if !roster.admits(node) => Ok(()),
             None => Err(Refusal::because(format!(
                 "the address of node {:016x} is not known, so its certificate cannot be checked",

@@ -84,7 +84,7 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
             format!("{count} other connections have not identified themselves yet ({pending})")
         }
     };
-    // An address at its own limit is the news, and the line about one must not hide the next.
+    // Per-address limits are logged per address, so that the warning about one does not suppress that about another.
     let culprit = (!matches!(reached, LimitReached::Pending(_))).then(|| address.ip());
     if shared
         .strangers
@@ -104,7 +104,7 @@ async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr
         tracing::debug!(%peer, %address, "a peer closed its connection");
         return;
     }
-    // Ids claimed by strangers do not count: otherwise one stranger could fill the log under many ids.
+    // Only members' ids count for log throttling: otherwise one caller could fill the log under many ids.
     let account = from.filter(|node| shared.roster().configuration().is_member(*node));
     let (reason, now) = (format!("accepted: {error}"), Instant::now());
     let is_due = match account {
@@ -140,7 +140,7 @@ async fn listen_to(
             }
             answered => answered?,
         }
-        // Not before the answer: whoever is refused still counts as a stranger.
+        // Only after the handshake has succeeded: a refused caller still counts as unidentified.
         entered.identified();
         match hello.stream {
             StreamKind::Messages => receive::messages(shared, connection, hello.from).await,

@@ -249,7 +249,7 @@ impl TransportContext {
         }
     }
 
-    /// Does `work`, unless a new start of `peer` shows first that it waits for a process that is gone.
+    /// Runs `work`, and cancels it if `peer` restarts: it would be waiting for a process that is gone.
     async fn unless_restarted<T>(
         &self,
         peer: NodeId,

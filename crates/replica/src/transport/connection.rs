@@ -116,7 +116,7 @@ impl ConnectionError {
         }
     }
 
-    /// True if the peer says that it is the survivor of this node's cluster.
+    /// True if the peer says that it was named as the survivor of this node's cluster, and has begun a new one.
     pub(super) fn says_recovered(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.recovered)
     }
@@ -131,7 +131,7 @@ impl From<io::Error> for ConnectionError {
     fn from(error: io::Error) -> Self {
         match HandshakeError::found_in(&error) {
             Some(error) => Self::Tls(error),
-            // With TLS, a peer that closes its connection without a farewell is reported as an error.
+            // TLS reports an error when a peer closes its connection without `close_notify`.
             None if error.kind() == io::ErrorKind::UnexpectedEof => Self::Closed,
             None => Self::Io(error),
         }
@@ -263,7 +263,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Checks whether the owner of the other end's certificate may ask or say who is there.
+    /// Checks that the other end's certificate could be a peer's, for the questions that precede the handshake.
     pub(super) fn check_stranger(&self, security: Option<&Security>) -> Result<(), Refusal> {
         security.map_or(Ok(()), |security| security.admit(self.certificate()))
     }
@@ -408,8 +408,8 @@ impl Connection {
         !self.inbound.is_empty()
     }
 
-    /// Sets the time for which written bytes may wait. The system's limit also ends a connection whose other end is
-    /// alive and reads slowly, so it is short only where nothing else watches the progress.
+    /// Sets `TCP_USER_TIMEOUT` for this kind of stream. That timeout also ends a connection whose other end is alive
+    /// and reads slowly, so it stays short only where nothing else watches the progress.
     fn fit_to(&self, kind: StreamKind) -> io::Result<()> {
         match kind {
             StreamKind::Messages if !self.has_signals() => Ok(()),
@@ -542,7 +542,7 @@ const HTTP: [&[u8; 4]; 5] = [b"PRI ", b"GET ", b"POST", b"HEAD", b"PUT "];
 const HTTP_ANSWER: [u8; 4] = *b"HTTP";
 const WRONG_PORT: &str = "HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     This port is for members of the cluster. Clients are served at ";
-/// The time for which a connection that carries much may make no progress, as far as the system is concerned.
+/// The `TCP_USER_TIMEOUT` of connections that carry large amounts of data.
 const SLOW_READER: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The largest buffer that is kept for the next frames, in bytes.

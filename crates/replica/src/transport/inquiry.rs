@@ -200,7 +200,7 @@ pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
     block_on(async { timeout(HANDSHAKE, first).await.ok()? }).ok()?
 }
 
-/// Asks the process at the address of `peer` for the name of its start.
+/// Asks the process at the address of `peer` for the random id of its current run (see `memory`).
 pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address: &str) -> AtAddress {
     let asking = async { ask_on(Connection::connect(shared, address).await?, "").await };
     match timeout(CALL_BACK, asking).await {

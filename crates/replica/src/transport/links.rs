@@ -22,7 +22,7 @@ pub(crate) struct Links {
     roster: watch::Receiver<Arc<Roster>>,
     own_report: Mutex<Bytes>,
     links: Mutex<BTreeMap<NodeId, Link>>,
-    /// The start that each peer has reported last.
+    /// The run that each peer has reported last. `memory` explains these records.
     starts: watch::Sender<BTreeMap<NodeId, StartRecord>>,
 }
 
@@ -104,7 +104,7 @@ impl Links {
         roster.contacts().keys().map(link).collect()
     }
 
-    /// The name of the start that a peer has reported last.
+    /// The random id of the run that a peer has reported last.
     pub(super) fn start_of(&self, peer: NodeId) -> Option<u64> {
         self.starts.borrow().get(&peer).map(StartRecord::name)
     }
@@ -143,7 +143,7 @@ impl Links {
             .send_if_modified(|starts| starts.insert(peer, start) != Some(start));
     }
 
-    /// Waits until `peer` reports another start than its present one.
+    /// Waits until a handshake shows that `peer` has restarted.
     pub(super) async fn restarted(&self, peer: NodeId) {
         let mut starts = self.starts.subscribe();
         let present = starts.borrow().get(&peer).copied();

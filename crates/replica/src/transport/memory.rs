@@ -1,9 +1,12 @@
-//! Carries out the checks of a node's [`Admission`], and keeps its records on the disk.
+//! Checks peers during the handshake, as [`Admission`] decides, and saves what this node remembers about them.
+//!
+//! A "start" is one run of a node. Starts are counted, and each has a random id, which is called its name.
 //!
 //! - Each handshake reports the present start of the node. If that contradicts the peer's memory, the node has an
 //!   older copy of its data directory, or has lost the end of its log: it has forgotten votes and acknowledged
 //!   entries. It is refused with the reason, records that in its directory, and ends.
-//! - A caller in a new start is called back at its address first, so that a copy of a directory is never recorded.
+//! - A caller that reports a new start is first called back at its member's address, so that the start of a process on
+//!   a copied directory is never recorded.
 //! - After a start, a node handles no requests for votes until it has tried to reach each member once, or an
 //!   election timeout has passed. By then every reachable peer that remembers more has said so.
 //! - The peers' starts are written on threads that may wait for a disk, not on the loop's thread.
@@ -24,20 +27,20 @@ use super::roster::Roster;
 use crate::codec::{Hello, Incarnation, Refusal, StartRecord, Welcome};
 use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError};
 
-/// The starts that nodes report to each other.
+/// The state of the checks that detect an outdated data directory, here or on a peer.
 pub(super) struct StartChecks {
     pub(super) admission: Mutex<Admission>,
     pub(super) own: ProgressFile,
     /// Ends the wait of [`run`].
     pub(super) save_now: Notify,
-    /// The way to replace this member. `None` if that happens by itself.
+    /// Advice to the operator on how to replace this member. `None` if it is replaced automatically.
     replace: Option<&'static str>,
     /// The members that this node has tried to reach since its start, whether or not they answered.
     tried: Mutex<BTreeSet<NodeId>>,
     /// The time from which requests for votes are handled in any case.
     votes_from: Instant,
     may_vote: AtomicBool,
-    /// The number of threads that write the starts or wait to. A disk that hangs must not collect more and more.
+    /// Limits the threads that save the starts, so that they do not pile up while a disk hangs.
     savers: Arc<Semaphore>,
 }
 
@@ -139,7 +142,7 @@ fn save_later(start_checks: &Arc<StartChecks>) {
 }
 
 impl TransportContext {
-    /// Decides about a caller.
+    /// Admits or refuses a peer that has dialed this node.
     pub(super) async fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
         if self.is_repairing.load(Ordering::Relaxed) {
             return Err(Refusal::because("this node fetches a snapshot before it starts"));
@@ -148,16 +151,16 @@ impl TransportContext {
         self.admit(hello.from, hello.start, check).await
     }
 
-    /// Decides about a peer that this node has dialed.
+    /// Admits or refuses a peer that this node has dialed.
     pub(super) async fn check_welcome(&self, to: NodeId, welcome: &Welcome) -> Result<(), Refusal> {
         let admitted = self.admit(to, welcome.start, |admission, _| {
             admission.on_welcome(to, welcome)
         });
-        // An outdated directory is the peer's, not this node's.
+        // Only the text is kept, so that the peer's outdated directory is not mistaken for this node's.
         admitted.await.map_err(|refusal| Refusal::because(refusal.reason))
     }
 
-    /// Does the work that `check` needs, and words its objections.
+    /// Repeats `check`, with the I/O that it asks for, until it decides. Turns an objection into a refusal.
     async fn admit<T>(
         &self,
         peer: NodeId,

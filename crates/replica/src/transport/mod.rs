@@ -2,7 +2,8 @@
 //!
 //! - Each node dials every peer, and keeps one stream of messages to it on which only the dialer speaks. A
 //!   snapshot has a connection of its own, so that it never delays a heartbeat.
-//! - Beside it runs a stream of signals: reports, and the heartbeats and votes that overtake a backlog of entries.
+//! - A second connection, the "stream of signals", carries health reports, and the heartbeats and votes that overtake a
+//!   backlog of entries.
 //! - Pings on the stream of messages measure whether and how fast the other end answers.
 //! - Messages may be lost: a queue that is full or has no connection drops them. Within a connection their order
 //!   is kept.
@@ -156,7 +157,7 @@ struct TransportContext {
     is_managed: bool,
     /// True while the node fetches a snapshot before its start, and so admits no peer.
     is_repairing: AtomicBool,
-    /// A random number of the present start.
+    /// A random number that identifies this run of the node.
     life: u64,
     roster: watch::Receiver<Arc<Roster>>,
     later_members: Arc<later_members::Signs>,
@@ -164,9 +165,9 @@ struct TransportContext {
     requests: Arc<Requests>,
     /// The addresses of the peers' hosts.
     hosts: reach::Hosts,
-    /// By peer and reason. All strangers together count as one.
+    /// Throttles log lines by peer and reason. All non-members together count as one peer.
     complaints: LogThrottle<(Option<NodeId>, String)>,
-    /// Apart from `complaints`: strangers choose their bytes, and could use up the room for the reasons of members.
+    /// Throttles log lines about non-members, whose arbitrary input could otherwise fill up `complaints`.
     strangers: LogThrottle<String>,
     /// `None` if peers use plain TCP.
     security: Option<Arc<Security>>,

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use super::connection::ConnectionError;
 
-/// A value that is used and dropped only on threads that may block, by one at a time. So a disk that hangs holds
-/// one thread, however often it is tried.
+/// A value that is used and dropped only on threads that may block, by one at a time. So a disk that hangs ties up only
+/// one thread, however often callers retry.
 pub(super) struct OffLoop<T: Send + 'static>(Option<Arc<Mutex<T>>>);
 
 impl<T: Send + 'static> OffLoop<T> {

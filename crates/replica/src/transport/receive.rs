@@ -164,6 +164,6 @@ impl TransportContext {
     }
 }
 
-/// The longest time from the arrival of a part of a message until a receipt tells of it. Other receipts leave with the
-/// reports.
+/// The longest delay before a receipt acknowledges the bytes of a partly received message. Other receipts are sent at
+/// the same times as the health reports.
 const BUSY_RECEIPT_AFTER: Duration = Duration::from_millis(100);

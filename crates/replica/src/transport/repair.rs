@@ -22,7 +22,7 @@ pub(super) struct Request {
     answer: std::sync::mpsc::Sender<Wanted>,
 }
 
-/// The blocking end. It returns at once if the transport has ended.
+/// Returns the blocking function that fetches records. That function returns at once if the transport has ended.
 pub(super) fn fetcher(requests: mpsc::UnboundedSender<Request>) -> Fetcher {
     Box::new(move |wanted| {
         let (answer, answered) = std::sync::mpsc::channel();

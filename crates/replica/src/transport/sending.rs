@@ -1,6 +1,7 @@
 //! The sending end of an established stream of messages.
 //!
-//! - It reads receipts while it writes, so it knows whether its bytes move. [`Backlog`] decides what follows.
+//! - While it writes, it reads receipts, in which the peer acknowledges the bytes that have arrived. So it knows
+//!   whether the stream makes progress. [`Backlog`] decides what follows.
 //! - However slow the link is, the stream lasts as long as bytes arrive.
 //! - Messages that are waiting or being written when it ends are lost.
 
@@ -69,7 +70,7 @@ struct Sending<'a> {
     pings: Pings,
     /// The messages that are being written.
     batch: Vec<Envelope>,
-    /// The number of those that the connection has.
+    /// The number of messages in `batch` that were encoded into the connection's buffer.
     encoded: usize,
 }
 

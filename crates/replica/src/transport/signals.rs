@@ -1,4 +1,5 @@
-//! The sending end of a stream of signals: this node's reports, and the messages that overtake a backlog.
+//! The sending end of a "stream of signals": a second connection to a peer, for this node's health reports and for the
+//! heartbeats and votes that overtake a backlog.
 //!
 //! - It runs beside a stream of messages, and ends with that.
 //! - It is never idle and never has much to carry, so the system notices a cut link here first.

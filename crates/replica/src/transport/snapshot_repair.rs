@@ -94,8 +94,8 @@ async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> i
     abandoned.map_err(io::Error::other)?.map_err(io::Error::other)
 }
 
-/// Shows the log's end to every member before a snapshot can hide it. Only a leader remembers the entries that this
-/// node has acknowledged, and another member may be the first to answer.
+/// Lets every member check whether this node's log has lost its end, before a fetched snapshot hides that. Only a
+/// leader remembers the entries that this node has acknowledged, and another member may be the first to answer.
 async fn check_own_start(shared: &TransportContext) -> io::Result<()> {
     for peer in shared.roster().contacts().keys() {
         if let Err(error) = bulk::dial(shared, *peer).await
