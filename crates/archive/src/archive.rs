@@ -34,7 +34,7 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Is told the progress of a long call, and can stop it.
+/// A callback that receives the progress of a long call, and can cancel the call.
 pub type Watch<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
 
 /// The objects of a base, as listed. It may be unfinished, or may have lost parts.
@@ -79,7 +79,7 @@ impl Archive {
         Ok(true)
     }
 
-    /// What a process without data finds here.
+    /// Tells a process that starts without data whether a backup exists here, and whether it may restore it.
     #[doc(hidden)]
     #[must_use]
     pub fn look(&self, may_restore: bool) -> Backup {
@@ -218,7 +218,7 @@ impl Archive {
         or_damage(self.reading([object]).next_as(LogObject::decode))
     }
 
-    /// Reads the end of a base.
+    /// Reads a base's last object, which holds its metadata.
     pub(crate) fn base_end(&self, base: &Base) -> Result<BaseEnd, ArchiveError> {
         let end = base.end()?;
         let is_named_so =
@@ -242,12 +242,13 @@ impl Archive {
 }
 
 impl Base {
-    /// True if its end was written. It may have lost parts since.
+    /// True if the base's last object, its metadata, was written. Parts may have been lost since.
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.pieces.last_key_value(), Some((Piece::End(_), _)))
     }
 
-    /// True if it is finished, and relies on more of the log than the objects before `next`, which end with `last`.
+    /// True if the base is finished and lies past the end of a log whose last entry is `last` and whose next object
+    /// number is `next`.
     pub(crate) fn is_beyond(&self, last: Index, next: u64) -> bool {
         self.is_finished() && (self.name.point.index > last || self.name.log.object > next)
     }
@@ -285,7 +286,7 @@ impl Tip {
         self.sound.as_ref().ok().map(|(_, object)| object)
     }
 
-    /// True if this cluster has written it, or a copy of this cluster.
+    /// True if the lineage was written by the cluster of `writer`, or by a copy of that cluster.
     pub(crate) fn is_of(&self, writer: &Writer) -> bool {
         self.object().is_some_and(|it| it.writer.is_related_to(writer))
     }
@@ -315,7 +316,7 @@ pub(crate) struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    /// The next object, as `decode` reads it. After damage the following one is next.
+    /// Decodes the next object. A damaged object is consumed too, so the next call reads the one after it.
     ///
     /// # Panics
     /// If all objects were taken.

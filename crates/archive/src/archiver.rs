@@ -1,6 +1,6 @@
 //! One member's part in the backup: what its threads share. The simulator runs it too.
 //!
-//! - The applier notes its progress here, and each tick of health makes a point of it.
+//! - The applier reports its progress here. Each health tick records it as a point: index, revision and time.
 //! - The [`Tracker`] decides what is safe. It is fed by the `loops`, and by the members' reports of health.
 //! - Dates and expiry go by the cluster's time. Nothing is dated or shipped until that is known.
 //! - No lock is held during a call to the bucket or the disk.
@@ -58,7 +58,7 @@ pub struct Setup {
     pub disk: Arc<dyn Disk>,
     /// Reads its clocks.
     pub clock: Box<dyn Fn() -> ClockReading + Send + Sync>,
-    /// A random number, from which it counts the names of its bases.
+    /// The random start of the counter that gives this member's bases their ids.
     pub random: u64,
 }
 
@@ -160,11 +160,11 @@ impl Archiver {
     }
 }
 
-/// The wait of a member for the entries that it had applied when it began to hurry.
+/// A guard that makes the member ship without delay. It holds the index that was applied when it was created.
 pub struct Hurry<'a>(&'a Archiver, Index);
 
 impl Hurry<'_> {
-    /// True if these are not safe yet, and can be expected to be within moments.
+    /// True if the entries up to that index are not in the backup yet, but are expected there shortly.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         let tracker = self.0.tracker.lock();

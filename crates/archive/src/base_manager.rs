@@ -1,5 +1,5 @@
-//! The slow work beside the [`Shipper`](crate::shipper::Shipper): writes bases, and deletes what has expired. `check` has the
-//! rest of it.
+//! Uploads bases (full copies of the state) and deletes expired ones, apart from the
+//! [`Shipper`](crate::shipper::Shipper) because this is slow. It also runs the periodic checks in `check`.
 //!
 //! - A base is due if the lineage has none from which the log leads to its end, if the log since the last one is large,
 //!   or if the last one is old and something has changed.
@@ -37,7 +37,7 @@ pub struct Policy {
     pub base_after_bytes: u64,
     /// The interval at which an idle cluster checks the bucket, and any cluster deletes what has expired.
     pub check_every: Duration,
-    /// The interval at which an idle cluster shows that it lives.
+    /// The interval at which an idle cluster writes a heartbeat: a log object without entries.
     pub beat_every: Duration,
 }
 
@@ -176,12 +176,12 @@ impl BaseManager {
         Ok(())
     }
 
-    /// The reason why the work does not get on.
+    /// The last error, while the work is failing.
     pub(crate) fn error(&self) -> Option<ArchiveError> {
         self.failure.as_ref().map(|failure| failure.error.clone())
     }
 
-    /// Gives up a slow base for a disk that is short of space, because a snapshot keeps files from being deleted.
+    /// Cancels a slow upload of a base. Called when disk space is low, because the open snapshot pins its files.
     pub(crate) fn spare_disk(&mut self, now: SystemTime) {
         let is_slow = |(job, begun): &mut (Job, _)| {
             matches!(job, Job::Write { .. }) && distance(now, *begun) > SNAPSHOT_TIMEOUT
@@ -200,7 +200,8 @@ impl BaseManager {
     pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
         let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
         if let Some(failure) = &mut self.failure {
-            // Without a base no write is safe. But a job that begins anew may move a whole base again.
+            // Retry soon, because nothing can be restored without a base. Only after bucket errors, though: other
+            // errors restart the job, which may upload the whole base again.
             if !has_base && matches!(failure.error, ArchiveError::Bucket(_)) {
                 failure.pause = failure.pause.min(FIRST_PAUSE * 16);
             }
@@ -246,8 +247,7 @@ impl BaseManager {
             && self
                 .tidied
                 .is_none_or(|at| distance(now, at) >= self.policy.check_every);
-        // Bases that are due one after the other must not keep old ones from expiring, nor a deletion that fails again and
-        // again a base from being written.
+        // Neither job may starve the other: expiry goes first, unless there is no base or the last step failed.
         let is_due = is_due && (!may_expire || check.base.is_none() || self.failure.is_some());
         self.job
             .take_if(|(job, _)| is_due && matches!(job, Job::Expire { .. }));
@@ -458,8 +458,8 @@ impl BaseManager {
     /// Finds the newest base that is older than the retention, and begins to delete what is before it.
     fn begin_expiry(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
         let (lineages, mut bases) = self.archive.expirable(head)?;
-        // A base that a slow clock has dated must not expire the young ones before it, so the search ends at the first
-        // young one. It passes over a base from the far future, which would otherwise keep everything for ever.
+        // Stop at the first base within the retention, so that a later one dated by a slow clock cannot expire it. Skip
+        // bases dated far in the future, which would otherwise block expiry forever.
         let is_far = |base: &&Base| distance(now, base.name.point.time) >= self.policy.retention;
         let far = bases.iter().take_while(is_far).count();
         let is_old = |base: &Base| base.name.point.time < now && base.end().is_ok();
@@ -482,7 +482,7 @@ impl BaseManager {
 const SPARED: usize = 2;
 /// The log objects after which a small base is replaced: those of two busy hours, or the heartbeats of two days.
 const MANY_OBJECTS: u64 = 4096;
-/// A larger base is replaced after one log object for each so many of its bytes.
+/// A larger base is replaced once the number of later log objects reaches its size divided by this.
 const BYTES_AN_OBJECT: u64 = 8 << 10;
 pub(crate) const LONGEST_BEAT: Duration = Duration::from_secs(40);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);

@@ -49,7 +49,7 @@ impl Check {
         self.lineage == head.lineage && self.base.is_some() && self.last.is_some_and(is_recent)
     }
 
-    /// Notes a new base. It counts after the next check, which reads the log again that was written beside it.
+    /// Records a new base. It counts after the next check, which rereads the log objects written during its upload.
     pub(crate) fn note_base(&mut self, base: BaseName, bytes: u64) {
         (self.base, self.last) = (Some((base, bytes)), None);
         self.read_back = self.read_back.min(base.log.object);
@@ -94,7 +94,7 @@ impl Archive {
             None => None,
         };
         let rival = match last.filter(|last| last.lineages == lineages && last.rival.is_none()) {
-            // A second history begins with a lineage.
+            // A rival would have created a lineage, and the list of lineages has not changed.
             Some(_) => None,
             None if lineages.len() == 1 => None,
             None => {
@@ -151,7 +151,7 @@ fn is_readable<T>(read: Result<T, ArchiveError>) -> Result<bool, ArchiveError> {
 
 /// The interval of the checks while there are writes.
 const WHILE_WRITING: Duration = Duration::from_secs(15);
-/// The age of a check after which nothing more counts as safe. With the lag that is a finding, this makes 30 seconds.
+/// A check older than this makes no further writes safe. With the 10 seconds of tolerated lag, health warns after 30.
 const TRUSTED_FOR: Duration = Duration::from_secs(20);
 /// The number of log objects that a new leader reads back: those since the last leader's check, and more.
 const INHERITED: u64 = 30;

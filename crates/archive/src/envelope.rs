@@ -110,7 +110,7 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), bytes).to_le_bytes()
 }
 
-/// Memory grows with the bytes that come out, and not with a length that may be made up.
+/// Decompresses as a stream, so that a forged length in the header cannot size the output buffer.
 fn decompress(body: &[u8]) -> Option<Bytes> {
     let mut contents = Vec::with_capacity(body.len());
     let decoder = zstd::stream::read::Decoder::with_buffer(body).ok()?;

@@ -18,7 +18,7 @@ impl Archive {
             .rev()
             .filter(|tip| last.is_some_and(|it| tip.is_of(&it.writer)));
         let (mut lineages, mut bases) = (Vec::new(), Vec::new());
-        // While a copy of the cluster writes here too, the history before their parting belongs to both.
+        // Nothing expires while a copy of the cluster writes here too: both need the history from before the fork.
         if related.clone().all(|tip| tip.is_open == (tip.lineage == own)) && self.has_head(head)? {
             lineages.extend(related.map(|tip| tip.lineage).filter(|lineage| *lineage <= own));
         }
@@ -52,7 +52,7 @@ impl Archive {
         self.delete_log(first, 1..needed.saturating_sub(1).max(1))
     }
 
-    /// The end goes first, so that what an interruption leaves is unfinished, and not damaged.
+    /// Deletes a base, its metadata first, so that an interruption leaves it unfinished rather than damaged.
     pub(crate) fn delete_base(&self, base: &Base) -> Result<(), ArchiveError> {
         let mut objects = base.pieces.values().rev();
         objects.next().map_or(Ok(()), |end| self.delete_surely(end))?;
@@ -61,7 +61,7 @@ impl Archive {
             .delete(&Vec::from_iter(objects.map(|it| it.name.clone())))?)
     }
 
-    /// Deletes an object and looks for it, so that a deletion without effect is not repeated for ever without a word.
+    /// Deletes an object and verifies that it is gone, so that an ignored deletion is not silently retried forever.
     fn delete_surely(&self, object: &Object) -> Result<(), ArchiveError> {
         self.bucket.delete(std::slice::from_ref(&object.name))?;
         let (problem, is_lasting) = (NOT_DELETED.to_owned(), false);
@@ -71,7 +71,8 @@ impl Archive {
             .ok_or(BucketError { problem, is_lasting }.into())
     }
 
-    /// The last object goes last, so that what an interruption leaves is still closed.
+    /// Deletes one folder's objects in `numbers`, the newest last, so that a closed lineage stays closed if
+    /// interrupted.
     fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<bool, ArchiveError> {
         let folders = self.log_folders(lineage)?;
         for first in folders.into_iter().filter(|first| *first < numbers.end) {

@@ -1,4 +1,4 @@
-//! Reads a key file, as people save it.
+//! Parses a key file, tolerating comments, PEM blocks, byte order marks and UTF-16.
 //!
 //! - Only a key encrypts: a line of random characters, or random bytes. A title or the frame of a PEM file is public.
 //! - Everything decrypts that release 0.2.0 would have encrypted with: any long line, and a whole file that is no UTF-8.
@@ -53,15 +53,15 @@ type Secrets = Vec<Vec<u8>>;
 fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
     let (mut keys, mut others) = (Vec::new(), Vec::new());
     let is_utf8 = str::from_utf8(file).is_ok();
-    // The characters of a key are ASCII. UTF-16 pads them with zeros and puts two marks before them, which no UTF-8 has.
+    // Keys are ASCII. To read UTF-16, drop its zero bytes and its byte order mark, whose bytes never occur in UTF-8.
     let unpadded = Vec::from_iter(
         file.iter()
             .copied()
             .filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)),
     );
-    // The mark of UTF-8 is not at the start if a line was put before it.
+    // A UTF-8 byte order mark can be in the middle, if a line was prepended to the file.
     let text = String::from_utf8_lossy(&unpadded).replace('\u{feff}', "");
-    // Release 0.2.0 has trimmed the blanks of Unicode too.
+    // Trim Unicode whitespace too, as release 0.2.0 did.
     let lines_of = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
     let is_blank = |line: &String| line.is_empty() || line.starts_with('#');
     let (mut is_framed, mut is_doubtful) = (false, false);

@@ -7,14 +7,17 @@
 //! lineage-000002/…           the same, after a restore or after entries were lost
 //! ```
 //!
+//! A *base* is a full copy of the state. A *point* is a log index with its revision and time. To *ship* entries is to
+//! upload them, and a write is *safe* once it can be restored from the backup.
+//!
 //! Always true:
 //!
 //! - Objects are created and deleted, never overwritten.
 //! - A lineage is one history without a gap. Its next log object has one name, which only one writer can create, and
 //!   a writer continues an object only if its own log has that object's last entries. So two clusters never share a
 //!   lineage, even if one is a copy of the other.
-//! - A lineage is open until its successor closes it. No cluster closes one whose writer is heard, and none deletes
-//!   another's.
+//! - A lineage is open until its successor closes it. No cluster closes a lineage to which another is still adding
+//!   objects, and none deletes another cluster's lineage.
 //! - A base counts once its last object exists, which is written after all others were read back, and after the log
 //!   has reached it.
 //! - Each object has a checksum that covers its name. No content of an object can make this crate panic.

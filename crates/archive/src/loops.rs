@@ -93,7 +93,7 @@ impl ShipLoop {
             writer: &member.writer(status),
             predecessor,
             log: &member.log,
-            // Entries that only the others have stored may still be different in this log.
+            // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
             stored: status.commit_index.min(status.durable_index),
             points: &points,
             had_backup,
@@ -197,7 +197,7 @@ impl SaveLoop {
         if self.timeline.as_ref() == Some(&present) {
             return TICK;
         }
-        // Health reports a disk that fails. What is not saved is vague after a restart.
+        // Disk errors are left to the health checks. Without saved points, entry times are imprecise after a restart.
         self.timeline = present.write(disk).ok().map(|()| present);
         SHIP_EVERY
     }
@@ -270,7 +270,7 @@ impl Pace {
     }
 }
 
-/// With a tick, an election and an upload this stays below 5 seconds. Each request costs money.
+/// The upload interval. Requests cost money; adding a tick, an election and an upload still gives under 5 seconds.
 const SHIP_EVERY: Duration = Duration::from_secs(2);
 const UNSEEN: &str = "the folder is empty: mount it, the same on all members";
 const LOOK_EVERY: Duration = Duration::from_secs(15);

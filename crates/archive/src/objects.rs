@@ -22,8 +22,8 @@ pub struct Point {
     pub revision: u64,
     /// A time at which a member had applied that entry, by the clocks of a majority of the voters.
     pub time: SystemTime,
-    /// Set if the entries since the point before it may be much older, because that member was not following them.
-    /// They are not older than this time, in milliseconds since 1970.
+    /// Set if the point is *vague*: the entries since the previous point may be much older than `time`, for example
+    /// because the member was lagging. The value is their earliest possible time, in milliseconds since 1970.
     pub(crate) vague_since: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct LogObject {
     pub(crate) points: Vec<Point>,
     /// The bytes of the entries in all earlier objects of the lineage.
     pub(crate) bytes_before: u64,
-    /// The last entries up to its end, which may begin in earlier objects or before the lineage.
+    /// Checksums of the last entries up to this object's end. Some may be from earlier objects, or predate the lineage.
     pub(crate) recent: Recent,
     /// A time at which its last point was the cluster's latest state.
     pub(crate) as_of: SystemTime,
@@ -140,7 +140,7 @@ pub fn rfc3339(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time_at(millis_of(time))).to_string()
 }
 
-/// The time between two readings of clocks. A clock that was set back must put no work off, and hide no lag.
+/// The absolute difference of two times, so that a clock that was set back neither delays work nor hides lag.
 pub(crate) fn distance(now: SystemTime, then: SystemTime) -> Duration {
     now.duration_since(then).unwrap_or_else(|early| early.duration())
 }
@@ -173,7 +173,7 @@ impl Recent {
         &self.sums[..self.known]
     }
 
-    /// It leaves out what two releases may encode differently.
+    /// The checksum of an entry's term and command. Other payloads are left out: releases may encode them differently.
     pub(crate) fn checksum(entry: &Entry) -> u32 {
         let term = crc32c::crc32c(&entry.id.term.0.to_le_bytes());
         match &entry.payload {

@@ -114,7 +114,7 @@ impl Moment {
         }
     }
 
-    /// True if this is a time that a state which was the latest at `until` cannot stand for.
+    /// True if this moment is a time more than `PRECISION` after `until`.
     pub(crate) fn is_after(self, until: SystemTime) -> bool {
         matches!(self, Self::Time(time) if time > until + PRECISION)
     }
@@ -461,7 +461,7 @@ impl<M: Machine> Replayed<M> {
     }
 }
 
-/// The time for which a state that is restored by its time may lack writes.
+/// A restore to a given time may miss writes made up to this long before that time.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 const WITHOUT_KIND: &str = "the keys of a server, or the data of a raw machine";
 const NOT_CONTINUED: &str = "does not continue the entries before it";

@@ -1,4 +1,4 @@
-//! Appends a member's committed entries to the log of a lineage.
+//! Uploads ("ships") a member's committed entries to the log of a lineage: one gapless history in the backup.
 //!
 //! | the first row that fits | the shipper |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | the folder is empty, and has had this cluster's backup | writes nothing, because it may be a mount point |
 //! | there is no lineage | begins the first |
 //!
-//! To replace a lineage is to close it with one more object, and to begin the next. An idle cluster writes heartbeats,
-//! so a lineage that is silent for its lease has no living writer, or one that cannot reach the bucket.
+//! To replace a lineage is to close it with one more object, and to begin the next. Each log object has a *lease*: the
+//! time within which its writer promises the next object, which is an empty heartbeat if the cluster is idle. A lineage
+//! that gets no object for that long is *silent*: its writer has stopped, or cannot reach the bucket.
 //!
 //! The leader runs it, but nothing depends on there being only one: committed entries are the same on all members.
 
@@ -39,12 +40,14 @@ pub(crate) struct Shipper {
     head: Option<Head>,
     /// The time of its last object.
     written: Duration,
-    /// The lineage in which it has found other entries than in the log. A compaction must not lift that refusal.
+    /// A lineage whose entries differ from this member's log. Remembered so that it stays refused after compaction.
     diverged: Option<Lineage>,
-    /// The end of a lineage that it wants to replace, and the time of the step after the one that has first seen that
-    /// end. The time of that step itself may be long before its look.
+    /// The last object of a lineage that is to be replaced, and the time from which its silence counts. That is the
+    /// start of the step after the one that first saw the object, because a step may read the bucket long after its own
+    /// start.
     watched: Option<((Lineage, u64), Option<Duration>)>,
-    /// The number of refusals since it last had a head. `None` if it has had none in this term.
+    /// The number of steps that found entries this member lacks, since `head` was last set. `None` if it has not been
+    /// set in this term.
     refusals: Option<u32>,
 }
 
@@ -265,7 +268,7 @@ impl Shipper {
             Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
             Some((tip, Comparison::Unknown)) => tip,
             Some((tip, Comparison::Lacking)) => {
-                // A replaced leader lacks entries too. But none of its own differs, and it does not go on leading.
+                // A deposed leader lacks entries too. But none of its entries conflicts, and it soon stops leading.
                 self.refusals = self.refusals.map(|count| count + 1);
                 let differs = self.diverged == Some(tip.lineage);
                 let is_overtaken = self.refusals.is_some_and(|count| differs || count > STALE_STEPS);
@@ -352,7 +355,7 @@ impl Shipper {
         self.create(lineage, 0, &first)
     }
 
-    /// Tests the store, because all safety rests on the failure of a second creation.
+    /// Fails if the bucket lets the same name be created twice. Only that refusal keeps two writers apart.
     fn refuse_overwrites(&self, writer: &Writer) -> Result<(), ArchiveError> {
         let probe = format!("probe-{}", writer.directories[0]);
         let is_safe = !self.archive.bucket.overwrites(&probe)?;
@@ -361,7 +364,8 @@ impl Shipper {
 
     /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.
     fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
-        // Only the rare heartbeats to a bucket do not look first, because that would double the cost of an idle cluster.
+        // Check that the previous object is still there. Infrequent heartbeats to a cloud bucket skip the check,
+        // because it would double the cost of an idle cluster.
         let is_rare = goal.index <= head.last && self.policy.beat_every >= LONGEST_BEAT;
         if (self.archive.bucket.is_file_system() || !is_rare) && !self.archive.has_head(&head)? {
             return Ok(None);

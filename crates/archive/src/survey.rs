@@ -71,7 +71,7 @@ struct Contents {
     end: u64,
     /// The last entry of the log, and the last time at which that was the latest.
     tip: Option<(Index, SystemTime)>,
-    /// True if it has entries and no base, although its first one is neither under way nor expired.
+    /// True if the lineage has entries but no base, and neither a first upload in progress nor expiry explains that.
     lacks_base: bool,
     damage: Vec<Damage>,
 }
@@ -110,7 +110,7 @@ impl Archive {
         let open = tips.iter().rev().filter(|tip| tip.is_open);
         survey.open.extend(open.map(|tip| tip.lineage.0));
         for &lineage in lineages {
-            // A cluster deletes a base before its log. In this order, no listed base lacks objects that have expired.
+            // Expiry deletes a base before its log. Listing the log first keeps expired objects from looking lost.
             let mut log = self.log(lineage, 0..NUMBER_LIMIT)?;
             let bases = self.bases(lineage)?;
             let objects = log

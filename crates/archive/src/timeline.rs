@@ -1,4 +1,6 @@
-//! The points that a member has applied and that are not in the backup yet. They date the entries, and give the lag.
+//! Records when a member applied the entries that are not yet *safe* (restorable from the backup). Each record is a
+//! *point*: an index with its revision and time. Points give the entries their timestamps, and measure the backup's
+//! lag.
 //!
 //! Every member keeps one, so that a new leader knows the times of the entries that the last one has not shipped. It
 //! is saved in the data directory, so that neither the times nor the lag end with the process.
@@ -25,7 +27,7 @@ pub(crate) struct Timeline {
     dropped: Index,
     /// The time at which the first write became safe.
     began: Option<SystemTime>,
-    /// The time up to which a backup reaches that has lost writes.
+    /// If the backup has lost writes that were safe, the time from which writes are missing.
     lacks_from: Option<SystemTime>,
 }
 
@@ -105,7 +107,7 @@ impl Timeline {
         points
     }
 
-    /// A member that was frozen has not looked at its state meanwhile, although it had all entries before.
+    /// The value for `point.vague_since`. It is set if the member was lagging, or was paused and so recorded no points.
     fn vague_since(&self, point: Point) -> Option<u64> {
         let has_paused = point.time > time_at(self.current_at) + PRECISION;
         (!self.was_current || has_paused).then_some(self.current_at)

@@ -1,9 +1,9 @@
-//! What one member knows of the backup: which writes are safe, the lag, and the findings of health.
+//! Tracks which writes are *safe* (restorable from the backup), the backup's lag, and the health warnings about it.
 //!
 //! - Only a leader finds out that a write is safe: it is shipped, and a recent [`Check`] has found all that a restore
 //!   needs before it. The others learn that from its reports of health, if they have the same URL.
 //! - A write that was safe stops being so when a check no longer finds what it needs.
-//! - An error is a finding at once if only a person can mend it, and otherwise once it has lasted.
+//! - An error is reported at once if it needs an operator, and otherwise only if it persists.
 
 use std::time::{Duration, SystemTime};
 
@@ -49,9 +49,9 @@ struct Leading {
 pub(crate) enum Task {
     /// A step of the shipper, with its head afterwards.
     Ship(Option<Head>),
-    /// A check of the manager of the bases, with what that knows afterwards.
+    /// A check by the `BaseManager`, with its latest check result afterwards.
     Check(Option<Check>),
-    /// A step of its work, with the same.
+    /// An upload or expiry step of the `BaseManager`, with its latest check result afterwards.
     Work(Option<Check>),
 }
 
@@ -265,11 +265,11 @@ impl Tracker {
     }
 }
 
-/// The places of the tasks' errors, the gravest first.
+/// Indexes into `Leading::errors`, the most serious first.
 const SHIP: usize = 0;
 const CHECK: usize = 1;
 const WORK: usize = 2;
-/// The lag, and the duration of an error, from which health has a finding.
+/// A lag or an error that lasts this long becomes a health warning.
 const LATE: Duration = Duration::from_secs(10);
 /// Long enough for an alert. The gap itself stays until it expires.
 const GAP_SHOWN_FOR: Duration = Duration::from_secs(3600);

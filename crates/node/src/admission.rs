@@ -1,9 +1,10 @@
-//! The decisions in a handshake: whether the process at the other end is a member, with the directory that it has always
-//! had, and with all that it has ever acknowledged.
+//! Decides in a handshake whether to admit a peer. It must be a member, still use its original data directory, and
+//! still have all that it has acknowledged.
 //!
-//! - Nothing is recorded about a stranger, nor about a caller that does not answer at its member's address.
-//! - A peer's directory is on the disk before anything that it says is believed.
-//! - A survivor tells the members of its old cluster that it has recovered. Those that have no leader then stop.
+//! - Nothing is recorded about a non-member, nor about a caller that does not answer at its member's address.
+//! - The random id of a peer's directory (its incarnation) is stored durably before the peer is admitted.
+//! - A *survivor* is the member from which an operator has recovered a lost cluster. It tells the old cluster's members
+//!   of the recovery, and those that have no leader then stop.
 //!
 //! Left out: sockets and certificates. The owner does what each [`Need`] asks for, and calls again.
 
@@ -21,7 +22,7 @@ use crate::storage::{
     AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
 };
 
-/// A node's memory of its peers, and its own account for them.
+/// What a node has recorded about its peers, and the identity that it presents to them.
 #[derive(Debug)]
 pub struct Admission {
     identity: Identity,
@@ -49,7 +50,7 @@ pub enum Objection {
     Misdirected(Refusal),
     /// It is no member, as far as the roster knows.
     Stranger(Refusal),
-    /// It may be a copy.
+    /// It may be running on a copy of the member's data directory.
     Unproven(Unproven),
     /// It was first seen with this other directory, and so has forgotten its votes.
     LostDirectory(Incarnation),
@@ -67,7 +68,7 @@ pub enum Need {
 }
 
 impl Admission {
-    /// Reads the records of a node that starts. `directory` is their place in errors.
+    /// Reads the files about the peers at startup. `directory` names the data directory in errors.
     ///
     /// # Errors
     /// If they are damaged, or cannot be read.
@@ -177,7 +178,7 @@ impl Admission {
 
     /// Notes that a survivor of this node's cluster has answered at a peer's address. True if this node must stop.
     ///
-    /// Beside a leader there are two histories already, and one process must not decide which of them ends.
+    /// If the old cluster still has a leader, there are two histories, and one process must not decide which ends.
     pub fn on_recovered(&mut self) -> bool {
         self.ignores_survivor |= self.has_leader;
         !self.ignores_survivor

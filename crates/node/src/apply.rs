@@ -169,8 +169,8 @@ pub struct Applier<M: Machine, A> {
     records: Option<Arc<RecordStore>>,
     policy: SnapshotPolicy,
     applied: EntryId,
-    /// The last entry that the core has given, or that was in its snapshot. Before `applied` only after a rescue,
-    /// or a start from a store.
+    /// The last index that the core has handed over, as an entry or in a snapshot. It is behind `applied` only if the
+    /// machine has skipped ahead: to a peer's snapshot (see `rescue`), or to its embedded store's state at startup.
     given: Index,
     configuration: Arc<Configuration>,
     /// The index that must be applied before any query is answered.
@@ -184,7 +184,7 @@ pub struct Applier<M: Machine, A> {
     snapshot_bytes: u64,
     /// The counters before the present snapshot was begun, in case it is put off.
     before: Option<Before>,
-    /// True if a snapshot was put off and none was begun since.
+    /// True if a snapshot is due regardless of the policy, because one was requested or postponed.
     is_owed: bool,
     /// Set while the snapshot that is owed waits for disk space.
     retry: Option<Retry>,
@@ -457,7 +457,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let (id, snapshot) = (meta.id, self.snapshots.restore(meta)?);
         if let Some(segments) = snapshot.segments {
             self.machine.attach(segments);
-            // Until there is a list, each start has to append all records again.
+            // Until a snapshot lists the segments, each start has to append all records again.
             self.is_owed = !snapshot.is_listed;
         }
         let mut bytes = 0;

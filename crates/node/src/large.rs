@@ -44,7 +44,7 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
     /// Changes the state. All members must insert the same values in the same order.
     ///
     /// # Errors
-    /// Only those of `values`. Each of them stops the node, even if it is not returned: other members may not have it.
+    /// Only errors of `values`. Each stops the node even if it is not returned, since other members may have succeeded.
     fn apply(&mut self, _command: Self::Command, _values: &mut Values) -> io::Result<Self::Response> {
         never_called::<Self>()
     }
@@ -281,7 +281,7 @@ impl<S> OnDisk<S> {
         effects: &mut Effects,
         change: impl FnOnce(&mut S, &mut Values, &mut Effects) -> io::Result<T>,
     ) -> Result<T, String> {
-        // The error of a query has changed nothing.
+        // Discard any error left by a query, which cannot have changed the state.
         self.values.failure.take();
         self.values.inserted = 0;
         let outcome =

@@ -20,7 +20,7 @@
 //!
 //! # The contract
 //!
-//! The caller owns time, the network and the order of the work:
+//! The caller, which these modules call the *owner*, controls time, the network and the order of the work:
 //!
 //! 1. Open a [`Storage`](storage::Storage) on any [`Disk`](quorate_wal::Disk). [`Member::start`](member::Member::start)
 //!    makes the other parts from what it has found.

@@ -96,7 +96,7 @@ pub fn is_urgent(message: &Message) -> bool {
         | Message::ReadIndexResponse(_)
         | Message::TimeoutNow
         | Message::StaleTerm => true,
-        // Even without entries or commands: these ask what became of those before them.
+        // These stay in order even when empty, because they ask about the outcome of earlier messages.
         Message::AppendEntries(_) | Message::Forward(_) | Message::Reconfigure(_) => false,
         // The answers name entries, and must arrive before those are committed.
         Message::ForwardResponse(_) | Message::ReconfigureResponse(_) => false,

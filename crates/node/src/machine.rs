@@ -182,7 +182,7 @@ pub trait Machine: Send + 'static {
         Vec::new()
     }
 
-    /// Fixes a view of the state as it is. At most one view exists at a time.
+    /// Freezes a view of the current state. At most one view exists at a time.
     fn begin_snapshot(&mut self) -> Self::Snapshot;
 
     /// Returns the next chunk of the view, of about `max_bytes` bytes at most, or `None` at its end.
@@ -220,8 +220,9 @@ pub trait Machine: Send + 'static {
     /// `restore` should read no records: at a start, no other member can be asked for a damaged one yet.
     fn attach(&mut self, _segments: Segments) {}
 
-    /// A number for the present state, from which [`Self::begin_changes`] can go on later, also after a restore. `None`:
-    /// each snapshot has the whole state. Only a machine with segments is asked, and it must have a mark always or never.
+    /// A number that identifies the current state, to be passed to [`Self::begin_changes`] later, even after a restore.
+    /// `None` means that each snapshot has the whole state. Called only on a machine with segments, which must return
+    /// either always `Some` or always `None`.
     fn change_mark(&self) -> Option<u64> {
         None
     }
@@ -249,8 +250,8 @@ pub trait Machine: Send + 'static {
         no_export(segments, chunks, out)
     }
 
-    /// The store of a supervised machine, whose own snapshots then hold only what is in memory. A machine around one
-    /// passes this call on.
+    /// The store of a supervised machine, whose own snapshots then hold only what is in memory. A wrapping machine must
+    /// forward this call.
     #[doc(hidden)]
     fn embedded_store(&mut self) -> Option<&mut dyn Store> {
         None
@@ -268,14 +269,14 @@ pub trait Machine: Send + 'static {
         applied.0
     }
 
-    /// The [supervisor](crate::supervisor) of a typed machine. A machine around one passes this call on, and implements
+    /// The [supervisor](crate::supervisor) of a typed machine. A wrapping machine must forward this call, and implement
     /// [`Self::inner_command`].
     #[doc(hidden)]
     fn supervisor(&mut self) -> Option<&mut dyn Supervise> {
         None
     }
 
-    /// The end of an encoded command that is for the supervised machine, if there is one.
+    /// The supervised machine's own command, without the headers of wrapping machines. `None` if there is none.
     #[doc(hidden)]
     fn inner_command(command: &[u8]) -> Option<&[u8]> {
         Some(command)

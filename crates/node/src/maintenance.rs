@@ -99,7 +99,7 @@ impl Maintenance {
         if !self.is_reclaiming {
             return pace.check_every;
         }
-        // Space that is scarce cannot wait for the clients.
+        // When disk space is low, reclaim at the idle pace even if clients are busy.
         let load = if self.records.is_scarce() {
             Load::Idle
         } else {

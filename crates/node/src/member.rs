@@ -1,4 +1,4 @@
-//! One member: the parts that decide while a node runs, put together from its data directory.
+//! Assembles the components of a running member from its data directory.
 //!
 //! Each part is a state machine of its own, so that an owner can give each a thread, or drive all in one. The owner only
 //! carries their inputs and outputs. In a managed cluster, a [`Lifecycle`](crate::managed::Lifecycle) decides when a
@@ -27,7 +27,7 @@ pub struct Member<M: Machine, A> {
     pub applier: Applier<M, A>,
     /// Writes the member's own snapshots.
     pub saver: Saver,
-    /// Takes those of others.
+    /// Receives snapshots from other members.
     pub receiver: Receiver,
     /// Checks the handshakes of peers.
     pub admission: Admission,
@@ -38,11 +38,11 @@ pub struct Member<M: Machine, A> {
 pub struct Settings {
     /// The name of the directory in errors.
     pub directory: String,
-    /// The settings of the core. Its kind counts only while the log does not name the node.
+    /// The settings of the core. Its `kind` is used only if no stored configuration contains this node.
     pub core: Config,
-    /// True if a list manages the members. Only the log then says whether the data is a witness's.
+    /// True if the cluster manages its own membership. Only the log then says whether this node is a witness.
     pub is_managed: bool,
-    /// True if the member is to get past the differences between the members' states.
+    /// True if the member should resolve differences between the members' states instead of stopping.
     pub reconciles: bool,
     /// See [`Node::with_learned_timeout`].
     pub learns_timeout: bool,

@@ -20,7 +20,7 @@ pub struct Replay<M: Machine> {
 }
 
 impl<M: Machine> Replay<M> {
-    /// Restores a machine from one of these snapshots, beside which its segments grow.
+    /// Restores a machine from the snapshot `meta`. New segments are written to the disk of `snapshots`.
     ///
     /// # Errors
     /// If the snapshot cannot be read.

@@ -3,8 +3,9 @@
 //! - They come from the configuration in effect. The settings fill gaps: the address of a member without one,
 //!   or all members while no configuration is known. A node without a leader also tries them, because nobody could
 //!   correct a wrong address then.
-//! - A node refuses whoever its configuration lacks. But if such a member leads, it is the only one that can send the
-//!   entries that name it. So a node that may be behind also admits the *later members* that its peers know.
+//! - A node refuses peers that are not in its configuration. But a newly added leader is the only one that can send the
+//!   entries that add it. So a node that may be behind also admits *later members*: those that are in its peers'
+//!   configurations but not in its own.
 //! - A managed member that has [moved](crate::managed::Reconciler::moved) is dialed at its new address.
 
 use std::collections::BTreeMap;
@@ -96,8 +97,8 @@ impl Roster {
         !(members.is_member(own) && leader.is_some_and(|leader| members.is_member(leader)))
     }
 
-    /// The addresses to ask for later members. None of those is asked, because one that was removed would vouch for
-    /// itself.
+    /// The addresses of the peers to ask about later members. Later members themselves are not asked, because a removed
+    /// one would vouch for itself.
     pub fn known_addresses(&self) -> impl Iterator<Item = &String> {
         let known = self
             .contacts

@@ -1,7 +1,8 @@
-//! The way on for a member whose state differs from that of the others.
+//! Handles a member whose state has diverged from that of the others.
 //!
-//! Unless it is told otherwise, it stops. If it may heal, it takes a snapshot of another member that has passed the
-//! verdict, as after a [damaged record](super::rescue). A member that differs too has none.
+//! A *verdict* is the log entry with the result of comparing the members' states. By default a member that differs
+//! stops there. If it may heal, it restores a peer's snapshot that covers the verdict, as after a [damaged
+//! record](super::rescue). A peer that has diverged too has no such snapshot.
 
 use quorate_raft::{EntryId, Index, NodeId};
 
@@ -15,11 +16,11 @@ pub struct Remedies {
     /// It heals if a majority agrees and it runs the program in effect. It does that once, so that a machine that is not
     /// deterministic still stops.
     pub heals_alone: bool,
-    /// It gets past any difference, until it is found equal.
+    /// If set, a difference does not stop the member. Cleared when a new comparison finds its state equal.
     pub reconciliation: Option<Reconciliation>,
 }
 
-/// A person's order to get past the differences that have stopped members.
+/// An operator's instruction to resolve the state differences that have stopped members.
 #[derive(Clone, Copy, Debug)]
 pub struct Reconciliation {
     /// This member.
@@ -58,7 +59,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         };
         if keeps_state {
             notices.tell(format!("{text}. It goes on with its own"));
-            // No later start may meet this verdict again.
+            // Take a snapshot, so that a restart does not replay this verdict.
             self.is_owed = true;
             return Ok(false);
         }

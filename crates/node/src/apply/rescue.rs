@@ -1,5 +1,4 @@
-//! The way on for a member whose next command needs a record that is damaged here, and that no other member has
-//! any more.
+//! Recovers a member whose next command needs a record that is damaged locally, and that no other member still has.
 //!
 //! The others have applied that command, so any snapshot of theirs that reaches it contains its effect. The machine
 //! is restored from one, and is then ahead of the entries that it is given. It skips those that the snapshot covers.
@@ -18,8 +17,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             .map_or(0, |records| records.store().misses())
     }
 
-    /// Restores the machine from a snapshot that reaches the entry `failed`, and waits for one as long as there is
-    /// hope. Returns false if there is none.
+    /// Restores the machine from a snapshot that covers the entry `failed`, asking the peers until one arrives. Returns
+    /// false if none can ever come.
     pub(super) fn rescue(&mut self, failed: EntryId) -> Result<bool, ApplyFailure> {
         loop {
             if let Some(meta) = self

@@ -61,7 +61,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         if let Some(records) = self.records.as_ref().filter(|_| ids.contains(&damaged)) {
             records.layers.lock().save_single_files();
         }
-        // The attempt to send one without a copy has asked for another already.
+        // If the snapshot has no copy of the store, the attempt to send it has requested a new one already.
         if ids.last() != Some(&damaged) || self.snapshots.lacks_copy(damaged) {
             return Ok(None);
         }

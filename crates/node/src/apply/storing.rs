@@ -1,4 +1,7 @@
 //! The applier's part in running a [store](crate::store): when it commits, is copied and is hashed.
+//!
+//! Each commit includes a *mark*: the last applied entry and the machine's in-memory state. A snapshot usually only
+//! records that the store has synced. It contains a *copy* of the store only when one is to be sent.
 
 use std::io;
 use std::time::Duration;
@@ -133,7 +136,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         });
         if let Some(((_, digest), supervisor)) = digest.flatten().zip(self.machine.supervisor()) {
             supervisor.on_rows_hashed(digest);
-            // With the digest in the mark, a restart does not escape the verdict.
+            // Commit the digest with the mark, so that a restart cannot skip the comparison.
             self.commit_store(Durability::Unsynced);
         }
     }
@@ -142,7 +145,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let Some(storing) = &mut self.storing else { return };
         storing.retry_in = storing.retry_in.saturating_sub(passed);
         storing.since_commit += passed;
-        // These marks take at most a megabyte a second.
+        // Wait an extra microsecond per byte of the mark, so that these commits write at most 1 MB/s of marks.
         let is_due = storing.since_commit >= COMMIT_EVERY + Duration::from_micros(storing.mark_bytes);
         if is_due && storing.uncommitted > 0 {
             self.commit_store(Durability::Unsynced);
@@ -153,7 +156,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         }
     }
 
-    /// Makes a snapshot due that has a copy if one is wanted, or that lets an unused copy go.
+    /// Requests a snapshot if a copy of the store is wanted, or if an unused copy should be replaced by a sync marker.
     fn age_copy(&mut self, passed: Duration) {
         let (snapshots, is_wanted) = (self.snapshots.clone(), self.is_copy_due());
         let is_due = self.with_store(|storing, _| {
@@ -226,9 +229,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     }
 }
 
-/// It bounds the work that a member repeats after it was killed.
+/// The commit interval. It bounds the work that a member repeats after it was killed.
 const COMMIT_EVERY: Duration = Duration::from_millis(100);
-/// The time in which the receiver of a copy fetches the log after it.
+/// How long an unused copy is kept, so that its receiver can fetch the log after it.
 const COPY_KEPT: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The free bytes that a copy leaves, because a store that finds its disk full stops the member.

@@ -14,7 +14,7 @@ pub(crate) enum Outcome<R> {
     Response(R),
     /// Every member has skipped it.
     Refused(TooNew),
-    /// It was the supervisor's own.
+    /// The command was an internal one of the supervisor.
     Own(Effect),
 }
 
@@ -57,7 +57,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         }
     }
 
-    /// True while a snapshot waits for the other members to end their pauses.
+    /// True while a snapshot waits for its turn, because other members have paused applying.
     pub fn awaits_turn(&mut self) -> bool {
         self.machine.supervisor().is_some_and(|it| it.awaits_turn())
     }

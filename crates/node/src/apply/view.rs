@@ -92,8 +92,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.is_owed |= matches!(self.view, View::None);
     }
 
-    /// Fixes a view of the state. Returns `None` if a snapshot is being made already, if there is nothing new, or
-    /// if the members are not known yet: every snapshot names them.
+    /// Freezes a view of the state. Returns `None` if a snapshot is being made already, if there is nothing new, or if
+    /// the members are not known yet: every snapshot names them.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
         match self.since.entries {
             0 if !self.is_owed => None,
@@ -104,7 +104,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// As [`Self::begin_snapshot`], even if nothing was applied since the last one. Used when the file of the last
     /// one is damaged. A snapshot that must [wait for its turn](Self::awaits_turn) stays due.
     pub fn begin_snapshot_again(&mut self) -> Option<SnapshotMeta> {
-        // The member that needs a copy may have the turn, and learns of that only after the copy.
+        // Members take turns at snapshots, but a copy of the store must not wait: the turn may belong to the member
+        // that needs the copy, which would learn that only after receiving it.
         let needs_turn = self.can_snapshot() && !self.is_copy_due();
         if needs_turn && self.machine.supervisor().is_some_and(|it| !it.may_snapshot()) {
             self.is_owed = true;
@@ -115,7 +116,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     fn can_snapshot(&self) -> bool {
         let is_idle = matches!(self.view, View::None) && self.applied.index > Index::ZERO;
-        // The core takes no snapshot that is ahead of what it has given.
+        // The core accepts no snapshot beyond the last entry that it has handed over.
         is_idle
             && !self.configuration.is_unknown()
             && self.given >= self.applied.index

@@ -1,4 +1,4 @@
-//! Requests for the parts of a listed snapshot and for copies of records, and their answers.
+//! Requests and responses for the parts of a snapshot that lists segment files, and for copies of damaged records.
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_raft::Index;

@@ -1,6 +1,6 @@
 //! Correcting flipped bits in the files of a data directory before a node starts in it (ADR 0045).
 //!
-//! A file is changed only if it is whole afterwards. A segment is not corrected, but rebuilt when it is opened.
+//! A file is changed only if its checksums match afterwards. A segment is instead rebuilt when it is opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub fn correct_small_files(disk: &dyn Disk) -> Result<Vec<FlippedBit>, StorageEr
     correct(disk, in_small_files(disk))
 }
 
-/// Corrects a log that was found damaged, and returns the bits that had flipped. There are none if that is not all.
+/// Corrects the flipped bits of a damaged log and returns them. Returns none if the log has other damage too.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -41,7 +41,7 @@ impl Snapshots {
     }
 }
 
-/// The last copy of some data, read as if all bits had been corrected that can be, and those bits. No file is changed.
+/// A view of `disk` with all correctable bits corrected, and those bits, for salvaging a last copy. No file is changed.
 #[must_use]
 pub fn salvaged(disk: &Arc<dyn Disk>) -> (Arc<dyn Disk>, Vec<FlippedBit>) {
     let snapshots = Snapshots::of(Arc::clone(disk));

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::machine::Machine;
 
-/// The parts of a start that need random numbers, a network or a log for people.
+/// The startup steps that the caller provides, because they need random numbers, the network or logging.
 pub trait Starter {
     /// The error of a start.
     type Error: From<StorageError>;
@@ -27,7 +27,7 @@ pub trait Starter {
     fn options(&mut self) -> Result<Options, Self::Error>;
 
     /// Runs a [`Search`](crate::transfer::Search) for a snapshot that reaches `repair.least`, and receives it into
-    /// `repair.snapshots`. The start sees there whether one has come.
+    /// `repair.snapshots`, where the caller then looks for it.
     fn fetch_snapshot(&mut self, repair: &SnapshotRepair);
 
     /// True if the machine starts from a store of its own, so that a large snapshot need not be read.

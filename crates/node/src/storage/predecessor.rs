@@ -1,5 +1,5 @@
 //! The file `PREDECESSOR`, by which a restored cluster may write to the continuous backup of the cluster before it.
-//! After a recovery, the survivor also tells that cluster's members of it.
+//! After a recovery, the surviving member also uses it to tell the old cluster's members of that recovery.
 //!
 //! ```text
 //! quorate predecessor

@@ -57,7 +57,7 @@ pub struct ProgressFile {
     start: Option<StartRecord>,
     /// The contents as last written. Locked while the file is written.
     written: Arc<Mutex<Progress>>,
-    /// The latest dispute of this start. It holds before it is written, and also on a full disk.
+    /// The commit index last passed to `note_dispute`. It takes effect before it is written, even on a full disk.
     disputed: Arc<Mutex<Option<Index>>>,
 }
 

@@ -1,4 +1,7 @@
-//! The records of a machine that keeps its state in segments: the present engine, and the lists of the snapshots.
+//! Manages the segment files in which a machine keeps its records.
+//!
+//! The *engine* is the open set of segments; a restore replaces it. A *cut* freezes the set of records for a snapshot,
+//! the snapshot's *list* names their files, and a *hold* keeps those files from being deleted.
 //!
 //! - Segments are durable before the snapshot that lists them gets its name.
 //! - A list is held until its snapshot is durably removed or replaced. Only then can its files go.
@@ -58,7 +61,7 @@ struct Engine {
     background: Arc<Mutex<Background>>,
 }
 
-/// The owner until another one is set: an append that has to wait does the writing itself.
+/// The default `Owner`: an append that would have to wait writes the pending records on its own thread.
 struct Inline(Weak<RecordStore>);
 
 impl Owner for Inline {
@@ -107,7 +110,7 @@ impl RecordStore {
         Ok(records)
     }
 
-    /// The directory: it takes the owner's hooks, repairs records, and has lines for the log.
+    /// The segment directory, which takes the `Owner` callbacks, repairs records, and collects log messages.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
@@ -179,7 +182,7 @@ impl RecordStore {
         }
     }
 
-    /// Fixes the records of the snapshot `id`.
+    /// Freezes the set of records that belong to the snapshot `id`.
     pub(crate) fn cut(&self, id: EntryId) -> Result<(), StorageError> {
         let engine = self.engine.lock().clone();
         engine.segments.cut()?;

@@ -143,7 +143,7 @@ impl Snapshots {
     /// Reads the whole newest snapshot, so that a start finds damage before it has changed its machine.
     ///
     /// # Errors
-    /// Only one that [needs another snapshot](StorageError::needs_other_snapshot). The start reports all others.
+    /// Only an error that [needs another snapshot](StorageError::needs_other_snapshot). Startup finds the others later.
     pub fn check_newest(&self) -> Result<(), StorageError> {
         let newest = self.ids().unwrap_or_default().pop();
         let damage = newest.and_then(|id| self.verify(id).err());

@@ -254,7 +254,7 @@ impl Snapshots {
         Ok(meta)
     }
 
-    /// For each file, the one bit that keeps it from being whole, if that is all that is wrong with it.
+    /// The flipped bit of each file whose only damage is a single flipped bit.
     pub(super) fn flipped_bits(&self) -> Result<Vec<FlippedBit>, StorageError> {
         let layers = self.layer_numbers()?.into_iter().map(layers::name_of);
         let names = self.ids()?.into_iter().map(name_of).chain(layers);

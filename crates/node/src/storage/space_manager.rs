@@ -1,4 +1,4 @@
-//! Bounds the log in bytes, and gives up all that a node can do without when its disk is short of room (ADR 0044).
+//! Limits the size of the log, and frees expendable files when disk space is low ("room is scarce"; ADR 0044).
 //!
 //! - Before the snapshot, the log keeps about [`Allowance::retained_bytes`] at most, however few entries that are.
 //! - The only member with data keeps its log back to its older snapshot, because nobody can send it another one.
@@ -127,7 +127,8 @@ impl SpaceManager {
         // A disk that cannot tell its room shows the lack of it when it is written.
         let room = self.snapshots.disk_room().ok();
         let is_scarce = room.is_some_and(|room| room.free < self.allowance.wanted_free(room.snapshot));
-        // Once for each snapshot: one that does not fit would get the reserve, and be tried at once, again and again.
+        // Refill the reserve only once per saved snapshot. Otherwise a snapshot that does not fit would release the
+        // reserve and be retried at once, in an endless loop.
         if self.reserved_at != Some(newest)
             && room.is_some_and(|room| {
                 room.free.saturating_sub(room.snapshot) / 4 > self.allowance.reserve_bytes
@@ -175,7 +176,7 @@ impl SpaceManager {
 
     fn is_alone(&mut self, newest: EntryId) -> bool {
         if self.is_alone.is_none_or(|(known, _)| known != newest) {
-            // A snapshot that cannot be read is the best reason to keep the way back to the older one.
+            // If the newest snapshot is unreadable, keep the log back to the older one in any case.
             let is_alone = self.snapshots.meta(newest).map_or(true, |meta| {
                 let members = meta.configuration.members().into_iter();
                 members

@@ -1,5 +1,5 @@
-//! The last start of each peer, and the entry that its log must have reached. They reveal an older copy of a
-//! peer's directory.
+//! Detects a peer that runs on an older copy of its data directory. Each start of a node has a sequence number and a
+//! random id, its *name*. This file records each peer's last start, and an index that its log must reach.
 //!
 //! ```text
 //! quorate starts of peers
@@ -34,9 +34,9 @@ pub struct PeerStarts {
     disk: Arc<dyn Disk>,
     known: BTreeMap<NodeId, Known>,
     is_saved: bool,
-    /// The number of the last changes that were handed out for writing.
+    /// The sequence number of the last `Unsaved` that was handed out.
     handed_out: u64,
-    /// The number of those that the file has.
+    /// The sequence number of the last `Unsaved` that was written.
     written: Arc<Mutex<u64>>,
 }
 
@@ -133,7 +133,8 @@ impl PeerStarts {
     /// Decides whether a caller with an unknown start may be [met](Self::meet).
     ///
     /// # Errors
-    /// Unless it has the peer's address. One that contradicts the record needs no proof, because `meet` refuses it.
+    /// If the caller is not the process at the peer's address. An unreachable caller that contradicts the record passes
+    /// here, because `meet` refuses it.
     pub fn check_caller(&self, peer: NodeId, start: &StartRecord, found: AtAddress) -> Result<(), Unproven> {
         let is_old = self
             .known

@@ -1,5 +1,5 @@
-//! The demand for a snapshot with a copy of the machine's [store](crate::store). An attempt to send one without a copy
-//! raises it, and the applier meets it.
+//! Tracks whether a snapshot with a full copy of the machine's [store](crate::store) is needed. Trying to send a
+//! snapshot without a copy sets the flag, and the applier then makes one with a copy.
 
 use quorate_raft::EntryId;
 

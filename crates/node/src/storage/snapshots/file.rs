@@ -96,7 +96,7 @@ impl SnapshotFile {
             .and_then(|(file, number)| file.unchecked_chunk(number))
     }
 
-    /// Checks that all layers are there, and one chunk. Any `number` names one.
+    /// Checks that all layers exist, and verifies the chunk `number` modulo the number of chunks.
     pub(super) fn check(&self, number: u32) -> Result<(), CheckpointError> {
         if let Some((layer, _)) = self.layers.iter().find(|(_, file)| file.is_none()) {
             return Err(lost(layer));

@@ -1,12 +1,13 @@
-//! Snapshots that end with a list of segments.
+//! *Listed* snapshots: they end with a list of the segment files that hold the machine's records, instead of containing
+//! those records.
 //!
 //! ```text
 //! header   0 | the layers, if there are any | the header of any snapshot
 //! chunks   those of the machine | those of the list | the number of the machine's chunks: 4 bytes
 //! ```
 //!
-//! No protobuf begins with 0, so a release without segments refuses such a file. The layers begin with 0 too. With
-//! them the machine's chunks are not in this file, but they still count.
+//! No protobuf begins with 0, so a release without segments refuses such a file. The list of layers begins with 0 too.
+//! If there are layers, the machine's chunks are in the layer files, but the final count still includes them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -164,7 +165,7 @@ impl Snapshots {
                 } else {
                     OnDamage::Refuse
                 };
-                // The list may have been unreadable for a moment when the others were held.
+                // Pin the segments again: a transient read error may have made `open_records` skip this list.
                 records
                     .holds
                     .lock()
@@ -186,7 +187,7 @@ impl Snapshots {
         })
     }
 
-    /// Lets go of the lists of snapshots that are gone.
+    /// Unpins the segment files of snapshots that were removed.
     pub(super) fn release_lists(&self) -> Result<(), StorageError> {
         if let Some(records) = self.records() {
             // Locked first: a list is added after its snapshot has got its name.
@@ -262,7 +263,7 @@ impl SnapshotWriter {
     }
 
     pub(super) fn give_up(self, error: StorageError) -> StorageError {
-        // The first error says more than one of removing.
+        // The original error is more useful than one from the cleanup.
         let _ = self.abandon();
         error
     }

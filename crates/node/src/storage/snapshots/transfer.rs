@@ -1,4 +1,4 @@
-//! Both ends of the transfer of a listed snapshot.
+//! Sends and receives a *listed* snapshot: one that lists segment files instead of containing their records.
 //!
 //! The receiver asks, and the sender answers without keeping any state: first come the machine's chunks and the
 //! sender's list, then the records that the receiver lacks. The receiver stores the chunks with a list of its own.
@@ -111,7 +111,7 @@ impl Outgoing {
         match fetch {
             Fetch::Chunks { first } => {
                 let (mut parts, mut bytes) = (Vec::new(), 0);
-                // The last chunk only counts those of the machine, which the offer does too.
+                // Skip the last chunk: it only holds the machine's chunk count, which the offer has too.
                 for number in *first..self.reader.chunks() - 1 {
                     let chunk = self.chunk(number)?;
                     bytes += chunk.len();
@@ -182,7 +182,7 @@ impl Outgoing {
         Ok(vec![packed.dictionary, packed.records])
     }
 
-    /// True if a new snapshot may be readable where this one is not. It would name a damaged record again.
+    /// True if a new snapshot may be readable where this one is not. It cannot help if only records are damaged.
     #[must_use]
     pub fn is_worth_replacing(&self) -> bool {
         let records = self.pin.snapshots.records();
