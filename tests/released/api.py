@@ -21,7 +21,7 @@ HERE = Path(__file__).parent
 RELEASED = HERE / "api.txt.xz"
 CHANGES = HERE / "api-changes.txt"
 # These crates say that what the others do not re-export may change in any release.
-INTERNAL = {f"quorate_{name}" for name in "archive auth backup bucket dashboard etcd_json node undo".split()}
+INTERNAL = re.compile("quorate_(archive|auth|backup|bucket|dashboard|etcd_json|node|undo)")
 DECLARATION = re.compile(r'<pre class="rust item-decl"><code>(.*?)</code></pre>', re.DOTALL)
 MEMBER = re.compile(
     r'<section id="(?:tymethod|method|variant|impl|associated\w+)[.-][^"]*" class="(?![^"]*trait-impl)[^"]*">'
@@ -61,7 +61,7 @@ def lines_of(page: Path, module: str) -> Iterator[str]:
 
 def api(docs: Path) -> set[str]:
     pages = ((page, page.relative_to(docs).parent.parts) for page in docs.glob("quorate*/**/*.html"))
-    return {line for page, path in pages if path[0] not in INTERNAL for line in lines_of(page, "::".join(path))}
+    return {line for page, path in pages if not INTERNAL.fullmatch(path[0]) for line in lines_of(page, "::".join(path))}
 
 
 def main() -> int:
