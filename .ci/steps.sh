@@ -360,7 +360,8 @@ step_packages() {
 
 # The crates build from their archives, and a registry takes the chart and the images of both processors.
 step_publishing() {
-    check "the crates" cargo package --quiet --locked --allow-dirty
+    # In a folder that it has used before, cargo would take the earlier archives of the same version.
+    check "the crates" cargo package --quiet --locked --allow-dirty --target-dir "$scratch/crates"
     needs_namespaces && needs buildah docker-registry curl ip:iproute2 && needs_helm && pack_for_arm64 && packaging/build release &&
         check "images and chart" timeout 600 tests/e2e/publish.sh "$target"/{,cross/}packages/*_image.tar
 }
