@@ -15,9 +15,9 @@ from typing import NamedTuple
 from history import current_revision
 from processes import (
     CLIENT_PORT,
-    TIMEOUT_SECONDS,
     PEER_PORT,
     PROBE_PORT,
+    TIMEOUT_SECONDS,
     Cluster,
     Failure,
     Json,
