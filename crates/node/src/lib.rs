@@ -49,6 +49,7 @@
 //! - [`saver`]: the saving of the member's own snapshots. [`maintenance`]: the background work of its segments.
 //! - [`transfer`]: both ends of the transfer of a snapshot, and the search among the members for what is damaged here.
 //! - [`tuning`]: the sizes and paces of those three, and the one measure of load.
+//! - [`timeouts`]: the durations on which several parts must agree.
 //! - [`codec`]: the frames between members, and the records in files.
 //! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
 //! - [`managed`]: the decisions of a cluster that manages its own members.
@@ -83,6 +84,7 @@ pub mod sessions;
 pub mod storage;
 pub mod store;
 pub mod supervisor;
+pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
 

@@ -78,8 +78,8 @@
 // callers.
 //
 // The front page of the documentation shows what most programs need. Rarer items are shown in a module, and hidden
-// here. `driver`, `apply`, `storage`, `codec` and `tuning` are those of `quorate_node`. They are public for simulators
-// only, and may change in any release.
+// here. `driver`, `apply`, `storage`, `codec`, `timeouts` and `tuning` are those of `quorate_node`. They are public for
+// simulators only, and may change in any release.
 
 #![forbid(unsafe_code)]
 
@@ -179,7 +179,7 @@ pub use {compat::TlsTerms, tls::inquire_securely};
 #[doc(hidden)]
 pub use {
     compat::{SnapshotWay, found},
-    quorate_node::{Driver, DriverInput, Failure, Ports, apply, codec, driver, tuning},
+    quorate_node::{Driver, DriverInput, Failure, Ports, apply, codec, driver, timeouts, tuning},
     quorate_raft::{Entry, Payload},
     transport::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize},
 };

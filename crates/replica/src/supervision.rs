@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::health::{Span, TICK};
 use quorate_node::supervisor::{Notices, Pause, Program};
+use quorate_node::timeouts::MAX_SKEW;
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -161,7 +162,7 @@ impl<M: Machine> Replica<M> {
 }
 
 /// Well above the difference between the times of two members whose clocks are in order.
-const MOST_AHEAD: Duration = Duration::from_secs(5);
+const MOST_AHEAD: Duration = MAX_SKEW.saturating_mul(5);
 
 #[cfg(all(test, feature = "archive"))]
 mod tests {

@@ -11,6 +11,7 @@ use quorate_raft::NodeId;
 
 use super::finding::{Cause, Finding};
 use super::verdict::Verdict;
+use crate::timeouts::LOG_PERIOD;
 
 /// The troubles that have been logged.
 #[derive(Debug, Default)]
@@ -52,7 +53,7 @@ impl Journal {
             }
         }
         self.logged
-            .retain(|_, logged| logged.open.is_some() || now < logged.at + QUIET);
+            .retain(|_, logged| logged.open.is_some() || now < logged.at + LOG_PERIOD);
         for finding in &verdict.findings {
             self.logged.entry(key(finding)).or_insert_with(|| {
                 changes.push(Change::Began(finding.clone()));
@@ -67,5 +68,3 @@ impl Journal {
 fn key(finding: &Finding) -> Key {
     (finding.member, finding.cause, finding.peer)
 }
-
-const QUIET: Duration = Duration::from_secs(60);

@@ -13,6 +13,7 @@ use super::report::{BackupReport, Hearing, Report};
 use super::verdict::{MemberHealth, State, Verdict};
 use crate::roster::shares_address;
 use crate::supervisor::{Pause, Program};
+use crate::timeouts::MAX_SKEW;
 
 /// The health of a cluster, followed by one member from its start on.
 #[derive(Debug)]
@@ -434,5 +435,3 @@ impl Peer {
 
 /// The shortest timeout. Adding the disk probe interval and a report's delay, all members see a problem within 5 s.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The difference between clocks from which etcd warns too.
-const MAX_SKEW: Duration = Duration::from_secs(1);

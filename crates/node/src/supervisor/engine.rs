@@ -24,6 +24,7 @@ use crate::encoding::fields::Fields;
 use crate::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
 use crate::machine::{ApplyError, EncodeError};
 use crate::store::{self, Store};
+use crate::timeouts::MAX_SKEW;
 
 /// A user's machine, whichever of the traits it implements.
 pub(crate) trait Application {
@@ -368,7 +369,7 @@ impl<A: Application> Supervisor<A> {
             false => (self.effects.timers.next_due()?, &Own::Time),
         };
         self.waited += tick.passed;
-        if from <= clock.saturating_add(micros(FAR_AHEAD)) {
+        if from <= clock.saturating_add(micros(MAX_SKEW)) {
             return (due <= clock).then(|| entry(clock));
         }
         // A wrong clock has left the log's time in the future, where no stamp moves it. Timers still get their duration.
@@ -485,5 +486,3 @@ impl<A: Application> Supervise for Supervisor<A> {
 const NEWER_RELEASE: &str = "a newer release of Quorate has written it: upgrade this member";
 /// The time after a rewind in which stamps do not advance the time. It is far longer than a proposal is in flight.
 const SETTLING: Duration = Duration::from_secs(60);
-/// The log's time counts as wrong if it is further ahead of the clock than this. Healthy clocks differ by less.
-const FAR_AHEAD: Duration = Duration::from_secs(1);

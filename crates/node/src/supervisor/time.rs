@@ -14,6 +14,7 @@ use quorate_raft::{Configuration, NodeId, Status};
 
 use crate::clock::ClockReading;
 use crate::health::Verdict;
+use crate::timeouts::MAX_SKEW;
 
 /// What one member knows of the members' clocks. `now` is always the time by its monotonic clock.
 #[derive(Debug, Default)]
@@ -61,7 +62,7 @@ impl ClusterClock {
         let mut known: Vec<Duration> = voters.map(|(_, origin)| *origin).collect();
         known.sort_unstable_by(|a, b| b.cmp(a));
         let is_reached = |time: &&Duration| members.has_quorum(|node| self.origins.get(&node) >= Some(time));
-        let is_near = |node, time| self.origins.get(&node).is_some_and(|it| *it <= time + TOLERANCE);
+        let is_near = |node, time| self.origins.get(&node).is_some_and(|it| *it <= time + MAX_SKEW);
         let own = self.origins.get(&own)?;
         let reached = match known.iter().find(is_reached) {
             Some(reached) if members.has_quorum(|node| is_near(node, *reached)) => reached,
@@ -70,15 +71,13 @@ impl ClusterClock {
             // Members of 0.1 send no reports, and links may be cut. A majority of the known clocks decides then.
             None => known.get(known.len() / 2).unwrap_or(own),
         };
-        let agrees = own.checked_sub(*reached).is_some_and(|ahead| ahead <= TOLERANCE);
+        let agrees = own.checked_sub(*reached).is_some_and(|ahead| ahead <= MAX_SKEW);
         Some(if agrees { own } else { reached }.saturating_add(now))
     }
 }
 
-/// The allowance for the delay of a report, and for the difference between healthy clocks.
-const TOLERANCE: Duration = Duration::from_secs(1);
 /// The time in which every member that is connected has sent several reports.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = crate::health::TICK.saturating_mul(4);
 
 #[cfg(test)]
 mod tests {

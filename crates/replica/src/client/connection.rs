@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::timeouts::HANDSHAKE;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -179,6 +180,6 @@ async fn write_requests(
 
 const MAX_UNSENT: usize = 128;
 /// The time for a handshake, and for writing one request.
-const STALL: Duration = Duration::from_secs(10);
+const STALL: Duration = HANDSHAKE.saturating_mul(2);
 const NOT_GREETED: &str = "it did not greet: check that this is the port of `Replica::serve_clients`, that both ends or \
                            neither use TLS, and the member's log";

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_connections::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, LogThrottle, SharedLimit};
+use quorate_node::timeouts::{ACCEPT_PAUSE, HANDSHAKE, LOG_PERIOD};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader, BufWriter};
@@ -29,7 +30,6 @@ use crate::sessions::Sessions;
 use crate::sessions::retrying::WINDOW;
 use crate::threads::Running;
 use crate::tls::{PortSecurity, PortTls, Stream};
-use crate::transport::{ACCEPT_PAUSE, LOG_PERIOD};
 
 /// The settings of a member's port for clients. See [`Replica::serve_clients`].
 #[derive(Clone, Debug)]
@@ -408,7 +408,7 @@ const SMALL_BYTES: u32 = 1 << 10;
 /// An upper bound on the bytes in a frame other than its command or query.
 const FRAME_OVERHEAD_BYTES: u32 = 64;
 /// The time for a greeting, for one request, and for the answers that wait.
-const STALL: Duration = Duration::from_secs(10);
+const STALL: Duration = HANDSHAKE.saturating_mul(2);
 /// The time after which a connection without requests is closed. Its client connects again when it needs to.
 const SILENCE: Duration = Duration::from_secs(120);
 const NOT_READING: &str = "it does not read its answers";

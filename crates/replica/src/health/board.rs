@@ -65,7 +65,7 @@ impl Board {
     }
 }
 
-const VERDICT_LIFE: Duration = Duration::from_secs(5);
+const VERDICT_LIFE: Duration = quorate_node::health::TICK.saturating_mul(20);
 
 #[cfg(test)]
 mod tests {

@@ -10,9 +10,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use quorate_connections::LogThrottle;
 use quorate_node::managed::Wanted;
+use quorate_node::timeouts::LOG_PERIOD;
 
 use super::blocking;
-use crate::transport::LOG_PERIOD;
 
 pub(super) struct List {
     wanted: Mutex<Arc<Wanted>>,

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
+use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
@@ -22,7 +23,7 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::Snapshots;
 use crate::threads::{Inbox, Operator, StopSignal};
-use crate::transport::{LOG_PERIOD, Listed, Questioner, Requests};
+use crate::transport::{Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
 struct Keeping<M: Machine> {

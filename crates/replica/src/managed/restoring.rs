@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::Backup;
+use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use tokio::sync::watch;
 
 use super::{Progress, Shared};
@@ -80,12 +81,11 @@ pub(super) fn follow_backup(
         .name("backup".to_owned())
         .spawn(move || {
             while sender.send(look()).is_ok() {
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(CHECK_BACKUP_EVERY);
             }
         });
     looking.map(|_detached| receiver).map_err(StartError::System)
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(3);
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1800);

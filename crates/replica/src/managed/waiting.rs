@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Inputs, Next, ROUND};
+use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::NodeId;
 use tokio::task::JoinSet;
 
@@ -16,7 +17,7 @@ use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::local::Answering;
 use crate::threads::random;
-use crate::transport::{self, LOG_PERIOD, Questioner, Waiting};
+use crate::transport::{self, Questioner, Waiting};
 
 impl Managed {
     /// Returns `next` if it is set. Otherwise asks and answers the others until the lifecycle decides what to do: for

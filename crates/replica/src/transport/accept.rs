@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::{ConnectionLimiter, ConnectionLimits, ConnectionPermit, LimitReached};
+use quorate_node::timeouts::{ACCEPT_PAUSE, HANDSHAKE};
 use quorate_raft::NodeId;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
-use super::{ACCEPT_PAUSE, TransportContext, bulk, receive};
+use super::{TransportContext, bulk, receive};
 use crate::codec::StreamKind;
 
 /// The limits on connections, shared by all listening sockets.
@@ -158,4 +159,4 @@ async fn listen_to(
 /// The number of connections that have identified themselves. Further ones wait in the system's queue.
 const MAX_WELCOMED: usize = 256;
 /// The time within which a connection must identify itself, including its inquiries.
-const INTRODUCTION: Duration = Duration::from_secs(10);
+const INTRODUCTION: Duration = HANDSHAKE.saturating_mul(2);

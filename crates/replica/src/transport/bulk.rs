@@ -7,8 +7,9 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use quorate_node::timeouts::SLOW_PEER;
 use quorate_node::transfer::{self, Out, Received, Sender, Sent, Stream, TransferError};
 use quorate_node::tuning::EXPIRE_TRANSFERS_EVERY;
 use quorate_raft::{Delivery, Envelope, Index, NodeId, SendSnapshot};
@@ -91,7 +92,7 @@ async fn offer(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<
     let version = connection.version();
     let mut sent = step(connection, sender, move |sender, out| sender.offer(version, out)).await?;
     while sent == Sent::Waiting {
-        let frame = connection.read_patiently(SILENCE).await?;
+        let frame = connection.read_patiently(SLOW_PEER).await?;
         sent = step(connection, sender, |sender, out| {
             sender.on_frame(frame, FETCH_BYTES, out)
         })
@@ -128,7 +129,7 @@ pub(super) async fn receive(
     from: NodeId,
 ) -> Result<Infallible, ConnectionError> {
     loop {
-        match connection.read_patiently(SILENCE).await? {
+        match connection.read_patiently(SLOW_PEER).await? {
             Frame::Fetch(Fetch::Copies(positions)) if connection.has_lists() => {
                 let (snapshots, members) = (
                     shared.snapshots.clone(),
@@ -187,7 +188,7 @@ pub(super) async fn take(
                 }
                 Received::Refuse(refusal) => return Err(refusal.into()),
             }
-            frame = connection.read_patiently(SILENCE).await?;
+            frame = connection.read_patiently(SLOW_PEER).await?;
         }
     };
     let taken = shared.unless_restarted(stream.peer, taken).await;
@@ -290,6 +291,3 @@ impl Drop for Transfer<'_> {
             .observe(|observer| observer.snapshot_ended(way, outcome, duration));
     }
 }
-
-/// The time for which the other end may be silent, because it waits for its disk.
-pub(super) const SILENCE: Duration = Duration::from_secs(30);

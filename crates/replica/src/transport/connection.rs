@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use quorate_node::managed::QUESTION;
+use quorate_node::timeouts::{HANDSHAKE, SLOW_PEER};
 use quorate_node::transfer::TransferError;
 use quorate_raft::NodeId;
 use socket2::{SockRef, TcpKeepalive};
@@ -414,9 +415,7 @@ impl Connection {
         match kind {
             StreamKind::Messages if !self.has_signals() => Ok(()),
             StreamKind::Signals => Ok(()),
-            StreamKind::Messages | StreamKind::Bulk => {
-                set_write_timeout(socket_of(&self.stream), SLOW_READER)
-            }
+            StreamKind::Messages | StreamKind::Bulk => set_write_timeout(socket_of(&self.stream), SLOW_PEER),
         }
     }
 
@@ -530,8 +529,6 @@ fn set_up(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
     )
 }
 
-/// The time for each step before a connection is established, such as TLS or the answer to a question.
-pub(super) const HANDSHAKE: Duration = Duration::from_secs(5);
 /// The first bytes of a TLS connection: the kind of the record, and then its version.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;
@@ -542,8 +539,6 @@ const HTTP: [&[u8; 4]; 5] = [b"PRI ", b"GET ", b"POST", b"HEAD", b"PUT "];
 const HTTP_ANSWER: [u8; 4] = *b"HTTP";
 const WRONG_PORT: &str = "HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     This port is for members of the cluster. Clients are served at ";
-/// The `TCP_USER_TIMEOUT` of connections that carry large amounts of data.
-const SLOW_READER: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The largest buffer that is kept for the next frames, in bytes.
 const KEPT_BYTES: usize = 4 << 20;

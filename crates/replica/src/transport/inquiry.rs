@@ -10,12 +10,13 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::TransportContext;
-use super::connection::{Connection, ConnectionError, HANDSHAKE};
+use super::connection::{Connection, ConnectionError};
 use super::off_loop::block_on;
 use super::reach::Unreached;
 use crate::PeerCredentials;

@@ -54,6 +54,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_node::admission::Admission;
+use quorate_node::timeouts::LOG_PERIOD;
 use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, EntryId, Envelope, Index, NodeId, SendSnapshot, SnapshotSent, Status};
 use tokio::sync::{Notify, mpsc, watch};
@@ -513,9 +514,4 @@ impl Transport {
     }
 }
 
-/// The time during which the same reason is not logged again for the same peer or client.
-pub(crate) const LOG_PERIOD: Duration = Duration::from_secs(60);
 const LEAST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The pause after a port has failed to accept a connection.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

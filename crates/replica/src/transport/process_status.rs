@@ -4,17 +4,17 @@
 //! with TLS has checked the certificate for its host.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::managed::{Answers, ProcessStatus, QUESTION};
+use quorate_node::timeouts::{LOG_PERIOD, QUESTION_TIMEOUT};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::PeerListener;
 use super::connection::{Connection, ConnectionError};
-use super::{LOG_PERIOD, PeerListener};
 use crate::PeerCredentials;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
@@ -40,7 +40,7 @@ impl Questioner {
         }
     }
 
-    /// Asks all addresses at the same time, and waits for at most [`TIMEOUT`].
+    /// Asks all addresses at the same time, and waits for at most [`QUESTION_TIMEOUT`].
     pub(crate) async fn ask(&self, addresses: Vec<String>) -> Answers {
         if let Some(process) = &self.local {
             return process.ask(addresses);
@@ -61,7 +61,7 @@ impl Questioner {
         for address in addresses {
             let security = security.clone();
             asking.spawn(async move {
-                let answer = timeout(TIMEOUT, ask_one(&address, security.as_deref())).await;
+                let answer = timeout(QUESTION_TIMEOUT, ask_one(&address, security.as_deref())).await;
                 (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))
             });
         }
@@ -122,14 +122,20 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, waiting:
         }
         let Ok((socket, _)) = listener.accept().await else {
             // For example too many open files, which passes.
-            tokio::time::sleep(TIMEOUT).await;
+            tokio::time::sleep(QUESTION_TIMEOUT).await;
             continue;
         };
         let (security, waiting) = (security.clone(), Arc::clone(&waiting));
         // The asker reports what goes wrong.
-        open.spawn(
-            async move { drop(timeout(TIMEOUT, answer_one(socket, security.as_deref(), &waiting)).await) },
-        );
+        open.spawn(async move {
+            drop(
+                timeout(
+                    QUESTION_TIMEOUT,
+                    answer_one(socket, security.as_deref(), &waiting),
+                )
+                .await,
+            )
+        });
     }
 }
 
@@ -157,8 +163,6 @@ async fn answer_one(
     connection.write(&answer).await
 }
 
-/// The time for one question: the lookup, the handshakes and the answer.
-const TIMEOUT: Duration = Duration::from_secs(3);
 /// More than the largest configuration takes.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 const MAX_CONNECTIONS: usize = 128;

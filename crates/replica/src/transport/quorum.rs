@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::NodeId;
 
+use super::TransportContext;
 use super::peer_streams::SendQueues;
-use super::{LOG_PERIOD, TransportContext};
 
 /// Checks the connections for as long as the node runs.
 pub(super) async fn watch(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::timeouts::SLOW_PEER;
 use quorate_raft::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -132,7 +133,7 @@ impl Requests {
             Some(handler) => handler(body, respond),
             None => drop(respond),
         }
-        match timeout(bulk::SILENCE, response).await {
+        match timeout(SLOW_PEER, response).await {
             Ok(Ok(response)) => Frame::Response(response),
             _ => Frame::Refusal(Refusal::because("it answers no requests now")),
         }
@@ -229,5 +230,5 @@ async fn exchange_on(
 
 const MAX_PENDING: usize = 8;
 const MAX_QUEUED: usize = 256;
-/// An unused connection is closed after once or twice this time, before [`bulk::SILENCE`] makes the peer complain.
-const KEPT_IDLE: Duration = Duration::from_secs(10);
+/// An unused connection is closed after once or twice this time, before [`SLOW_PEER`] makes the peer complain.
+const KEPT_IDLE: Duration = Duration::from_secs(SLOW_PEER.as_secs() / 3);

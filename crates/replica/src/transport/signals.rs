@@ -73,4 +73,4 @@ async fn send(
     }
 }
 
-pub(super) const REPORT_EVERY: Duration = Duration::from_millis(250);
+pub(super) const REPORT_EVERY: Duration = quorate_node::health::TICK;

@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::admission::Admission;
+use quorate_node::timeouts::SLOW_PEER;
 use quorate_node::transfer::{Answer, Goal, Next, Outcome, Receiver, Search};
 use quorate_raft::{EntryId, Envelope, Index, NodeId, SnapshotSent};
 use quorate_wal::Disk;
@@ -129,7 +130,7 @@ async fn receive(shared: &TransportContext, peer: NodeId, least: Index) -> Resul
         return Err(Refusal::because("its release sends no snapshot on request").into());
     }
     connection.write(&Frame::Fetch(Fetch::Snapshot { least })).await?;
-    let offer = connection.read_patiently(bulk::SILENCE).await?;
+    let offer = connection.read_patiently(SLOW_PEER).await?;
     bulk::take(shared, &mut connection, shared.stream(peer, Some(least)), offer).await?;
     // The snapshot is durable, whether or not its sender hears of that.
     let _ = connection.write(&Frame::SnapshotDone).await;

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate::timeouts::LOG_PERIOD;
 use quorate_connections::{LogThrottle, network_of};
 use quorate_etcd_api::EtcdError;
 use tokio::sync::{Mutex as FairMutex, OwnedSemaphorePermit, Semaphore};
@@ -28,7 +29,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::ProvenPasswords;
-use crate::budget::LOG_REFUSALS_EVERY;
 
 /// The pending logins and recent failures of all clients.
 pub(crate) struct LoginLimiter {
@@ -85,7 +85,7 @@ impl LoginLimiter {
             failures: Mutex::default(),
             hasher: RandomState::new(),
             told: LogThrottle::once_a_second(),
-            told_of_refusals: LogThrottle::once_in(LOG_REFUSALS_EVERY),
+            told_of_refusals: LogThrottle::once_in(LOG_PERIOD),
         }
     }
 

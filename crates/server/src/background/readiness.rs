@@ -15,6 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::timeouts::LOG_PERIOD;
 use quorate::{Configuration, Index, MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
@@ -114,7 +115,7 @@ async fn report(node: &Node) -> Infallible {
             },
             awaited(node).await
         );
-        tokio::time::sleep(REPORT).await;
+        tokio::time::sleep(LOG_PERIOD).await;
     }
 }
 
@@ -240,7 +241,6 @@ impl Missing<'_> {
 /// The election timeouts within which healthy members elect a leader, even if all of them have just started.
 const ELECTIONS: u32 = 4;
 const FIRST_REPORT: Duration = Duration::from_secs(10);
-const REPORT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::select;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
+use quorate::timeouts::LOG_PERIOD;
 use quorate_connections::LogThrottle;
 use quorate_etcd_api::EtcdError;
 use quorate_kv::{Caller, Command, LeaseId, Response};
@@ -21,7 +22,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time;
 use tonic::{Code, Status};
 
-use crate::budget::LOG_REFUSALS_EVERY;
 use crate::node::Node;
 
 /// Renews leases.
@@ -67,7 +67,7 @@ impl Renewals {
             queue,
             room: Arc::new(Semaphore::new(MAX_WAITING)),
             read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD)),
-            told: Arc::new(LogThrottle::once_in(LOG_REFUSALS_EVERY)),
+            told: Arc::new(LogThrottle::once_in(LOG_PERIOD)),
         }
     }
 

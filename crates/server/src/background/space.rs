@@ -17,11 +17,10 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use quorate::health::Effect;
 use quorate::storage::{Allowance, DiskRoom};
-use quorate::tuning::{LOG_FILE_BYTES, SEGMENTS_UNDER_WAY};
+use quorate::tuning::{CHECK_SPACE_EVERY, LOG_FILE_BYTES, SEGMENTS_UNDER_WAY};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource, Revision};
 use tokio::sync::Notify;
 use tonic::Status;
@@ -168,7 +167,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     };
     loop {
         tokio::select! {
-            () = next_beat(LOOK_EVERY) => {}
+            () = next_beat(CHECK_SPACE_EVERY) => {}
             () = node.space.refused.notified() => {}
         }
         if node.is_witness() {
@@ -179,7 +178,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
             let error = status.message();
             tracing::warn!(%error, "the alarm NOSPACE could not be raised or lifted");
             // Refused requests wake the loop too, so without a pause it would spin while proposals fail.
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_SPACE_EVERY).await;
         }
     }
 }
@@ -378,7 +377,6 @@ fn size(bytes: u64) -> String {
 const HOW: &str =
     "`quorate ctl del`, then `quorate ctl compaction` to the present revision; the alarm then ends by itself";
 const MANY_BYTES: u64 = 10 << 20;
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Disk space that must stay free in addition to the room for a snapshot.
 const DISK_MARGIN: u64 = 8 << 20;
 

@@ -18,10 +18,11 @@ mod review;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use quorate::timeouts::LOG_PERIOD;
 use quorate_connections::LogThrottle;
 use quorate_kv::EventMemory;
 
@@ -106,7 +107,7 @@ impl Budget {
             memory: AtomicUsize::new(0),
             reviews: AtomicU64::new(0),
             closed: Default::default(),
-            logged: LogThrottle::once_in(LOG_REFUSALS_EVERY),
+            logged: LogThrottle::once_in(LOG_PERIOD),
         };
         budget.resize(resources);
         Arc::new(budget)
@@ -174,8 +175,6 @@ impl Budget {
     }
 }
 
-/// The time between two log lines about clients that are turned away for the same reason.
-pub(crate) const LOG_REFUSALS_EVERY: Duration = Duration::from_secs(60);
 /// The memory of an open connection: the buffers of HTTP/2 and TLS, and its task.
 const CONNECTION_BYTES: usize = 48 << 10;
 /// The buffer in which a connection collects its writes. It exists only while the client has not taken them.

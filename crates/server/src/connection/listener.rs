@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate::timeouts::ACCEPT_PAUSE;
 use quorate_connections::ConnectionPermit;
 use quorate_tls::{CertificateWatch, Stream};
 use socket2::{SockRef, TcpKeepalive};
@@ -343,7 +344,6 @@ impl Service<Request<Incoming>> for Calls {
 
 /// The content type of handshake records (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: u8 = 22;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 const PROBE_TIME: Duration = Duration::from_secs(30);
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::managed::Managed;
+use quorate::timeouts::HANDSHAKE;
 use quorate::{AllowedPeers, PeerCredentials, PeerTls, TlsPolicy, TlsProtocol};
 use quorate_connections::LogThrottle;
 use quorate_tls::{Acceptor, CertificateWatch, Clients, HandshakeError, KeyPairFiles, Stream, TlsError};
@@ -321,7 +322,6 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// The directory of self-signed certificates, inside the data directory.
 const DIRECTORY: &str = "tls";
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-const HANDSHAKE: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

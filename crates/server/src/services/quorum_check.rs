@@ -11,11 +11,11 @@
 //! - Promotions are not checked here: a learner must have caught up before it votes, so it is active by then.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use quorate::timeouts::QUESTION_TIMEOUT;
 use quorate::{Configuration, MemberContext, MemberKind, NodeId, RoleKind, Status as RaftStatus, Target};
 use quorate_etcd_api::EtcdError;
 use tonic::Status;
@@ -31,7 +31,7 @@ pub(super) struct QuorumCheck {
 }
 
 impl QuorumCheck {
-    /// Contacts all voters. Takes no longer than [`TIMEOUT`].
+    /// Contacts all voters. Takes no longer than [`QUESTION_TIMEOUT`].
     ///
     /// # Errors
     /// If this member has stopped.
@@ -158,12 +158,9 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
 async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
     let (cluster, tls) = (node.identity().cluster_id, node.peer_tls.clone());
     let ask = move || tls.inquire(std::slice::from_ref(&address), &address);
-    let answered = tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(ask)).await;
+    let answered = tokio::time::timeout(QUESTION_TIMEOUT, tokio::task::spawn_blocking(ask)).await;
     matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)
 }
-
-/// The time that a member has to answer. It is shorter than etcdctl's timeout for the whole request.
-const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@ use quorate_node::managed::{
     Wait, Wanted,
 };
 use quorate_node::storage::{Allowance, Damage, StorageError, identity};
+use quorate_node::timeouts::QUESTION_TIMEOUT;
 use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status};
 
 use super::links::Peers;
@@ -247,7 +248,7 @@ impl World {
             self.after(Duration::ZERO, host, Local::Decide);
         }
         for address in addresses {
-            let delay = self.latency().unwrap_or(TIMEOUT);
+            let delay = self.latency().unwrap_or(QUESTION_TIMEOUT);
             self.after(delay, host, Local::Question(address));
         }
     }
@@ -296,7 +297,7 @@ impl World {
         let is_silent =
             is_paused || self.host(asked).lifecycle.is_none() && self.managed.person.dead_hosts_are_silent;
         let (now, round) = (self.now(), &mut self.host_mut(host).round);
-        let deadline = round.began + TIMEOUT;
+        let deadline = round.began + QUESTION_TIMEOUT;
         let arrives = back
             .map(|back| now + back)
             .filter(|at| *at < deadline && !is_silent);
@@ -431,6 +432,5 @@ impl World {
 }
 
 const LONGEST_RECOVERY: Duration = Duration::from_secs(4);
-/// The time for one question and its answer, and that for which a removed node goes on, as in production.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which a removed node goes on, as in production.
 const FAREWELL: Duration = Duration::from_secs(1);

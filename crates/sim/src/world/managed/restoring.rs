@@ -13,6 +13,7 @@ use quorate_node::managed::{Backup, Directory, Next};
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::{self, Predecessor};
 use quorate_node::storage::{RESTORED, bootstrap};
+use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use quorate_wal::Folder;
 
@@ -52,7 +53,7 @@ impl World {
             && self.now() >= self.host(host).look.coming.1
         {
             let answer = self.look_at_bucket(host);
-            let arrives = self.now() + self.managed.rng.span(Duration::ZERO, SLOWEST_LOOK);
+            let arrives = self.now() + self.managed.rng.span(Duration::ZERO, CHECK_BACKUP_EVERY);
             let look = &mut self.host_mut(host).look;
             (look.seen, _) = std::mem::replace(&mut look.coming, (answer, arrives));
         }
@@ -152,7 +153,5 @@ fn chunks_of(machine: &mut Replicated) -> Vec<Bytes> {
     std::iter::from_fn(|| next_chunk().expect("it is in memory")).collect()
 }
 
-/// The longest time between two looks, as in production.
-const SLOWEST_LOOK: Duration = Duration::from_secs(3);
 /// The highest age of the look by which a joiner decides: two looks, and the rounds of questions around them.
 const OLDEST_LOOK: Duration = Duration::from_secs(16);
