@@ -19,7 +19,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 
 use crate::auth::Tokens;
-use crate::background::{alarms, catch_up, compaction, features, leases, readiness, space, tasks};
+use crate::background::{alarms, beat, catch_up, compaction, features, leases, readiness, space, tasks};
 use crate::bool_channel::{raised, run_until};
 use crate::budget::{self, BudgetMetrics};
 use crate::compat::SaltError;
@@ -419,14 +419,16 @@ impl Server {
         self.spawn(tasks::remove_compacted(node()));
         self.spawn(catch_up::catch_up_watchers(node()));
         self.spawn(corruption::hash_states(node()));
-        self.spawn(budget::enforce(node()));
         self.tasks.spawn(usage::run(node()));
         self.spawn(tasks::tick_watches(node()));
-        self.spawn(leases::expire(node()));
-        self.spawn(crate::background::lost_keys::name_in_log(node()));
-        self.spawn(space::watch(node()));
-        self.spawn(alarms::follow(node()));
-        self.spawn(health::follow_alarms(node()));
+        self.spawn(beat::together(vec![
+            Box::pin(budget::enforce(node())),
+            Box::pin(leases::expire(node())),
+            Box::pin(crate::background::lost_keys::name_in_log(node())),
+            Box::pin(space::watch(node())),
+            Box::pin(alarms::follow(node())),
+            Box::pin(health::follow_alarms(node())),
+        ]));
         self.health_task
             .spawn(health::serve_status(node(), self.health.clone()));
         if let Some(policy) = self.node.config().auto_compaction {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::fs;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use prometheus_client::collector::Collector;
@@ -80,7 +81,7 @@ struct Stat(Vec<String>);
 
 impl Stat {
     fn read() -> Option<Stat> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
+        let stat = read_text("/proc/self/stat").ok()?;
         // The name may contain parentheses itself.
         let (_name, rest) = stat.rsplit_once(')')?;
         Some(Stat(rest.split_whitespace().map(str::to_owned).collect()))
@@ -127,7 +128,7 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 /// The bytes of socket buffers that count against the process's control group. Version 1 counts none.
 pub(crate) fn socket_bytes() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let groups = read_text("/proc/self/cgroup").ok()?;
     let group = groups.trim_end().strip_prefix("0::")?;
     read_value(format!("/sys/fs/cgroup{group}/memory.stat"), "sock ")
 }
@@ -140,7 +141,7 @@ fn open_fds() -> Option<f64> {
 /// The memory of the machine in bytes, or the limit of the process's control groups if that is lower.
 pub(crate) fn memory_limit() -> Option<u64> {
     let machine = read_value::<u64>("/proc/meminfo", "MemTotal:")? << 10;
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = read_text("/proc/self/cgroup").unwrap_or_default();
     // An unlimited group has the text `max`, which is no number and is left out.
     let limits = limit_files(&groups)
         .into_iter()
@@ -173,9 +174,16 @@ fn limit_files(groups: &str) -> Vec<PathBuf> {
 
 /// The word that follows `name` at the beginning of a line of a file; `None` if there is none that can be parsed.
 fn read_value<T: std::str::FromStr>(file: impl AsRef<Path>, name: &str) -> Option<T> {
-    let text = fs::read_to_string(file).ok()?;
+    let text = read_text(file).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
+}
+
+/// The system's files report no size, so `fs::read_to_string` would take up to eight reads for one of them.
+fn read_text(file: impl AsRef<Path>) -> io::Result<String> {
+    let mut text = String::with_capacity(4096);
+    fs::File::open(file)?.read_to_string(&mut text)?;
+    Ok(text)
 }
 
 /// `USER_HZ`, which has been constant for programs since Linux 2.4.

@@ -52,9 +52,16 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
     }
 }
 
-/// Reports the alarms, and a keyspace that is about to raise one. Ends with the replica.
+/// Reports the alarms, and a keyspace that is about to raise one, until the server stops.
 pub(super) async fn follow_alarms(node: Arc<Node>) {
-    while let Ok(alarms) = node.alarms().await {
+    let (mut alarms, mut read_at) = (Vec::new(), None);
+    loop {
+        // Only an entry changes the alarms, so an idle state machine is left asleep.
+        let applied = node.raft().applied_index;
+        if read_at.replace(applied) != Some(applied) {
+            let Ok(current) = node.alarms().await else { return };
+            alarms = current;
+        }
         let findings = match alarms.is_empty() {
             true => low_space(&node).into_iter().collect(),
             false => alarms.iter().map(of_alarm).collect(),
