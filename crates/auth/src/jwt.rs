@@ -194,6 +194,7 @@ impl KeyFile<'_> {
     }
 
     fn checking(&self, family: Family) -> Result<DecodingKey, AuthTokenError> {
+        self.check_length(family)?;
         self.of(match family {
             Family::Hmac => Ok(DecodingKey::from_secret(&self.bytes)),
             Family::Rsa => DecodingKey::from_rsa_pem(&self.bytes),
@@ -337,6 +338,9 @@ mod tests {
         let short = Keys::new(("short", "short"));
         let text = problem(&short.config("HS256")).unwrap();
         assert!(text.contains("32 bytes"), "{text}");
+        let mut only_checks = short.config("HS256");
+        only_checks.private_key = None;
+        assert!(problem(&only_checks).is_some_and(|text| text.contains("32 bytes")));
         let mut missing = keys.config("RS256");
         missing.private_key = keys.path("nowhere");
         let text = problem(&missing).unwrap();
