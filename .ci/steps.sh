@@ -186,7 +186,7 @@ step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 step_habits() { needs curl openssl && build_release && script habits; }
 
 # The commands of docs/3-run/recovery.md bring clusters back.
-step_recovery() { build_release && script recovery; }
+step_recovery() { needs openssl && build_release && script recovery; }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
 step_backups() {

@@ -35,7 +35,7 @@ systemctl() {
 }
 scp() { cp "$1" "$scratch/$(tr -d : <<<"${2##*.}")/"; }
 install() { mkdir -p "${*: -1}"; }
-chown() { [ -d "${*: -1}" ]; }
+chown() { [ -e "${*: -1}" ]; }
 # The page waits for as long as it takes, and a test must not.
 sleep() { [ "$SECONDS" -lt 240 ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }
 

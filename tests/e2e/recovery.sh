@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/machines.sh
 
 for section in "shell:Before you begin" "one:One member is lost" "majority:A lost majority" "restore:Restoring a backup" \
-    "only:The only member is damaged" "space:No space is left"; do
+    "only:The only member is damaged" "space:No space is left" "password:A lost password"; do
     blocks docs/3-run/recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
 done
 
@@ -78,6 +78,14 @@ by_hand() {
     check_like "the history fills the quota" "database space exceeded" "$answer"
     on 1 "$scratch/space/1"
     is_well "no space is left"
+
+    { ctl 1 user add root:forgotten && ctl 1 user grant-role root root && ctl 1 auth enable; } >/dev/null
+    # The package does not make this folder.
+    rm -r "$scratch/2/etc/quorate"
+    PASSWORD=new on 2 "$scratch/password/1"
+    check_like "the old password is gone" "authentication failed" "$(ctl 1 --user root:forgotten get key)"
+    check "the new password works" "Authentication Disabled" "$(ctl 1 --user root:new auth disable)"
+    is_well "a lost password"
 
     lose 2 3
     on 1 "$scratch/majority/2"
