@@ -1,0 +1,11 @@
+//! Servers that run in this process, and clients for them.
+
+mod checks;
+mod client;
+mod cluster;
+mod requests;
+
+pub(crate) use self::checks::*;
+pub(crate) use self::client::*;
+pub(crate) use self::cluster::*;
+pub(crate) use self::requests::*;
