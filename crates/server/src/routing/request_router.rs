@@ -124,13 +124,13 @@ impl RequestRouter {
         if self.node.is_ready() {
             return self.gateway.answer(InProcess(Arc::clone(self)), request);
         }
-        let surface = Arc::clone(self);
+        let router = Arc::clone(self);
         Box::pin(async move {
-            match surface.node.until_ready().await {
+            match router.node.until_ready().await {
                 Ok(()) => {
-                    surface
+                    router
                         .gateway
-                        .answer(InProcess(Arc::clone(&surface)), request)
+                        .answer(InProcess(Arc::clone(&router)), request)
                         .await
                 }
                 Err(status) => Ok(gateway::refused(&status)),
@@ -176,10 +176,10 @@ impl RequestRouter {
     /// Calls a method once the state of this member allows it, and if the rights of the caller do.
     fn admit(self: &Arc<Self>, method: &Arc<Method>, request: Request<Body>) -> ResponseFuture {
         if !self.node.is_ready() {
-            let (surface, method) = (Arc::clone(self), Arc::clone(method));
+            let (router, method) = (Arc::clone(self), Arc::clone(method));
             return Box::pin(async move {
-                match surface.node.until_ready().await {
-                    Ok(()) => surface.admit(&method, request).await,
+                match router.node.until_ready().await {
+                    Ok(()) => router.admit(&method, request).await,
                     Err(status) => refusal(status).await,
                 }
             });
@@ -194,10 +194,10 @@ impl RequestRouter {
     /// Waits for a leader and then serves the call. Elections are short, so the call is refused only if there
     /// has been no leader for a long time.
     fn serve_once_led(self: &Arc<Self>, method: Arc<Method>, request: Request<Body>) -> ResponseFuture {
-        let surface = Arc::clone(self);
+        let router = Arc::clone(self);
         Box::pin(async move {
-            match surface.node.is_led().await {
-                true => surface.serve(&method, request).await,
+            match router.node.is_led().await {
+                true => router.serve(&method, request).await,
                 false => refusal(EtcdError::NoLeader.into()).await,
             }
         })
@@ -221,13 +221,13 @@ impl RequestRouter {
 
     /// Authenticates the caller, checks that it may call the method, and writes the audit log.
     fn guarded(self: &Arc<Self>, method: &Method, mut request: Request<Body>) -> ResponseFuture {
-        let (surface, service, demand) = (Arc::clone(self), method.service, method.demand);
+        let (router, service, demand) = (Arc::clone(self), method.service, method.demand);
         let handler = method.handler;
         Box::pin(async move {
-            let evidence = surface.node.evidence(request.headers(), request.extensions());
+            let evidence = router.node.evidence(request.headers(), request.extensions());
             // The record is written to the audit log when it is dropped, so calls that are refused or
             // cancelled appear too.
-            let admitted = surface.node.admit(demand, &evidence).await;
+            let admitted = router.node.admit(demand, &evidence).await;
             if let (Some(slot), Ok(caller)) = (request.extensions_mut().remove::<UserSlot>(), &admitted) {
                 slot.fill(caller);
             }
@@ -243,7 +243,7 @@ impl RequestRouter {
             };
             let session = Session::new(caller, evidence, Arc::clone(&record));
             request.extensions_mut().insert(session);
-            let response = surface.call(service, handler, request).await?;
+            let response = router.call(service, handler, request).await?;
             let code = status_of(response.headers()).unwrap_or(Code::Ok);
             record.end(Ended::Served(code));
             Ok(response)
