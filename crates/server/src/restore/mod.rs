@@ -18,7 +18,7 @@ use quorate::storage::predecessor::{self, Predecessor};
 use quorate::storage::{OsDisk, StorageError};
 use quorate::tuning::CHUNK_BYTES;
 use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, import};
-use quorate_kv::{Import, Keyspace, RevisionBump, Snapshot, Storage};
+use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
 use thiserror::Error;
 
 pub use archived::{ArchiveRestore, Bump};
@@ -209,7 +209,7 @@ fn begin_cluster(
         let (keyspace, orphans) = fill(segments)?;
         (restored.revision, restored.keys, restored.orphans) =
             (keyspace.revision().0, keyspace.size().keys, orphans);
-        Ok(Box::new(State::of(keyspace)))
+        Ok(Box::new(snapshot_chunks(keyspace)))
     });
     written.map_err(RestoreError::Write)?;
     let guarded =
@@ -231,23 +231,7 @@ fn of_staging(error: quorate::BackupError) -> RestoreError {
 }
 
 /// An iterator over the chunks of a snapshot, which owns the keyspace.
-struct State {
-    keyspace: Keyspace,
-    snapshot: Snapshot,
-}
-
-impl State {
-    fn of(mut keyspace: Keyspace) -> State {
-        let snapshot = keyspace.begin_index_snapshot();
-        State { keyspace, snapshot }
-    }
-}
-
-impl Iterator for State {
-    type Item = io::Result<Bytes>;
-
-    fn next(&mut self) -> Option<io::Result<Bytes>> {
-        let chunk = self.keyspace.snapshot_chunk(&mut self.snapshot, CHUNK_BYTES);
-        chunk.map(Ok)
-    }
+fn snapshot_chunks(mut keyspace: Keyspace) -> impl Iterator<Item = io::Result<Bytes>> {
+    let mut snapshot = keyspace.begin_index_snapshot();
+    std::iter::from_fn(move || keyspace.snapshot_chunk(&mut snapshot, CHUNK_BYTES).map(Ok))
 }

@@ -416,7 +416,7 @@ mod tests {
     use http_body_util::{BodyExt, Full};
     use parking_lot::Mutex;
     use prometheus_client::registry::Registry;
-    use tracing::field::{Field, Visit};
+    use tracing::field::Field;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
@@ -438,18 +438,12 @@ mod tests {
         fn record(&self, _: &Id, _: &Record<'_>) {}
         fn record_follows_from(&self, _: &Id, _: &Id) {}
         fn event(&self, event: &Event<'_>) {
-            event.record(&mut Line(&mut self.0.lock()));
+            event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+                write!(self.0.lock(), "{field}={value:?};").unwrap();
+            });
         }
         fn enter(&self, _: &Id) {}
         fn exit(&self, _: &Id) {}
-    }
-
-    struct Line<'a>(&'a mut String);
-
-    impl Visit for Line<'_> {
-        fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-            write!(self.0, "{field}={value:?};").unwrap();
-        }
     }
 
     fn message(bytes: &'static [u8]) -> Body {

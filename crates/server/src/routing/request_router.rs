@@ -339,10 +339,7 @@ impl Future for CountedResponse {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = match ready!(self.inner.as_mut().poll(context)) {
-            Ok(response) => response,
-            Err(never) => match never {},
-        };
+        let Ok(response) = ready!(self.inner.as_mut().poll(context));
         Poll::Ready(Ok(match self.call.take() {
             Some(call) => call.respond(response),
             None => response,
