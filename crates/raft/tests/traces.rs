@@ -9,7 +9,7 @@
 //! - `cluster nodes= learners= witnesses= election= heartbeat= seed= [drift=] [auto] [unique] [learning]
 //!   [limit=…]`: must come first. With `drift`, in parts per million, leaders hold leases. With `learning`, nodes
 //!   learn their timeout.
-//! - `store n1 TERM… [term= vote= base=]`: starts n1 from a log with entries of these terms.
+//! - `store n1 TERM… [term= base=]`: starts n1 from a log with entries of these terms.
 //! - `crash n1 [writes=]`, `restart n1 [committed=]`: `writes` more writes are finished before the crash;
 //!   `committed` is the commit index on the disk.
 //!
@@ -24,7 +24,7 @@
 //! Requests and members:
 //!
 //! - `propose n1 TEXT… [size=]`, `read n1 [count] [lease]`.
-//! - `join n4 [witness]`, `reconfigure n1 VOTERS… [learners=n5] [witnesses=n6] [wanted=n2] [if=VOTERS]`.
+//! - `join n4`, `reconfigure n1 VOTERS… [learners=n5] [witnesses=n6] [wanted=n2] [if=VOTERS]`.
 //!
 //! Network:
 //!

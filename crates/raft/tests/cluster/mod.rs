@@ -5,8 +5,6 @@
 //! - After every step the invariants of the node and of the whole cluster are checked.
 //! - In automatic mode, writes, applying, log reads and snapshots are done at once.
 
-#![allow(dead_code, reason = "each test program uses its own part of this")]
-
 pub(crate) mod disk;
 pub(crate) mod history;
 mod member;

@@ -43,18 +43,8 @@ impl Network {
 
     /// Takes the messages that a filter accepts, in the order in which they were sent.
     pub(crate) fn take(&mut self, filter: &Filter) -> Vec<Envelope> {
-        let mut left = filter.count.unwrap_or(usize::MAX);
-        let (mut taken, mut rest) = (Vec::new(), Vec::new());
-        for envelope in self.in_flight.drain(..) {
-            if left > 0 && filter.accepts(&envelope) {
-                left -= 1;
-                taken.push(envelope);
-            } else {
-                rest.push(envelope);
-            }
-        }
-        self.in_flight = rest;
-        taken
+        let accepted = self.in_flight.extract_if(.., |envelope| filter.accepts(envelope));
+        accepted.take(filter.count.unwrap_or(usize::MAX)).collect()
     }
 
     pub(crate) fn take_to(&mut self, ids: &[NodeId]) -> Vec<Envelope> {

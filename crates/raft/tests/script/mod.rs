@@ -64,6 +64,7 @@ impl goldenscript::Runner for Script {
 }
 
 /// The arguments of a command, sorted by their form.
+#[derive(Default)]
 struct Args {
     nodes: Vec<NodeId>,
     links: Vec<(NodeId, NodeId)>,
@@ -74,13 +75,7 @@ struct Args {
 
 impl Args {
     fn new(command: &Command) -> Result<Self, Failure> {
-        let mut args = Self {
-            nodes: vec![],
-            links: vec![],
-            numbers: vec![],
-            words: vec![],
-            keys: vec![],
-        };
+        let mut args = Self::default();
         for argument in &command.args {
             match argument {
                 Argument::KeyValue(key, value) => args.keys.push((key.clone(), value.clone())),
@@ -201,14 +196,7 @@ fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Fa
             let to = args.nodes.get(1).copied();
             cluster.transfer(args.node()?, to.map_or(Transferee::Best, Transferee::Node));
         }
-        "join" => {
-            let kind = if args.has("witness") {
-                MemberKind::Witness
-            } else {
-                MemberKind::Full
-            };
-            cluster.join(args.node()?, kind);
-        }
+        "join" => cluster.join(args.node()?, MemberKind::Full),
         "reconfigure" => reconfigure(cluster, args)?,
         "gone" => gone(cluster, args)?,
         "busy" => cluster.busy(args.node()?, *args.nodes.get(1).ok_or("which peer?")?),
@@ -360,7 +348,6 @@ fn store(cluster: &mut Cluster, args: &Args) -> Result<(), Failure> {
         });
     }
     disk.hard_state.term = Term(args.value("term", disk.last().term.0)?);
-    disk.hard_state.vote = args.key("vote").and_then(parse_node);
     cluster.start_from(args.node()?, disk);
     Ok(())
 }
@@ -489,9 +476,8 @@ fn forged(args: &Args, configuration: &Configuration) -> Result<Envelope, Failur
         }
         _ => return Err(format!("cannot forge {kind}").into()),
     };
-    let group = GroupId(args.value("group", 1)?);
     Ok(Envelope {
-        group,
+        group: GroupId(1),
         from,
         to,
         term: Term(number("term")?),
